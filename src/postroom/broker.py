@@ -259,6 +259,15 @@ class Rewindable(Protocol):
         ...
 
 
+@runtime_checkable
+class Compacting(Protocol):
+    """What a broker tells that may keep only the newest message of each key (optional)."""
+
+    async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
+        """Return those of these topics where it does so. Raises BrokerUnavailable."""
+        ...
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopologyPart:
     """One thing that has to exist in a broker before messages flow."""

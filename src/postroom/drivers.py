@@ -312,6 +312,11 @@ def _imported(what: str, driver: _Driver) -> Callable[..., Any]:
             f"{what}: the client library {error.name!r} is missing: "
             f"install the extra `{driver.extra}` of postroom"
         ) from error
+    except (ImportError, AttributeError) as error:
+        raise SettingsError(
+            f"{what}: the installed client library does not fit: {error}: "
+            f"install the extra `{driver.extra}` of postroom, which brings a version that does"
+        ) from error
 
 
 def _divided(driver: _Driver, query: str) -> tuple[str, str]:

@@ -13,6 +13,7 @@ PostroomError
 │   └── SchemaMismatch          tables missing, older or newer than this version
 ├── BrokerError                 what became of one publish that was not confirmed
 │   ├── BrokerUnavailable       nothing was sent; nobody's fault
+│   │   └── TopologyMissing     the broker is up, and what it needs was not made
 │   ├── NotAttempted            not sent because an earlier message of its key was refused
 │   ├── OutcomeUnknown          sent, and no answer came: may have arrived
 │   ├── RefusedForNow           the broker said no to this message; may pass later
@@ -21,21 +22,14 @@ PostroomError
 └── SettingsError               settings that cannot be used
 """
 
-_DOCS = "docs/reference/errors.md"
-
 
 class PostroomError(Exception):
     """The root of all errors raised by Postroom."""
 
-    def __str__(self) -> str:
-        """Return the message, ending with the page that says more."""
-        anchor = type(self).__name__.lower()
-        return f"{super().__str__()} (see {_DOCS}#{anchor})"
-
     @property
     def reason(self) -> str:
         """The message alone, in a form that any database can store."""
-        return printable(super().__str__())
+        return printable(str(self))
 
 
 def printable(text: str) -> str:
@@ -107,6 +101,10 @@ class BrokerError(PostroomError):
 
 class BrokerUnavailable(BrokerError):
     """Nothing was sent: the broker is down, blocked, read-only or refuses connections."""
+
+
+class TopologyMissing(BrokerUnavailable):
+    """The broker answers, but an exchange, a queue, a stream or a group in it does not exist."""
 
 
 class NotAttempted(BrokerError):

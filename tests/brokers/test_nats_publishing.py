@@ -15,6 +15,7 @@ from postroom.errors import (
     OutcomeUnknown,
     RefusedForGood,
     RefusedForNow,
+    TopologyMissing,
 )
 from tests.brokers.stream import SHORT, Client, client, kinds, message, outcome, slowed, topic
 from tests.nats import Ground
@@ -220,7 +221,7 @@ async def test_a_stream_that_goes_away_convicts_no_message(
     async with jetstream.jetstream() as context:
         await context.delete_stream(jetstream.stream)
 
-    assert kinds(await outcome(broker, message("b", topic=topic))) == [BrokerUnavailable]
+    assert kinds(await outcome(broker, message("b", topic=topic))) == [TopologyMissing]
 
     await jetstream.make()
     await broker.ping()

@@ -4,7 +4,6 @@ import asyncio
 import sqlite3
 from datetime import timedelta
 from pathlib import Path
-from textwrap import dedent
 from urllib.parse import urlsplit
 
 import pytest
@@ -22,7 +21,7 @@ from postroom.stores.sqlite import SqliteStore
 from tests.brokers.relaying import paused, settled
 from tests.brokers.stream import KIND, Client, client, message, outcome, slowed
 from tests.nats import Ground
-from tests.programs.shop import Shop
+from tests.programs.shop import Shop, billing_shop
 from tests.waiting import until
 
 __all__ = ["client"]
@@ -150,28 +149,7 @@ async def test_a_consumer_comes_back_after_its_own_was_deleted(
 
 @pytest.fixture
 def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
-    """A shop without any broker of its own."""
-    monkeypatch.chdir(tmp_path)
-    for name in ("POSTROOM_STORE", "POSTROOM_BROKER"):
-        monkeypatch.delenv(name, raising=False)
-    (tmp_path / "postroom.toml").write_text('store = "sqlite:///shop.db"\n')
-    (tmp_path / "billing.py").write_text(
-        dedent("""
-            from postroom import Consumer
-            from postroom.connections import sqlite3_transactions
-            from postroom.stores.sqlite import SqliteStore
-
-            consumer = Consumer(
-                "billing", begin=sqlite3_transactions("shop.db"), store=SqliteStore("shop.db")
-            )
-
-            @consumer.on("shop.order-placed")
-            def bill(message, context):
-                context.connection.execute("create table if not exists bills (id text)")
-                context.connection.execute("insert into bills values (?)", (message.id,))
-        """)
-    )
-    return Shop(tmp_path)
+    return billing_shop(tmp_path, monkeypatch)
 
 
 def test_from_the_topology_to_the_effect(shop: Shop, jetstream: Ground) -> None:

@@ -121,6 +121,22 @@ def test_a_client_library_that_is_missing_is_named(monkeypatch: pytest.MonkeyPat
     )
 
 
+def test_a_client_library_that_does_not_fit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A driver that replaces a part of its client must not start with one that has no such part."""
+    for name in [name for name in sys.modules if name.startswith("postroom.brokers.nats")]:
+        monkeypatch.delitem(sys.modules, name)
+    monkeypatch.delattr("nats.aio.client.Client._process_msg")
+
+    with pytest.raises(SettingsError) as caught:
+        open_broker("nats://host")
+
+    assert caught.value.reason == (
+        "broker: the installed client library does not fit: "
+        "this version of nats-py has no _process_msg: "
+        "install the extra `nats` of postroom, which brings a version that does"
+    )
+
+
 @pytest.mark.parametrize(
     "url",
     [

@@ -10,7 +10,7 @@ from postroom.broker import APPLY
 from postroom.brokers.nats.connection import Connection, NobodyAnswers
 from postroom.brokers.nats.mapping import Packed
 from postroom.brokers.nats.refusals import Answers
-from postroom.errors import BrokerUnavailable, SettingsError, printable
+from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing, printable
 
 NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
 DIFFERENT = 10058
@@ -71,7 +71,7 @@ class Api:
         try:
             arrived = await self.connection.deliver(message, self._timeout)
         except NobodyAnswers as error:
-            raise BrokerUnavailable(f"no stream takes {message.subject!r}; {APPLY}") from error
+            raise TopologyMissing(f"no stream takes {message.subject!r}; {APPLY}") from error
         refusal = Answers(stream).read(arrived, message.subject)
         if refusal is not None:
             raise BrokerUnavailable(refusal.reason) from refusal

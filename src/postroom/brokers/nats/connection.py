@@ -15,7 +15,7 @@ from postroom._clock import LONGEST_PATIENCE, check_span
 from postroom._redact import redacted
 from postroom.brokers.nats.address import Address
 from postroom.brokers.nats.mapping import Packed, is_subject
-from postroom.brokers.nats.wire import Arrived, RawClient, Wire
+from postroom.brokers.nats.wire import NO_TLS, Arrived, RawClient, Wire
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable, printable
 
@@ -312,4 +312,6 @@ def _told(error: BaseException | None) -> str:
     """Return what an error of the client says, without what it adds to each, and no secret."""
     if error is None or isinstance(error, errors.UnexpectedEOF):
         return "the server has ended it"
+    if isinstance(error, errors.SecureConnWantedError):  # raised from nats-py 2.17 on
+        return NO_TLS
     return redacted(printable(str(error).removeprefix("nats: ") or type(error).__name__))

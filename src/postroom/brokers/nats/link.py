@@ -9,7 +9,7 @@ from postroom.brokers.nats.api import Api
 from postroom.brokers.nats.connection import Connection, Options, open_connection
 from postroom.brokers.nats.publishing import Publishing
 from postroom.brokers.nats.refusals import Answers
-from postroom.errors import BrokerUnavailable
+from postroom.errors import TopologyMissing
 
 
 class Link(OnDemand[Connection]):
@@ -68,8 +68,8 @@ class PublishingLink(Link):
         await self.look(await self.api())
 
     async def look(self, api: Api) -> list[str]:
-        """Return the subjects of the stream. Raises BrokerUnavailable where it is missing."""
+        """Return the subjects of the stream. Raises TopologyMissing where there is none."""
         found = await api.stream(self._stream)
         if found is None:
-            raise BrokerUnavailable(f"the stream {self._stream!r} does not exist; {APPLY}")
+            raise TopologyMissing(f"the stream {self._stream!r} does not exist; {APPLY}")
         return list(found["config"].get("subjects") or [])

@@ -16,7 +16,7 @@ from postroom.brokers.nats.mapping import Packed
 from postroom.brokers.nats.pulling import Pulls
 from postroom.brokers.nats.topology import Names, check_consumer
 from postroom.brokers.nats.wire import Arrived
-from postroom.errors import BrokerUnavailable, DeliveryLost
+from postroom.errors import BrokerUnavailable, DeliveryLost, TopologyMissing
 
 _PATIENCE = 5.0
 _SECOND = 1_000_000_000
@@ -58,13 +58,13 @@ class Subscription:
         name = self._names.consumer(self._group)
         found = await api.consumer(self._names.stream, name)
         if found is None:
-            raise BrokerUnavailable(
+            raise TopologyMissing(
                 f"stream {self._names.stream!r} has no consumer {name!r}; {APPLY}"
             )
         check_consumer(found["config"])
         for stream in (self._names.dead, self._names.tries):
             if await api.stream(stream) is None:
-                raise BrokerUnavailable(f"the stream {stream!r} does not exist; {APPLY}")
+                raise TopologyMissing(f"the stream {stream!r} does not exist; {APPLY}")
         self.patience = found["config"]["ack_wait"] / _SECOND
         self._pulls = Pulls(
             api.connection,

@@ -17,6 +17,9 @@ from nats.aio.client import Client
 from nats.aio.transport import Transport
 
 _PERMISSIONS = "permissions violation"
+NO_TLS = "the server offers no TLS, and the address asks for it"
+_INNER = ("_transport", "_process_msg", "_process_err")
+"""What `RawClient` puts something of its own in the place of."""
 
 
 class Arrived(NamedTuple):  # made for every message, in a third of a dataclass's time
@@ -49,6 +52,7 @@ class Wire(Transport):
 
     async def connect(self, uri: ParseResult, buffer_size: int, connect_timeout: float) -> None:
         """Connect to a server."""
+        self._encrypted = False
         async with asyncio.timeout(connect_timeout):
             self._streams = await asyncio.open_connection(uri.hostname, uri.port, limit=buffer_size)
 
@@ -69,7 +73,7 @@ class Wire(Transport):
     def write(self, payload: bytes) -> None:
         """Send bytes. Raises before a password goes over a wire that should be encrypted."""
         if self._secure and not self._encrypted:
-            raise errors.Error("the server offers no TLS, and the address asks for it")
+            raise errors.Error(NO_TLS)
         self._writer.write(payload)
 
     def writelines(self, payload: list[bytes]) -> None:
@@ -128,6 +132,19 @@ class Wire(Transport):
         return self._streams
 
 
+def check_client(client: object) -> None:
+    """Raise ImportError for a client that has not what `RawClient` replaces.
+
+    It would connect by itself, and the driver would wait for what never comes.
+    """
+    missing = [name for name in _INNER if not hasattr(client, name)]
+    if missing:
+        raise ImportError(f"this version of nats-py has no {', '.join(missing)}", name="nats")
+
+
+check_client(Client())
+
+
 class RawClient(Client):
     """The client of nats-py, whose parser hands on what comes as bytes."""
 
@@ -135,10 +152,18 @@ class RawClient(Client):
         self, wire: Wire, *, arrived: Callable[[int, Arrived], None], said: Callable[[str], None]
     ) -> None:
         """Give messages to `arrived`, by subscription, and the server's errors to `said`."""
-        super().__init__()
-        self._transport = wire
+        self._wire = wire
         self._arrived = arrived
         self._said = said
+        super().__init__()
+
+    @property
+    def _transport(self) -> Wire:
+        return self._wire
+
+    @_transport.setter
+    def _transport(self, other: Transport | None) -> None:
+        """Keep ours: from 2.17 on the client makes one for each attempt to connect."""
 
     async def _process_msg(
         self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes
