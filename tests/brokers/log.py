@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from datetime import timedelta
 from typing import Any
 from uuid import uuid4
@@ -25,6 +25,7 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
+from postroom.broker import Delivery
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.kafka.mapping import REASON, message_of
 from postroom.errors import BrokerError
@@ -34,6 +35,8 @@ from tests import waiting
 TIMEOUT = timedelta(seconds=10)
 SESSION = timedelta(seconds=5)
 """After that a consumer that does not poll is out; a busy machine must not get there."""
+_MOVING = (KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE)
+"""What Kafka answers while a group gets another coordinator, or its first."""
 Client = Callable[..., KafkaBroker]
 KIND = "shop.order-placed"
 
@@ -75,12 +78,27 @@ async def until(seen: Callable[[], bool]) -> None:
 
 def committed(servers: str, group: str, topic: str) -> int | None:
     """Return what the group has committed of the topic's first partition."""
+    return offsets(servers, group, topic, partitions=1)[0]
+
+
+def offsets(servers: str, group: str, topic: str, *, partitions: int) -> list[int | None]:
+    """Return what the group has committed of each partition of the topic."""
+    places = [TopicPartition(topic, number) for number in range(partitions)]
     look = Consumer({"bootstrap.servers": servers, "group.id": group})
+    until = time.monotonic() + 40
     try:
-        [found] = look.committed([TopicPartition(topic, 0)], timeout=10)
+        while True:
+            try:
+                found = look.committed(places, timeout=10)
+            except KafkaException as error:
+                # The library asks the coordinator that it knows, and finds the new one later.
+                if error.args[0].code() not in _MOVING or time.monotonic() > until:
+                    raise
+                time.sleep(0.1)
+            else:
+                return [None if one.offset < 0 else one.offset for one in found]
     finally:
         look.close()
-    return None if found.offset < 0 else found.offset
 
 
 def make_topic(
@@ -159,6 +177,13 @@ def as_message(one: KafkaMessage) -> Message:
     return message_of(one.topic() or "", one.key(), one.value(), headers)
 
 
+async def drain(box: AsyncIterator[Delivery]) -> None:
+    """Take and acknowledge whatever comes, until the subscription ends."""
+    async with asyncio.timeout(30):
+        async for delivery in box:
+            await delivery.ack()
+
+
 def dead_letters(servers: str, topic: str) -> list[tuple[Message, str]]:
     """Return the dead letters in a topic with their reasons."""
     found = []
@@ -193,9 +218,19 @@ def put(
     assert failed == [None]
 
 
-async def gone(servers: str, topic: str) -> None:
-    """Wait until a topic that was deleted cannot be seen any more."""
+async def make_again(servers: str, topic: str, *values: bytes) -> None:
+    """Delete a topic, make another one of that name, and publish these there."""
+    await delete_topic(servers, topic)
+    make_topic(servers, topic)
+    for value in values:
+        put(servers, topic, value)
+
+
+async def delete_topic(servers: str, topic: str) -> None:
+    """Delete a topic, and wait until it cannot be seen any more."""
     admin = AdminClient({"bootstrap.servers": servers})
+    for future in admin.delete_topics([topic]).values():
+        future.result(20)
     async with asyncio.timeout(20):
         while _seen(admin, topic):
             await asyncio.sleep(0.02)

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 from confluent_kafka import Consumer, TopicPartition
-from confluent_kafka.admin import AdminClient
 
 from postroom.broker import Delivery
 from postroom.brokers.kafka import KafkaBroker, listening
@@ -18,8 +17,9 @@ from tests.brokers.log import (
     Client,
     committed,
     dead_letters,
+    drain,
     everything,
-    gone,
+    make_again,
     make_topic,
     message,
     outcome,
@@ -255,10 +255,18 @@ async def test_a_missing_topic_is_said_at_once(broker: KafkaBroker, log: Ground)
             pass
 
 
+async def test_a_group_that_does_not_let_us_in_is_told(broker: KafkaBroker, topic: str) -> None:
+    """The client alone would try for ever, without a word."""
+    broker._session = 0.5  # no server takes that
+
+    with pytest.raises(BrokerUnavailable, match="INVALID_SESSION_TIMEOUT"):
+        async with broker.subscribe([topic], group="billing", prefetch=1) as box:
+            await _next(box)
+
+
 async def test_a_topic_that_is_made_again_is_read_from_its_beginning(
     broker: KafkaBroker, log: Ground, topic: str
 ) -> None:
-    admin = AdminClient({"bootstrap.servers": log.servers})
     await outcome(broker, *(message(f"old-{n}", topic=topic) for n in range(5)))
     names = set[str | None]()
     async with broker.subscribe([topic], group="billing", prefetch=10) as box:
@@ -266,16 +274,34 @@ async def test_a_topic_that_is_made_again_is_read_from_its_beginning(
             delivery = await _next(box)
             names.add(delivery.native_id)
             await delivery.ack()
-        for future in admin.delete_topics([topic]).values():
-            future.result(20)
-        await gone(log.servers, topic)
-        make_topic(log.servers, topic)
-        put(log.servers, topic, b"new")
+        await make_again(log.servers, topic, b"new")
+        with pytest.raises(BrokerUnavailable):
+            await drain(box)
 
-        async with asyncio.timeout(40):
-            new = await anext(box)
+    async with broker.subscribe([topic], group="billing", prefetch=10) as box:
+        new = await _next(box)
         assert new.message.payload == b"new"
         assert new.native_id not in names
+
+
+async def test_who_stops_after_its_topic_was_made_again_hides_nothing_of_the_new_one(
+    broker: KafkaBroker, log: Ground, topic: str
+) -> None:
+    """Its last commit is of the old topic, and Kafka takes it for the new one."""
+    await outcome(broker, *(message(f"old-{n}", topic=topic) for n in range(3)))
+    async with broker.subscribe([topic], group="billing", prefetch=10) as box:
+        for _ in range(3):
+            await (await _next(box)).ack()
+        await until(lambda: _committed(log, topic) == 3)
+        await make_again(log.servers, topic)
+        await until(lambda: _committed(log, topic) is None)
+    assert _committed(log, topic) == 3
+    values = [b"%d" % number for number in range(5)]
+    for value in values:
+        put(log.servers, topic, value)
+
+    async with broker.subscribe([topic], group="billing", prefetch=10) as box:
+        assert [(await _next(box)).message.payload for _ in values] == values
 
 
 async def test_a_group_that_somebody_else_moved_is_followed(

@@ -15,7 +15,18 @@ import pytest
 from postroom.broker import Delivery
 from postroom.brokers.kafka import KafkaBroker
 from postroom.errors import BrokerUnavailable, DeliveryLost, OutcomeUnknown
-from tests.brokers.log import SESSION, committed, ids, kinds, make_topic, message, outcome, until
+from tests.brokers.log import (
+    SESSION,
+    committed,
+    drain,
+    ids,
+    kinds,
+    make_again,
+    make_topic,
+    message,
+    outcome,
+    until,
+)
 from tests.kafka import OwnKafka
 
 pytestmark = [pytest.mark.crash, pytest.mark.timeout(120)]
@@ -124,6 +135,27 @@ async def test_who_is_cut_off_commits_nothing_over_the_new_owner(
                 await until(lambda: committed(own_kafka.servers, "cut", topic) == 4)
     finally:
         await other.close()
+
+
+async def test_who_was_cut_off_while_its_topic_was_made_again_begins_anew(
+    own_kafka: OwnKafka, broker: KafkaBroker, topic: str, wire: Callable[[], None]
+) -> None:
+    """The new topic has outgrown the old offset, where the client simply goes on."""
+    await outcome(broker, *(message(f"old-{n}", topic=topic) for n in range(3)))
+    async with broker.subscribe([topic], group="anew", prefetch=10) as box:
+        for _ in range(3):
+            await (await _next(box)).ack()
+        await until(lambda: committed(own_kafka.servers, "anew", topic) == 3)
+        wire()
+        values = [b"%d" % number for number in range(6)]
+        await make_again(own_kafka.servers, topic, *values)
+        own_kafka.proxy.restore()
+
+        with pytest.raises(BrokerUnavailable, match="made again"):
+            await drain(box)
+
+    async with broker.subscribe([topic], group="anew", prefetch=10) as box:
+        assert [(await _next(box)).message.payload for _ in values] == values
 
 
 async def test_a_publisher_that_hung_sends_nothing_late(own_kafka: OwnKafka) -> None:

@@ -22,8 +22,8 @@ from postroom.lab.servers.proxy import Proxy
 from tests.brokers.log import (
     KIND,
     Client,
+    delete_topic,
     everything,
-    gone,
     ids,
     kinds,
     make_topic,
@@ -75,16 +75,18 @@ async def test_no_topic_is_made_by_a_publish(broker: KafkaBroker, log: Ground) -
     assert kinds(await outcome(broker, message("a", topic=missing))) == [RefusedForNow]
 
 
+@pytest.mark.parametrize(("seconds", "calls"), [(10, 1), (1, 2)])
 async def test_a_deleted_topic_is_refused_and_used_again_once_it_is_back(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Ground, topic: str, seconds: int, calls: int
 ) -> None:
+    """Where the time is too short to see that it is gone, the next call asks."""
     assert await outcome(broker, message("a", topic=topic)) == [None]
-    admin = AdminClient({"bootstrap.servers": log.servers})
-    for future in admin.delete_topics([topic]).values():
-        future.result(20)
-    await gone(log.servers, topic)
+    await delete_topic(log.servers, topic)
 
-    results = await outcome(broker, message("b", topic=topic))
+    for _ in range(calls):
+        results = await outcome(
+            broker, message("b", topic=topic), timeout=timedelta(seconds=seconds)
+        )
 
     assert kinds(results) == [RefusedForNow]
     make_topic(log.servers, topic)

@@ -20,11 +20,20 @@ from confluent_kafka.admin import (
     ResourceType,
 )
 
-from postroom.broker import Delivery
 from postroom.brokers.kafka import KafkaBroker
 from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
 from postroom.lab.servers.kafka import KafkaServer, any_server
-from tests.brokers.log import SESSION, committed, ids, kinds, make_topic, message, outcome, until
+from tests.brokers.log import (
+    SESSION,
+    committed,
+    drain,
+    ids,
+    kinds,
+    make_topic,
+    message,
+    outcome,
+    until,
+)
 from tests.kafka import OwnKafka
 
 pytestmark = [pytest.mark.crash, pytest.mark.timeout(120)]
@@ -105,7 +114,7 @@ async def test_a_killed_server_ends_the_subscription_and_nothing_is_lost(
         begun = time.monotonic()
 
         with pytest.raises(BrokerUnavailable):
-            await _drain(box)
+            await drain(box)
     assert time.monotonic() - begun < 20
 
     await asyncio.to_thread(own_kafka.server.start)
@@ -126,7 +135,7 @@ async def test_a_consumer_does_not_wait_for_a_server_that_is_gone(
             await (await anext(box)).ack()
         killing = asyncio.ensure_future(asyncio.to_thread(own_kafka.server.kill))
         with pytest.raises(BrokerUnavailable):
-            await _drain(box)
+            await drain(box)
         begun = time.monotonic()
     took = time.monotonic() - begun
 
@@ -147,7 +156,7 @@ async def test_a_consumer_does_not_believe_what_another_client_says(
     async with broker.subscribe([topic], group="billing", prefetch=10) as box:
         await asyncio.to_thread(own_kafka.server.kill)
         with pytest.raises(BrokerUnavailable, match="not come back"):
-            await _drain(box)
+            await drain(box)
     await asyncio.to_thread(own_kafka.server.start)
 
 
@@ -340,9 +349,3 @@ async def test_tls_is_used_and_a_stranger_is_not_believed(own_kafka: OwnKafka, t
 
     assert kinds(results) == [None, BrokerUnavailable, None]
     assert "certificate" in str(results[1])
-
-
-async def _drain(box: AsyncIterator[Delivery]) -> None:
-    async with asyncio.timeout(30):
-        async for delivery in box:
-            await delivery.ack()

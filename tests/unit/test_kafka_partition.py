@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom.brokers.kafka.partition import Partition, Received, note, noted
+from postroom.brokers.kafka.partition import Partition, Received, note, noted, outlived
 from postroom.message import Message
 
 
@@ -108,7 +108,15 @@ def test_offsets_that_begin_anew_are_taken() -> None:
 
 
 def test_the_note_beside_an_offset() -> None:
-    assert noted(note(7), 5, prefetch=10) == 7
-    assert noted(note(3), 5, prefetch=10) == 5
+    assert noted(note(7, "id"), 5, prefetch=10) == 7
+    assert noted(note(3, ""), 5, prefetch=10) == 5
+    assert noted("postroom:1:7", 5, prefetch=10) == 7
     for foreign in (None, "", "somebody's", "postroom:1:x"):
         assert noted(foreign, 5, prefetch=10) == 15
+
+
+def test_an_offset_outlives_its_topic_only_where_both_ids_are_known() -> None:
+    assert outlived(note(7, "old"), "new")
+    for text in (note(7, "new"), note(7, ""), "postroom:1:7", "somebody's", None):
+        assert not outlived(text, "new")
+    assert not outlived(note(7, "old"), "")

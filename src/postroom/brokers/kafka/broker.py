@@ -15,11 +15,13 @@ from postroom.brokers.kafka.mapping import Record, dead_letter
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.producing import Deadline, Producing
 from postroom.brokers.kafka.subscription import Subscription
-from postroom.brokers.kafka.topics import Topics
+from postroom.brokers.kafka.topics import Topic, Topics
 from postroom.errors import BrokerError, BrokerUnavailable, SettingsError
 from postroom.message import Message
 
 _BURYING = 10.0
+_LOOK = 5.0
+"""Seconds between two looks whether the topics of a subscription are still the same."""
 
 
 class KafkaBroker:
@@ -188,6 +190,10 @@ class KafkaBroker:
         """Return the longest retention of these topics; None where one keeps everything."""
         return await self._known().kept_for(topics, self._patience)
 
+    async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
+        """Return those of these topics whose `cleanup.policy` has `compact` in it."""
+        return await self._known().compacted(topics, self._patience)
+
     async def _declared(self, topics: set[str]) -> None:
         if missing := topics - self._made:
             await self._make({}, missing)
@@ -208,28 +214,51 @@ class KafkaBroker:
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
         if self._declare:
             await self._make({group: topics}, ())
-        await self._check(topics)
+        ids = await self._ids(topics)
         subscription = Subscription(
             self._consumer_config(group, prefetch),
-            topics,
+            ids,
             prefetch=prefetch,
             patience=self._session,
             bury=lambda partition, record, reason: self._bury(group, partition, record, reason),
             probe=self.ping,
         )
         self._subscriptions.add(subscription)
+        watching = asyncio.create_task(self._watch(subscription, ids))
         try:
             await subscription.join()
             yield subscription
         finally:
+            watching.cancel()
             self._subscriptions.discard(subscription)
             await subscription.leave()
 
-    async def _check(self, topics: Sequence[str]) -> None:
-        """Raise BrokerUnavailable where a topic is missing: it would never come by itself."""
-        for answer in (await self._known().look(topics, self._patience, to_read=True)).values():
+    async def _ids(self, topics: Sequence[str]) -> dict[str, str]:
+        """Return the ids of these topics.
+
+        Raises BrokerUnavailable where one is missing: it would never come by itself.
+        """
+        ids = {}
+        found = await self._known().look(topics, self._patience, to_read=True)
+        for name, answer in found.items():
             if isinstance(answer, BrokerError):
                 raise BrokerUnavailable(answer.reason)
+            ids[name] = answer.id
+        return ids
+
+    async def _watch(self, subscription: Subscription, ids: Mapping[str, str]) -> None:
+        """End a subscription of which a topic was made again: its offsets mean nothing there.
+
+        The client goes on at the old offset where the new topic has as many records already.
+        """
+        while True:
+            await asyncio.sleep(_LOOK)
+            with suppress(BrokerUnavailable):  # whether anybody answers, the subscription asks
+                found = await self._known().look(ids, self._patience, to_read=True)
+                for name, topic in found.items():
+                    if isinstance(topic, Topic) and topic.id not in {ids[name], ""}:
+                        subscription.fail(f"the topic {name} was deleted and made again")
+                        return
 
     def _consumer_config(self, group: str, prefetch: int) -> dict[str, Any]:
         session = int(self._session * 1000)

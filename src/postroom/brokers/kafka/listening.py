@@ -2,11 +2,12 @@
 
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
 from confluent_kafka import (
+    OFFSET_BEGINNING,
     OFFSET_INVALID,
     Consumer,
     KafkaError,
@@ -16,8 +17,15 @@ from confluent_kafka import (
 from confluent_kafka import Message as KafkaMessage
 
 from postroom.brokers.kafka import codes
-from postroom.brokers.kafka.mapping import Headers, message_of
-from postroom.brokers.kafka.partition import Partition, Received, note, noted, told_reserve
+from postroom.brokers.kafka.mapping import headers_of, message_of
+from postroom.brokers.kafka.partition import (
+    Partition,
+    Received,
+    note,
+    noted,
+    outlived,
+    told_reserve,
+)
 from postroom.brokers.kafka.wire import Wire, error_of, told
 
 _TICK = 0.05
@@ -37,18 +45,8 @@ _MANY_BYTES = 16_777_216
 """Of a partition, in our hands; more are not taken from Kafka."""
 Place = tuple[str, int]
 
-_OVER = frozenset(
-    {
-        KafkaError.UNKNOWN_TOPIC_OR_PART,
-        codes.UNKNOWN_TOPIC,
-        codes.UNKNOWN_PARTITION,
-        KafkaError.TOPIC_AUTHORIZATION_FAILED,
-        KafkaError.GROUP_AUTHORIZATION_FAILED,
-        KafkaError.INCONSISTENT_GROUP_PROTOCOL,
-        codes.FATAL,
-    }
-)
-"""The subscription cannot go on."""
+_OVER = frozenset({codes.UNKNOWN_TOPIC, codes.UNKNOWN_PARTITION, codes.FATAL})
+"""The client's own errors with which the subscription cannot go on."""
 
 
 class Hearing:
@@ -81,13 +79,16 @@ class Listener:
     def __init__(
         self,
         config: Mapping[str, Any],
-        topics: Sequence[str],
+        topics: Mapping[str, str],
         hearing: Hearing,
         *,
         prefetch: int,
         patience: float,
     ) -> None:
-        """Receive as that configuration says; after `patience` without a poll we are out."""
+        """Receive these topics, given with their ids, as that configuration says.
+
+        After `patience` without a poll we are out.
+        """
         self.lock = threading.Condition()
         """Guards the partitions; notified when a delivery has its answer."""
         self.partitions: dict[Place, Partition] = {}
@@ -95,7 +96,7 @@ class Listener:
         """When the thread was last alive."""
         self._wire = Wire()
         self._config = {**config, "error_cb": self._heard, "on_commit": self._committed}
-        self._topics = list(topics)
+        self._topics = topics
         self._hearing = hearing
         self._prefetch = prefetch
         self._ahead = max(2 * prefetch, 200)
@@ -141,7 +142,7 @@ class Listener:
         try:
             consumer = Consumer(self._config)
             consumer.subscribe(
-                self._topics,
+                list(self._topics),
                 on_assign=self._on_assign,
                 on_revoke=self._on_revoke,
                 on_lost=self._on_lost,
@@ -175,7 +176,7 @@ class Listener:
     def _ask(self, consumer: Consumer) -> None:
         self._down_at = None
         try:
-            consumer.list_topics(self._topics[0], timeout=1)
+            consumer.list_topics(next(iter(self._topics)), timeout=1)
         except KafkaException as error:
             self._hearing.failed(f"it has not come back for this client ({told(error_of(error))})")
 
@@ -185,7 +186,9 @@ class Listener:
             error = message.error()
             if error is None:
                 records.append(_received(message))
-            elif error.code() in _OVER or error.fatal():
+            elif error.code() > 0 or error.code() in _OVER or error.fatal():
+                # Above 0 is what Kafka answered: the client tells it where trying again is no use,
+                # and tries again all the same.
                 self._hearing.failed(told(error))
         with self.lock:
             for place, record in records:
@@ -215,7 +218,7 @@ class Listener:
         self._asked, self._asked_at = True, now
         self._next_commit = now + _BETWEEN_COMMITS
         try:
-            consumer.commit(offsets=_offsets(asked), asynchronous=True)
+            consumer.commit(offsets=self._offsets(asked), asynchronous=True)
         except KafkaException:
             self._asked = False
 
@@ -246,7 +249,13 @@ class Listener:
             }
         if asked:
             with suppress(KafkaException):  # what is not committed comes again
-                consumer.commit(offsets=_offsets(asked), asynchronous=False)
+                consumer.commit(offsets=self._offsets(asked), asynchronous=False)
+
+    def _offsets(self, asked: Mapping[Place, tuple[int, int]]) -> list[TopicPartition]:
+        return [
+            TopicPartition(topic, number, position, metadata=note(reserve, self._topics[topic]))
+            for (topic, number), (position, reserve) in asked.items()
+        ]
 
     # Rebalances
 
@@ -263,7 +272,11 @@ class Listener:
             return
         with self.lock:
             for one in known:
-                start = None if one.offset == OFFSET_INVALID else one.offset
+                # Kafka drops the offsets of a deleted topic. A consumer that was stopping, or did
+                # not know yet, may have written them back for the next topic of that name.
+                if one.offset == OFFSET_INVALID or outlived(one.metadata, self._topics[one.topic]):
+                    one.offset = OFFSET_BEGINNING
+                start = None if one.offset == OFFSET_BEGINNING else one.offset
                 self.partitions[one.topic, one.partition] = Partition(
                     topic=one.topic,
                     number=one.partition,
@@ -349,7 +362,7 @@ class Listener:
 
 def _received(message: KafkaMessage) -> tuple[Place, Received]:
     topic = message.topic() or ""
-    key, value, headers = message.key(), message.value(), _headers(message)
+    key, value, headers = message.key(), message.value(), headers_of(message.headers)
     offset = message.offset()
     record = Received(
         offset=-1 if offset is None else offset,
@@ -360,26 +373,6 @@ def _received(message: KafkaMessage) -> tuple[Place, Received]:
         stamp=message.timestamp()[1],
     )
     return (topic, message.partition() or 0), record
-
-
-def _headers(message: KafkaMessage) -> Headers:
-    """Return the headers; none where the library cannot read them."""
-    found: Callable[[], Any] = message.headers
-    try:
-        return [(str(name), _bytes(value)) for name, value in found() or ()]
-    except (UnicodeDecodeError, SystemError, TypeError, ValueError):
-        return []
-
-
-def _bytes(value: object) -> bytes | None:
-    return value if isinstance(value, bytes) or value is None else str(value).encode()
-
-
-def _offsets(asked: Mapping[Place, tuple[int, int]]) -> list[TopicPartition]:
-    return [
-        TopicPartition(topic, number, position, metadata=note(reserve))
-        for (topic, number), (position, reserve) in asked.items()
-    ]
 
 
 def _places(partitions: Iterable[TopicPartition]) -> list[Place]:

@@ -1,9 +1,9 @@
 """Messages as Kafka records, and back."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from functools import lru_cache
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from postroom._clock import nearest_moment, to_micros
 from postroom.cloudevents import SPECVERSION, Binding
@@ -170,6 +170,14 @@ def message_of(
 _SPECVERSION = _EVENTS.sent(SPECVERSION)
 
 
+def headers_of(read: Callable[[], Any]) -> Headers:
+    """Return what the library reads as a record's headers; none where it cannot."""
+    try:
+        return [(str(name), _bytes(value)) for name, value in read() or ()]
+    except (UnicodeDecodeError, SystemError, TypeError, ValueError):
+        return []
+
+
 def dead_letter(
     record: Record,
     *,
@@ -204,6 +212,10 @@ def _user_headers(found: Mapping[str, bytes]) -> Mapping[str, str]:
         _EVENTS.received(name) or name.removeprefix(_ESCAPE): _readable(data)
         for name, data in found.items()
     }
+
+
+def _bytes(value: object) -> bytes | None:
+    return value if isinstance(value, bytes) or value is None else str(value).encode()
 
 
 def _readable(data: bytes) -> str:

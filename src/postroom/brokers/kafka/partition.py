@@ -1,13 +1,15 @@
 """What is known of one partition while it is ours: received, out, held back, done."""
 
 import heapq
+import re
 from collections import OrderedDict
 from dataclasses import dataclass, field
 
 from postroom.brokers.kafka.mapping import Headers
 from postroom.message import Message
 
-_PREFIX = "postroom:1:"
+_NOTE = re.compile(r"postroom:(?:1|2:(?P<topic>[^:]*)):(?P<reserve>\d+)")
+"""The first form had no topic."""
 
 
 @dataclass(slots=True)
@@ -207,9 +209,9 @@ class Partition:
             heapq.heappush(self._free, record.offset)
 
 
-def note(reserve: int) -> str:
+def note(reserve: int, topic_id: str) -> str:
     """Return the text that goes with a committed offset."""
-    return f"{_PREFIX}{reserve}"
+    return f"postroom:2:{topic_id}:{reserve}"
 
 
 def noted(text: str | None, committed: int, prefetch: int) -> int:
@@ -223,9 +225,11 @@ def noted(text: str | None, committed: int, prefetch: int) -> int:
 
 def told_reserve(text: str | None) -> int | None:
     """Return what such a text says; None for one that is not ours."""
-    if text is None or not text.startswith(_PREFIX):
-        return None
-    try:
-        return int(text.removeprefix(_PREFIX))
-    except ValueError:
-        return None
+    found = _NOTE.fullmatch(text or "")
+    return None if found is None else int(found["reserve"])
+
+
+def outlived(text: str | None, topic_id: str) -> bool:
+    """Say whether such a text is of an earlier topic, and this one only has its name."""
+    found = _NOTE.fullmatch(text or "")
+    return found is not None and bool(found["topic"] and topic_id) and found["topic"] != topic_id

@@ -123,7 +123,12 @@ class Producing:
         answers.blocked.clear()
         if not todo:
             return answers.found
-        return await self._answered(todo, answers, deadline, min(limits.values()))
+        found = await self._answered(todo, answers, deadline, min(limits.values()))
+        for item in todo:
+            if isinstance(found[item.place], OutcomeUnknown):
+                # It may be gone, and the library waits for it to come back.
+                self._topics.forget(item.record.topic)
+        return found
 
     async def _answered(
         self, todo: Sequence[_Item], answers: "_Answers", deadline: Deadline, batch_bytes: int

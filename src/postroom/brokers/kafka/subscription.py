@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
 from typing import Any, Self
 
@@ -28,14 +28,14 @@ class Subscription(Hearing):
     def __init__(
         self,
         config: Mapping[str, Any],
-        topics: Sequence[str],
+        topics: Mapping[str, str],
         *,
         prefetch: int,
         patience: float,
         bury: Bury,
         probe: Probe,
     ) -> None:
-        """Receive as that configuration says.
+        """Receive these topics, given with their ids, as that configuration says.
 
         `bury` keeps a dead letter, `probe` tells whether a broker can be reached; both raise
         BrokerUnavailable.

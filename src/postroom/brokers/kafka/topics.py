@@ -4,12 +4,11 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeVar
 
-from confluent_kafka import KafkaError, KafkaException, TopicCollection
+from confluent_kafka import KafkaError, KafkaException, TopicCollection, Uuid
 from confluent_kafka.admin import (
     AclOperation,
     AdminClient,
@@ -36,15 +35,18 @@ _DEAF = 3.0
 Where no broker was ready for a moment, as after a restart, librdkafka may forget them all and
 never ask its first address again (its issue 5301).
 """
+_NO_ID = str(Uuid(0, 0))
 _MISSING = frozenset({KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.TOPIC_EXCEPTION})
 _FORBIDDEN = frozenset({KafkaError.TOPIC_AUTHORIZATION_FAILED})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Topic:
-    """What is known of a topic that we may write to."""
+    """What is known of a topic that we may use."""
 
     name: str
+    id: str
+    """Another one than that of an earlier topic of this name; empty where the broker has none."""
     partitions: int
     limit: int | None
     """The largest batch that it takes, in bytes; None where we may not ask."""
@@ -122,10 +124,17 @@ class Topics:
     async def kept_for(self, names: Iterable[str], timeout: float) -> timedelta | None:
         """Return the longest time for which one of them keeps messages; None without a limit."""
         until = time.monotonic() + timeout
-        found = await self._numbers(self._hearing(), names, "retention.ms", until)
-        if not found or min(found.values()) < 0:
+        found = await self._settings(self._hearing(), names, "retention.ms", until)
+        times = [int(value) for value in found.values()]
+        if not times or min(times) < 0:
             return None
-        return timedelta(milliseconds=max(found.values()))
+        return timedelta(milliseconds=max(times))
+
+    async def compacted(self, names: Iterable[str], timeout: float) -> list[str]:
+        """Return those that are compacted, as far as we may ask."""
+        until = time.monotonic() + timeout
+        found = await self._settings(self._hearing(), names, "cleanup.policy", until)
+        return sorted(name for name, value in found.items() if "compact" in value)
 
     def forget(self, name: str) -> None:
         """Ask again the next time."""
@@ -176,7 +185,7 @@ class Topics:
                 raise client.wire.unavailable(self._place, f"does not answer ({told(error)})")
         limits = {}
         if there and not to_read:
-            limits = await self._numbers(client, there, _LARGEST, until)
+            limits = await self._settings(client, there, _LARGEST, until)
         needed = AclOperation.READ if to_read else AclOperation.WRITE
         for name, description in there.items():
             operations = description.authorized_operations
@@ -186,17 +195,18 @@ class Topics:
                 continue
             found[name] = Topic(
                 name=name,
+                id=str(description.topic_id).replace(_NO_ID, ""),
                 partitions=len(description.partitions),
-                limit=limits.get(name),
+                limit=int(limits[name]) if name in limits else None,
                 until=time.monotonic() + _FRESH,
             )
         if not to_read:
             self._known |= {name: one for name, one in found.items() if isinstance(one, Topic)}
         return found
 
-    async def _numbers(
+    async def _settings(
         self, client: _Client, names: Iterable[str], setting: str, until: float
-    ) -> dict[str, int]:
+    ) -> dict[str, str]:
         """Return a setting of topics by name; nothing of those of which we may not ask."""
         resources = [ConfigResource(ResourceType.TOPIC, name) for name in names]
         futures: dict[ConfigResource, Future[Any]] = await self._begun(
@@ -207,8 +217,9 @@ class Topics:
         found = {}
         for resource, future in futures.items():
             if await self._ended(client, future, until - time.monotonic()) is None:
-                with suppress(KeyError, TypeError, ValueError):
-                    found[str(resource.name)] = int(future.result()[setting].value)
+                entry = future.result().get(setting)
+                if entry is not None and entry.value:
+                    found[str(resource.name)] = str(entry.value)
         return found
 
     def _hearing(self) -> _Client:
