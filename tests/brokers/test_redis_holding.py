@@ -162,7 +162,13 @@ async def test_names_of_consumers_do_not_pile_up_and_take_nothing_with_them(
         await ask(redis_url, "XGROUP", "CREATECONSUMER", stream, "billing", name)
     await ask(redis_url, "XREADGROUP", "GROUP", "billing", "busy", "STREAMS", stream, ">")
     member = Member(
-        broker._in, broker._names, group="billing", name="me", lease=LEASE.seconds, delete=False
+        broker._in,
+        broker._names,
+        broker._roster,
+        group="billing",
+        name="me",
+        lease=LEASE.seconds,
+        delete=False,
     )
 
     await member.tidy(TOPIC, 3600)

@@ -10,6 +10,7 @@ import pytest
 from postroom.brokers.redis import RedisBroker
 from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.lab.servers.proxy import Proxy
+from postroom.lab.servers.redis import RedisServer
 from postroom.testing.conformance.broker_stage import drain
 from tests.brokers.streams import (
     SOON,
@@ -105,6 +106,15 @@ async def test_a_group_that_is_gone_is_told_and_made_again(
         assert names[-1] == "b"
 
 
+async def come_back_empty(server: RedisServer, broker: RedisBroker) -> None:
+    """Let the server lose its data while nobody listens, and a consumer find out."""
+    server.stop()
+    server.start()
+    with pytest.raises(BrokerUnavailable, match="made again"):
+        async with billing(broker):
+            pass
+
+
 async def test_a_group_that_went_while_nobody_listened_is_told_and_made_again(
     client: Client, serve: Serve
 ) -> None:
@@ -113,15 +123,59 @@ async def test_a_group_that_went_while_nobody_listened_is_told_and_made_again(
     broker = await prepared(client, server.url)
     async with billing(broker):
         pass
-    server.stop()
-    server.start()
 
-    with pytest.raises(BrokerUnavailable, match="made again"):
-        async with billing(broker):
-            pass
+    await come_back_empty(server, broker)
+
     async with billing(broker) as box:
         assert await outcome(broker, message("a")) == [None]
         assert await drain(box, 1) == ["a"]
+
+
+@pytest.mark.parametrize("listening", [True, False])
+async def test_a_group_that_is_away_misses_nothing_after_a_loss(
+    client: Client, serve: Serve, listening: bool
+) -> None:
+    """Who is there makes its group again, and must not delete what it alone has handled."""
+    server = serve()
+    broker = await prepared(client, server.url, delete_acked=True)
+    await broker.apply_topology({"shipping": [TOPIC]})
+    async with billing(broker) as box:
+        if listening:
+            await ask(server.url, "FLUSHALL")
+            with pytest.raises(BrokerUnavailable, match="made again"):
+                await receive(box)
+    if not listening:
+        await come_back_empty(server, broker)
+
+    async with billing(broker) as box:
+        assert await outcome(broker, *map(message, "abc")) == [None] * 3
+        assert await drain(box, 3) == ["a", "b", "c"]
+    later = client(server.url, delete_acked=True)
+    await later.open()
+    async with later.subscribe([TOPIC], group="shipping", prefetch=10) as box:
+        assert await drain(box, 3) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("by", ["us", "another process"])
+async def test_a_group_that_was_dropped_stays_away_after_a_loss(
+    client: Client, serve: Serve, by: str
+) -> None:
+    server = serve()
+    broker, other = await prepared(client, server.url), await prepared(client, server.url)
+    await broker.apply_topology({"shipping": [TOPIC]})
+    async with billing(broker) as box:
+        if by == "us":
+            await broker.drop_group("shipping")
+        else:
+            await other.drop_group("shipping")
+            [subscription] = broker._subscriptions
+            await subscription._live()
+        await ask(server.url, "FLUSHALL")
+        with pytest.raises(BrokerUnavailable, match="made again"):
+            await receive(box)
+
+    async with billing(broker):
+        assert {one.group for one in await broker.queues()} == {"billing"}
 
 
 async def test_without_its_group_a_consumer_is_told_what_to_do(

@@ -5,7 +5,6 @@ import sqlite3
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
-from textwrap import dedent
 
 import pytest
 
@@ -23,7 +22,7 @@ from postroom.store import Query
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sqlite import SqliteStore
 from tests.brokers.streams import TOPIC, ask, forget, message, outcome, payloads
-from tests.programs.shop import Shop
+from tests.programs.shop import Shop, billing_shop
 from tests.waiting import until
 
 SOON = Backoff(initial=timedelta(milliseconds=20), maximum=timedelta(milliseconds=50))
@@ -128,28 +127,7 @@ async def test_a_flush_is_an_event_and_the_consumer_goes_on(
 
 @pytest.fixture
 def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
-    """A shop without any broker of its own."""
-    monkeypatch.chdir(tmp_path)
-    for name in ("POSTROOM_STORE", "POSTROOM_BROKER"):
-        monkeypatch.delenv(name, raising=False)
-    (tmp_path / "postroom.toml").write_text('store = "sqlite:///shop.db"\n')
-    (tmp_path / "billing.py").write_text(
-        dedent("""
-            from postroom import Consumer
-            from postroom.connections import sqlite3_transactions
-            from postroom.stores.sqlite import SqliteStore
-
-            consumer = Consumer(
-                "billing", begin=sqlite3_transactions("shop.db"), store=SqliteStore("shop.db")
-            )
-
-            @consumer.on("shop.order-placed")
-            def bill(message, context):
-                context.connection.execute("create table if not exists bills (id text)")
-                context.connection.execute("insert into bills values (?)", (message.id,))
-        """)
-    )
-    return Shop(tmp_path)
+    return billing_shop(tmp_path, monkeypatch)
 
 
 def test_from_the_topology_to_the_effect(shop: Shop, redis_url: str, prefix: str) -> None:

@@ -18,6 +18,7 @@ from postroom.brokers.redis.keeping import Keeping
 from postroom.brokers.redis.link import Link, Options
 from postroom.brokers.redis.member import GroupGone, Member
 from postroom.brokers.redis.names import Names
+from postroom.brokers.redis.roster import Roster
 from postroom.brokers.redis.sending import Publishing, Sending
 from postroom.brokers.redis.subscription import Subscription
 from postroom.brokers.tls import Tls
@@ -108,6 +109,7 @@ class RedisBroker:
         self._subscriptions: dict[Subscription, str] = {}
         self._joined: set[tuple[str, str]] = set()
         """Groups, with a topic, that we have received from: if one is missing it was deleted."""
+        self._roster = Roster()
 
     def __repr__(self) -> str:
         """Return where it is, without any secret."""
@@ -223,7 +225,9 @@ class RedisBroker:
         for each in {pair for pair in self._joined if pair[0] == group}:
             if topics is None or each[1] in topics:
                 self._joined.discard(each)
-        return await self._keeping().drop(group, topics)
+        done = await self._keeping().drop(group, topics)
+        self._roster.forget(group, topics)
+        return done
 
     @asynccontextmanager
     async def _subscribe(
@@ -264,21 +268,29 @@ class RedisBroker:
         try:
             await member.check(topic)
         except GroupGone as error:
-            if not self._declare and mine not in self._joined:
-                raise member.gone(topic) from error
-            await member.create(topic)
             if mine in self._joined:
+                await member.restore(topic)
                 raise BrokerUnavailable(
                     f"the group {member.group!r} of topic {topic!r} was not there any more "
                     "(deleted, flushed, or a server that does not have it); it was made again, "
                     "and begins with the oldest entry that there is"
                 ) from error
+            if not self._declare:
+                raise member.gone(topic) from error
+            await member.create(topic)
         self._joined.add(mine)
+        await member.look_around(topic)
         await member.register(topic)
 
     def _member(self, link: Link, group: str, name: str) -> Member:
         return Member(
-            link, self._names, group=group, name=name, lease=self._lease, delete=self._delete
+            link,
+            self._names,
+            self._roster,
+            group=group,
+            name=name,
+            lease=self._lease,
+            delete=self._delete,
         )
 
     def _keeping(self) -> Keeping:

@@ -11,9 +11,10 @@ from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.link import Link
 from postroom.brokers.redis.mapping import Fields
 from postroom.brokers.redis.names import Names
+from postroom.brokers.redis.roster import Roster
 from postroom.brokers.redis.scripts import Script
 from postroom.brokers.redis.wire import GONE, Reply, command, says, told
-from postroom.errors import BrokerUnavailable
+from postroom.errors import BrokerUnavailable, TopologyMissing
 
 _UNPACKED = 7000
 """Parts of a command that a script can make."""
@@ -55,13 +56,22 @@ class Member:
     """Speaks for one consumer. Every call raises BrokerUnavailable or GroupGone."""
 
     def __init__(
-        self, link: Link, names: Names, *, group: str, name: str, lease: float, delete: bool
+        self,
+        link: Link,
+        names: Names,
+        roster: Roster,
+        *,
+        group: str,
+        name: str,
+        lease: float,
+        delete: bool,
     ) -> None:
         """Be the consumer of that name; after `lease` seconds of silence others take over."""
         self.group = group
         self.name = name
         self._link = link
         self._names = names
+        self._roster = roster
         self._lease = int(lease * 1000)
         self._delete = "1" if delete else "0"
 
@@ -78,6 +88,24 @@ class Member:
         [reply] = await self._link.run(made)
         if not says(reply, ("BUSYGROUP",)):
             self._checked(reply)
+
+    async def look_around(self, topic: str) -> None:
+        """Remember which groups the topic has."""
+        [reply] = await self._link.run(command("XINFO", "GROUPS", self._names.stream(topic)))
+        if isinstance(reply, ResponseError):
+            return
+        groups = [mapping.named(one)[b"name"] for one in reply]
+        # Where ours is missing the server has lost its data, and what we remember is all there is.
+        if self.group in map(mapping.readable, groups):
+            self._roster.note(topic, groups)
+
+    async def restore(self, topic: str) -> None:
+        """Make the group again, and with it all that the topic had when we last looked."""
+        stream = self._names.stream(topic)
+        reply = await self._link.script(
+            scripts.RESTORE, [stream], self.group, *self._roster.of(topic)
+        )
+        self._checked(reply)
 
     async def register(self, topic: str) -> None:
         """Let people find the topic."""
@@ -189,7 +217,7 @@ class Member:
     def gone(self, topic: str) -> BrokerUnavailable:
         """Return what is said where nothing may be made."""
         stream = self._names.stream(topic).decode()
-        return BrokerUnavailable(f"the stream {stream!r} has no group {self.group!r}; {APPLY}")
+        return TopologyMissing(f"the stream {stream!r} has no group {self.group!r}; {APPLY}")
 
     async def _script(
         self, script: Script, keys: list[bytes], *arguments: str | bytes | int

@@ -247,6 +247,8 @@ class Subscription:
         self._ready = [one for one in self._ready if not one.lost]
         self._out = {one for one in self._out if not one.lost}
         self._lived_at = at
+        for topic in self._topics:
+            await self._member.look_around(topic)
         now = asyncio.get_running_loop().time()
         if now >= self._tidy_at:
             self._tidy_at = now + self._lease * _FORGOTTEN
@@ -328,10 +330,10 @@ class Subscription:
             self.fail(f"receiving failed: {error!r}")
 
     async def _restore(self) -> None:
-        """Make the group again, and tell: what was in it is gone."""
+        """Make the group again, and the others of its streams; tell: what was in it is gone."""
         try:
             for topic in self._topics:
-                await self._member.create(topic)
+                await self._member.restore(topic)
         except (BrokerUnavailable, GroupGone) as error:
             self.fail(str(error))
             return
