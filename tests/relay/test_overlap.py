@@ -74,16 +74,37 @@ def keys_of(messages: Sequence[Message]) -> set[str | None]:
     return {message.key for message in messages}
 
 
+async def keys_of_two_rounds(relay: Relay, broker: Turnstile) -> Sequence[set[str | None]]:
+    """Let two rounds meet at the turnstile, and through it; return the keys of each."""
+    step = asyncio.ensure_future(relay.step())
+    await until(lambda: len(broker.inside) == 2)
+    found = [keys_of(messages) for messages in broker.inside]
+    broker.opened.set()
+    await step
+    return found
+
+
 async def test_two_rounds_are_at_the_broker_and_share_no_key(stage: Stage) -> None:
     stage.commit(*(message for key in range(20) for message in notes(10, f"k{key}")))
     relay = await warmed(stage)
     broker = turnstile_of(stage)
 
-    step = asyncio.ensure_future(relay.step())
-    await until(lambda: len(broker.inside) == 2)
-    first, second = map(keys_of, broker.inside)
-    broker.opened.set()
-    await step
+    first, second = await keys_of_two_rounds(relay, broker)
+
+    assert first
+    assert second
+    assert not first & second
+
+
+async def test_a_backlog_found_after_a_rest_is_shared_at_once(stage: Stage) -> None:
+    """One round would have all lanes in its hands, and no other could begin before it ends."""
+    stage.commit(*(message for key in range(20) for message in notes(10, f"k{key}")))
+    stage.options = replace(stage.options, batch=20)
+    relay = stage.relay()
+    stage.broker = broker = Turnstile(stage)
+    relay._dispatches[0]._flight._carrier = carrier_of(broker, stage.route)
+
+    first, second = await keys_of_two_rounds(relay, broker)
 
     assert first
     assert second

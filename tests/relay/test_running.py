@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import replace
 from datetime import timedelta
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -79,6 +80,35 @@ async def test_run_sends_stops_and_gives_back(stage: Stage) -> None:
     assert not (await stage.store.stats()).relays
 
 
+async def test_a_relay_waits_for_a_locked_database_once_at_its_end(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each wait takes as long as the time-out for the lock."""
+    waits = 0
+
+    async def locked(*_arguments: Any) -> None:
+        nonlocal waits
+        waits += 1
+        raise StoreUnavailable("locked")
+
+    monkeypatch.setattr(stage.store, "give", locked)
+    monkeypatch.setattr(stage.store, "leave", locked)
+    owns, stop = asyncio.Event(), asyncio.Event()
+    relay = Relay(
+        stage.store,
+        stage.broker,
+        observers=[lambda event: owns.set() if isinstance(event, events.LanesTaken) else None],
+    )
+    running = asyncio.ensure_future(relay.run(stop))
+
+    async with asyncio.timeout(10):
+        await owns.wait()
+        stop.set()
+        await running
+
+    assert waits == 1
+
+
 async def test_run_outlives_an_outage_of_the_database(stage: Stage) -> None:
     store = Flaky(stage.store)
     store.away = True
@@ -126,17 +156,20 @@ class Flaky:
         self._store = store
         self.away = False
         self.locked = False
+        self.gone = False
         self.pausing: asyncio.Event | None = None
         self.settling = asyncio.Event()
 
     async def lease(self, *arguments: Any, **named: Any) -> Any:
         """Renew, unless locked."""
-        if self.locked:
+        if self.locked or self.gone:
             raise StoreUnavailable("locked")
         return await self._store.lease(*arguments, **named)
 
     def __getattr__(self, name: str) -> Any:
-        """Pass everything else on."""
+        """Pass everything else on, unless all of it is gone."""
+        if self.gone:
+            raise StoreUnavailable("gone")
         return getattr(self._store, name)
 
     async def settle(self, *arguments: Any, **named: Any) -> Any:
@@ -193,3 +226,53 @@ async def test_a_database_that_can_only_be_read_is_not_back(stage: Stage) -> Non
         await running
 
     assert not [event for event in seen if isinstance(event, events.StoreBack)]
+
+
+async def test_the_pause_grows_once_for_all_that_the_outage_stops(stage: Stage) -> None:
+    """Else the loops of one relay make each other wait for a database that is back."""
+    store = Flaky(stage.store)
+    owns, enough, stop = asyncio.Event(), asyncio.Event(), asyncio.Event()
+    lost: list[tuple[float, timedelta]] = []
+
+    def observe(event: events.Event) -> None:
+        if isinstance(event, events.LanesTaken):
+            owns.set()
+        if isinstance(event, events.StoreLost):
+            lost.append((asyncio.get_running_loop().time(), event.delay))
+        if len(lost) == 5:
+            enough.set()
+
+    probe = Backoff(initial=timedelta(milliseconds=20), jitter=0)
+    options = replace(stage.options, probe=probe, poll=timedelta(milliseconds=1), overlap=4)
+    relay = Relay(store, stage.broker, options=options, observers=[observe])
+    running = asyncio.ensure_future(relay.run(stop))
+
+    async with asyncio.timeout(10):
+        await owns.wait()
+        store.gone = True
+        await enough.wait()
+        stop.set()
+        await running
+
+    for (before, delay), (after, _) in pairwise(lost[:5]):
+        assert after - before >= delay.total_seconds() * 0.9
+
+
+async def test_a_relay_ends_without_waiting_for_the_next_question(stage: Stage) -> None:
+    store = Flaky(stage.store)
+    lost, stop = asyncio.Event(), asyncio.Event()
+    relay = Relay(
+        store,
+        stage.broker,
+        options=replace(
+            stage.options, probe=Backoff(initial=timedelta(hours=1), maximum=timedelta(hours=1))
+        ),
+        observers=[lambda event: lost.set() if isinstance(event, events.StoreLost) else None],
+    )
+    store.gone = True
+    running = asyncio.ensure_future(relay.run(stop))
+
+    async with asyncio.timeout(10):
+        await lost.wait()
+        stop.set()
+        await running

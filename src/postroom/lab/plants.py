@@ -40,7 +40,7 @@ PLANTS: Mapping[str, str] = {
     INBOX_OUTSIDE: "the consumer remembers a message in another transaction than its effect",
     NO_HOLD: "a message is sent although an earlier one of its key waits",
     NO_SAVEPOINT_CHECK: "a message may be put where no transaction holds it",
-    BY_POSITION: "the relay reads on from the last number that it saw",
+    BY_POSITION: "the relay reads on from the last number that was sent",
     NO_CONFIRM: "a message counts as sent once it is written, whatever the broker answers",
     INBOX_MARK_FIRST: "a stored message counts as done before its handler has run",
     INBOX_NO_HOLD: "a stored message takes effect although an earlier one of its key waits",
@@ -68,7 +68,7 @@ def relay_store(brief: Brief) -> Store:
         case "no-hold":
             return cast("Store", _NoHold(store))
         case "by-position":
-            return cast("Store", _ByPosition(store))
+            return cast("Store", _ByPosition(store, shop))
     return store
 
 
@@ -185,15 +185,17 @@ class _NoHold(_Planted):
 class _ByPosition(_Planted):
     """Takes the numbers for the order of the commits: what commits late is never read."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, database: Database) -> None:
         super().__init__(store)
-        self._last: dict[int, int] = {}
+        self._database = database
 
     async def read(self, lanes: Sequence[Lane], **options: Any) -> Sequence[Entry]:
         entries = await self._store.read(lanes, **options)
-        later = [entry for entry in entries if entry.seq > self._last.get(entry.lane, 0)]
-        self._last.update({entry.lane: entry.seq for entry in later})
-        return later
+        last = dict(self._database.read(_LAST_SENT))
+        return [entry for entry in entries if entry.seq > last.get(entry.lane, 0)]
+
+
+_LAST_SENT = "SELECT lane, max(seq) FROM postroom_outbox WHERE state = 'sent' GROUP BY lane"
 
 
 class _Unconfirmed:

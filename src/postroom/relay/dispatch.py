@@ -200,11 +200,15 @@ class Dispatch:
         """Read a share of what no other round has in its hands, or else the rest of it."""
         free = self._hands.free(lanes)
         share = self._hands.share(free, lanes)
+        rested = self._hands.rested
         entries = await self._look(share)
         # Each lane was asked for its share, rounded down: with more behind it a batch is seldom
         # less than half full. Where it is, the next round comes by itself, a little later.
         full = 2 * len(entries) > self._options.batch
-        if entries and self._hands.leaves(share, free, full=full):
+        if rested and full:
+            entries = self._hands.part(entries)
+            self.nudge.set()
+        elif entries and self._hands.leaves(share, free, full=full):
             self.nudge.set()
         if entries or len(share) == len(free):
             return entries

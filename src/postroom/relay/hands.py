@@ -72,6 +72,21 @@ class Hands:
         """Whether a read has left work for one more round; `full` if it brought much."""
         return full if self._by_row else len(share) < len(free)
 
+    @property
+    def rested(self) -> bool:
+        """Whether no lane had any rows when it was read last."""
+        return not self._busy
+
+    def part(self, entries: Sequence[Entry]) -> Sequence[Entry]:
+        """Return what one round takes of a backlog found after a rest, when it read every lane.
+
+        With all of them in its hands no other could begin before it ends.
+        """
+        if self._by_row:
+            return entries
+        mine = set(sorted({entry.lane for entry in entries})[:: self._most])
+        return [entry for entry in entries if entry.lane in mine]
+
     def busy(self, lanes: Sequence[Lane]) -> int:
         """Return how many of these share a batch: those that had rows when they were read last.
 

@@ -36,7 +36,7 @@ class RelayOptions:
     """Unknown outcomes in a row after which a message is sent alone."""
     probe: Backoff = field(
         default_factory=lambda: Backoff(
-            initial=timedelta(milliseconds=200), maximum=timedelta(seconds=10)
+            initial=timedelta(milliseconds=200), factor=1.5, maximum=timedelta(seconds=10)
         )
     )
     """How often a broker or database that cannot be reached is tried."""

@@ -1,4 +1,4 @@
-"""An outage of the broker: how long a route pauses, and when it tries again."""
+"""An outage of the broker or the database: how long the pauses are, and when to try again."""
 
 from datetime import timedelta
 
@@ -19,7 +19,7 @@ class Outage:
 
     @property
     def active(self) -> bool:
-        """Whether the route pauses now."""
+        """Whether there is a pause now."""
         return self._since is not None
 
     @property

@@ -16,6 +16,7 @@ from postroom._tasks import task_group
 from postroom.errors import PostroomError, SettingsError, StoreUnavailable, printable
 from postroom.events import Observer
 from postroom.observers import Observers
+from postroom.relay.absence import Absence
 from postroom.relay.carrier import Carrier, RelayBroker
 from postroom.relay.dispatch import Dispatch
 from postroom.relay.options import RelayOptions
@@ -89,8 +90,9 @@ class Relay:
             for route in (Routes() if routes is None else routes)
             if not route.consumers
         ]
-        self._store_outage = Outage(self._options.probe, self._clock)
-        self._stopping = False
+        outage = Outage(self._options.probe, self._clock)
+        self._absence = Absence(self.name, self._renew, outage, self._observers)
+        self._stopping = asyncio.Event()
         self._someone_idle = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
 
@@ -114,9 +116,10 @@ class Relay:
         cure, such as SchemaMismatch.
         """
         self._loop = asyncio.get_running_loop()
-        self._stopping = False
+        self._stopping = asyncio.Event()
         self._observers.emit(events.RelayStarted(relay=self.name, routes=tuple(self._able())))
         failure: str | None = None
+        unheard = False
         try:
             async with task_group() as group:
                 background = [group.create_task(self._keep()), group.create_task(self._listen())]
@@ -126,9 +129,9 @@ class Relay:
                     for number in range(self._options.overlap)
                 ]
                 await stop.wait()
-                self._stopping = True
+                self._stopping.set()
                 self._nudge()
-                await self._give_idle()
+                unheard = await self._guarded(self._tenure.give_idle) is None
                 if loops:
                     await asyncio.wait(loops)
                 for task in background:
@@ -138,7 +141,7 @@ class Relay:
             raise
         finally:
             self._loop = None
-            await self._leave()
+            await self._leave(silently=unheard)
             self._observers.emit(events.RelayStopped(relay=self.name, error=failure))
 
     async def leave(self) -> None:
@@ -183,7 +186,7 @@ class Relay:
     async def _serve(self, dispatch: Dispatch, number: int) -> None:
         """Do rounds until told to stop; the first loop of a route also looks after its broker."""
         told = looked = -math.inf
-        while not self._stopping:
+        while not self._stopping.is_set():
             now = self._clock.elapsed()
             if number == 0 and now - looked >= self._options.probe.maximum.total_seconds():
                 await dispatch.look()
@@ -192,7 +195,10 @@ class Relay:
                 self._tell_turn(f"{dispatch.route.name}-{number}")
                 told = now
             step = await self._guarded(dispatch.round)
-            if step is not None and step.idle and not self._stopping:
+            if step is None:
+                continue
+            self._absence.passed()
+            if step.idle and not self._stopping.is_set():
                 await self._rest(dispatch)
 
     def _tell_turn(self, loop: str) -> None:
@@ -215,12 +221,12 @@ class Relay:
         while True:
             self._tell_turn("lease")
             if self._tenure.due:
-                taken = await self._guarded(self._tenure.renew)
-                if taken is not None:
-                    self._note_store_back()
-                if taken:
-                    self._nudge()
+                await self._guarded(self._renew)
             await asyncio.sleep(max(self._tenure.due_in, 0.01))
+
+    async def _renew(self) -> None:
+        if await self._tenure.renew():
+            self._nudge()
 
     async def _listen(self) -> None:
         """Wait for commits, but only while a route rests: a busy one looks by itself."""
@@ -231,29 +237,12 @@ class Relay:
             self._nudge()
 
     async def _guarded(self, work: Callable[[], Awaitable[T]]) -> T | None:
-        """Do the work; while the database is away return None, after a pause."""
+        return await self._absence.guard(work, self._stopping)
+
+    async def _leave(self, *, silently: bool) -> None:
+        """Say goodbye, unless the first word of it has just waited for the database in vain."""
         try:
-            return await work()
-        except StoreUnavailable as error:
-            delay = self._store_outage.fail(at_once=False)
-            self._observers.emit(events.StoreLost(relay=self.name, error=error.reason, delay=delay))
-            if not self._stopping:
-                await asyncio.sleep(delay.total_seconds())
-            return None
-
-    def _note_store_back(self) -> None:
-        """Believe it of a renewal alone, which writes: a locked database can be read."""
-        if self._store_outage.active:
-            self._store_outage.answer()
-            self._store_outage.confirmed()
-            self._observers.emit(events.StoreBack(relay=self.name))
-
-    async def _give_idle(self) -> None:
-        await self._guarded(self._tenure.give_idle)
-
-    async def _leave(self) -> None:
-        try:
-            await self._tenure.leave()
+            await self._tenure.leave(silently=silently)
         except StoreUnavailable as error:
             # Nothing is lost by it: the others take the lanes when the lease is over.
             self._observers.emit(

@@ -109,20 +109,22 @@ class Tenure:
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
             return self._replace(lanes, lapsed=lapsed)
 
-    async def leave(self) -> None:
-        """Give everything back."""
+    async def leave(self, *, silently: bool = False) -> None:
+        """Give everything back; `silently` leaves that to the end of the lease."""
         async with self._lock:
             given = tuple(self._lanes.values())
             self._lanes.clear()
             self._valid_until = 0.0
             self._look_at = None
             self._closing = False
+            if silently:
+                return
             await self._store.leave(self._relay)
         if given:
             self._observers.emit(LanesGiven(relay=self._relay, lanes=given))
 
-    async def give_idle(self) -> None:
-        """Give back every lane with nothing in flight, and take no more."""
+    async def give_idle(self) -> int:
+        """Give back every lane with nothing in flight, and take no more; return how many."""
         async with self._lock:
             idle = tuple(lane for lane in self._lanes.values() if lane not in self._busy)
             for lane in idle:
@@ -132,6 +134,7 @@ class Tenure:
                 await self._store.give(idle)
         if idle:
             self._observers.emit(LanesGiven(relay=self._relay, lanes=idle))
+        return len(idle)
 
     def doubt(self) -> None:
         """Act on no lane until the database has said again which are ours."""

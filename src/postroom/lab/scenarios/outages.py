@@ -150,6 +150,8 @@ async def broker_unbound(stage: Stage) -> None:
     relays = [stage.start("relay", attempts=100) for _ in range(2)]
     stage.start_consumers()
     services = [stage.start("orders", per_second=40) for _ in range(2)]
+    # Who gets its lanes later finds only messages that the other one has put off already.
+    await stage.until("both relays send", lambda: all(relay.said("Sent") for relay in relays))
     await stage.moving(10)
     async with outage.unbound(stage):
         for relay in () if stage.plant else relays:
@@ -262,6 +264,8 @@ SCENARIOS: Sequence[Scenario] = (
         name="broker-unbound",
         summary="nobody is to receive for a while: every message comes back",
         play=broker_unbound,
+        # With fewer it happens that one relay has the lanes of them all.
+        customers=40,
         of_broker=ROUTES,
         plants=(NO_CONFIRM,),
         figures=("lost",),

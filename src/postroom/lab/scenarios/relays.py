@@ -75,11 +75,13 @@ async def late_verdict(stage: Stage) -> None:
 
     Its successor has the new limit and is about to send it when the first one wakes up.
     """
+    stage.start_consumers()
+    point = Point(event="Published", signal=signal.SIGSTOP)
+    old = stage.start("relay", "old relay", point=point)
+    # Frozen while it asks for the broker it would keep the file locked, for its successor too.
+    await stage.until("it has reached the broker", lambda: bool(old.said("Reached")))
     large = stage.place(0, note=_LARGE)
     second, _ = stage.place(0), stage.place(0)
-    stage.start_consumers()
-    point = Point(event="Published", message=large, signal=signal.SIGSTOP)
-    old = stage.start("relay", "old relay", point=point)
     await stage.frozen(old)
     stage.fault("slow for one message", gate=(large,))
     new = stage.start(
