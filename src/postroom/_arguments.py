@@ -1,5 +1,6 @@
 """Refuse arguments of a wrong kind where a thing is made, not where it is first needed."""
 
+import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import fields
 from datetime import datetime, timedelta
@@ -64,6 +65,16 @@ def _faults(name: str, value: object, hint: Any) -> Iterator[tuple[str, object, 
         # What can be gone through only once is left to whoever needs it.
         for number, each in enumerate(value):
             yield from _faults(f"{name}[{number}]", each, of[0])
+
+
+def check_run(result: object, name: str, cure: str) -> None:
+    """Raise TypeError if a function of the user's gave back what has still to run."""
+    unrun = (inspect.isawaitable, inspect.isgenerator, inspect.isasyncgen)
+    if result is None or not any(is_one(result) for is_one in unrun):
+        return
+    if inspect.iscoroutine(result):
+        result.close()  # else Python warns of it as well
+    raise TypeError(f"the {name} has not run, it returned a {type(result).__name__}: {cure}")
 
 
 def _fits(value: object, kind: Any, of: tuple[Any, ...]) -> bool:

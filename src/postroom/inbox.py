@@ -10,7 +10,7 @@ from contextlib import (
 from functools import partial
 from typing import TypeVar
 
-from postroom._arguments import check_arguments
+from postroom._arguments import check_arguments, check_run
 from postroom._clock import SystemClock
 from postroom.connections import (
     AsyncConnection,
@@ -24,6 +24,7 @@ from postroom.connections.standing import Standing, marked
 from postroom.message import Message
 from postroom.statement import Statement
 from postroom.store import Kept, Writer
+from postroom.whereabouts import driver_of
 
 S = TypeVar("S", bound=SyncConnection)
 A = TypeVar("A", bound=AsyncConnection)
@@ -52,6 +53,7 @@ class Inbox:
         if not consumer or "\0" in consumer:
             raise ValueError("a consumer needs a name, without NUL")
         self._store = store
+        self._driver = driver_of(store)
         self._consumer = consumer
 
     def once(self, connection: SyncConnection, message_id: str) -> AbstractContextManager[bool]:
@@ -74,7 +76,7 @@ class Inbox:
 
     @asynccontextmanager
     async def _once(self, transaction: Joined, message_id: str) -> AsyncIterator[bool]:
-        await transaction.require()
+        await transaction.require(self._driver)
         async with transaction.savepoint():
             yield await self._first(transaction, message_id)
 
@@ -92,7 +94,7 @@ class Inbox:
         """
 
         async def call(connection: S) -> None:
-            effect(connection)
+            check_run(effect(connection), "effect", "give a plain function, or use `apply_async`")
 
         def transaction() -> bool:
             return at_once(self._apply(lambda: Awaited(begin()), joined, message_id, call))
@@ -106,8 +108,12 @@ class Inbox:
         effect: Callable[[A], Awaitable[object]],
     ) -> bool:
         """Let the effect happen once, in a transaction of its own, as `apply` does."""
+
+        async def call(connection: A) -> None:
+            check_run(await effect(connection), "effect", "await in it whatever it calls")
+
         return await persistently_async(
-            lambda: self._apply(begin, joined_async, message_id, effect), SystemClock()
+            lambda: self._apply(begin, joined_async, message_id, call), SystemClock()
         )
 
     async def _apply(
@@ -147,7 +153,7 @@ class Inbox:
         return await self._first(joined_async(connection), message_id)
 
     async def _first(self, transaction: Joined, message_id: str) -> bool:
-        await transaction.require()
+        await transaction.require(self._driver)
         return await transaction.run(self._marking(message_id)) == 1
 
     async def mark(
@@ -158,7 +164,7 @@ class Inbox:
         Else what tells, after the effect, whether both are still in one transaction. With a key
         also None while an earlier message of that key is stored in this inbox.
         """
-        await transaction.require()
+        await transaction.require(self._driver)
         again = partial(self._marking, message_id)
         return await marked(transaction, self._marking(message_id, key), again)
 
@@ -170,7 +176,7 @@ class Inbox:
         Raises SeenBefore where one of them is not new, and, if they are not `in_turn`, where an
         earlier one of a key is stored in this inbox: the transaction has to be rolled back.
         """
-        await transaction.require()
+        await transaction.require(self._driver)
         ids = [_known(message.id) for message in messages]
         keys = {} if in_turn else {one.id: one.key for one in messages if one.key is not None}
         mark = self._store.mark_many(self._consumer, ids, keys=keys)

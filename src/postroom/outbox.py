@@ -1,10 +1,11 @@
 """The outbox: messages become rows of the caller's own transaction."""
 
+import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
-from typing import Unpack
+from typing import NamedTuple, Unpack
 
 from postroom._arguments import check_arguments
 from postroom.chain import chained
@@ -21,9 +22,16 @@ from postroom.connections.clients import async_client, sync_client
 from postroom.errors import InvalidMessage, PutRefused, SettingsError
 from postroom.limits import Limits
 from postroom.message import Message
-from postroom.route import Route, Routes
+from postroom.route import Routes
 from postroom.statement import Statement
 from postroom.store import Addressed, Writer
+from postroom.whereabouts import Local, driver_of
+
+_log = logging.getLogger(__name__)
+_ELSEWHERE = (
+    "a message was put into another database than the store's, %s, whose relays never see it: "
+    "let the store (`store` in postroom.toml, or POSTROOM_STORE) be the database of the connection"
+)
 
 
 class SyncOutbox:
@@ -59,6 +67,8 @@ class SyncOutbox:
         self._check(connection)
         messages, statement = self._packing.pack(events, options)
         run(connection, statement)
+        if (here := self._packing.unsure()) is not None:
+            self._packing.learn(run(connection, here))
         return messages
 
     def cancel(self, connection: SyncConnection, *message_ids: str) -> int:
@@ -68,16 +78,17 @@ class SyncOutbox:
         transaction, and until that has ended no relay sends them.
         """
         self._check(connection)
-        return run(connection, self._packing.store.cancel(message_ids))
+        return run(connection, self._packing.store.cancel(_texts(message_ids)))
 
     def move(self, connection: SyncConnection, *message_ids: str, deliver_at: datetime) -> int:
         """Give scheduled messages another time; return how many of them had not become due yet.
 
-        The same rules as for `cancel`.
+        The same rules as for `cancel`. One that expires before `deliver_at`, or then, keeps its
+        time and does not count: it could never be sent.
         """
         check_moment("deliver_at", deliver_at)
         self._check(connection)
-        return run(connection, self._packing.store.move(message_ids, deliver_at))
+        return run(connection, self._packing.store.move(_texts(message_ids), deliver_at))
 
     def prepare(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         """Return the events as messages, checked as `put` would, without writing them.
@@ -89,7 +100,7 @@ class SyncOutbox:
         return messages
 
     def _check(self, connection: SyncConnection) -> None:
-        require_transaction(connection)
+        require_transaction(connection, self._packing.driver)
 
 
 class Outbox:
@@ -119,6 +130,8 @@ class Outbox:
         await self._check(connection)
         messages, statement = self._packing.pack(events, options)
         await run_async(connection, statement)
+        if (here := self._packing.unsure()) is not None:
+            self._packing.learn(await run_async(connection, here))
         return messages
 
     async def cancel(self, connection: AsyncConnection, *message_ids: str) -> int:
@@ -127,7 +140,7 @@ class Outbox:
         The same as `SyncOutbox.cancel`, awaited.
         """
         await self._check(connection)
-        return await run_async(connection, self._packing.store.cancel(message_ids))
+        return await run_async(connection, self._packing.store.cancel(_texts(message_ids)))
 
     async def move(
         self, connection: AsyncConnection, *message_ids: str, deliver_at: datetime
@@ -138,10 +151,11 @@ class Outbox:
         """
         check_moment("deliver_at", deliver_at)
         await self._check(connection)
-        return await run_async(connection, self._packing.store.move(message_ids, deliver_at))
+        moving = self._packing.store.move(_texts(message_ids), deliver_at)
+        return await run_async(connection, moving)
 
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
-        return require_transaction_async(connection)
+        return require_transaction_async(connection, self._packing.driver)
 
 
 class _Packing:
@@ -150,17 +164,32 @@ class _Packing:
     def __init__(self, store: Writer, routes: Routes, limits: Limits) -> None:
         check_arguments(_Packing.__init__, SettingsError, store=store, routes=routes, limits=limits)
         self.store = store
+        self.driver = driver_of(store)
         self._limits = limits
-        self._route_of = _by_type(routes)
+        self._way_of = _by_type(routes)
+        self._local = store if isinstance(store, Local) else None
+
+    def unsure(self) -> Statement | None:
+        """Return, once, what tells whether the first message went into the store's database.
+
+        After the insert: where that fails, its error says more.
+        """
+        local, self._local = self._local, None
+        return None if local is None else local.here()
+
+    def learn(self, affected: int) -> None:
+        """Warn where no relay of this store would ever find the messages."""
+        if affected == 0 and isinstance(self.store, Local):
+            _log.warning(_ELSEWHERE, self.store.path)
 
     def pack(
         self, events: tuple[object, ...], options: PutOptions
     ) -> tuple[tuple[Message, ...], Statement]:
         """Return the messages with their topics, and the statement that writes them."""
         messages = self.messages(events, options)
-        route_of = self._route_of
+        way_of = self._way_of
         return messages, self.store.insert(
-            [Addressed(place, each) for each in messages for place in route_of(each.type).places]
+            [Addressed(place, each) for each in messages for place in way_of(each.type).places]
         )
 
     def messages(self, events: tuple[object, ...], options: PutOptions) -> tuple[Message, ...]:
@@ -174,7 +203,7 @@ class _Packing:
     def require_routes(self, messages: tuple[Message, ...]) -> None:
         """Raise PutRefused if no route takes one of the messages."""
         for each in messages:
-            self._route_of(each.type)
+            self._way_of(each.type)
 
     def _message(self, event: object, options: PutOptions) -> Message:
         if not isinstance(event, Message):
@@ -188,20 +217,38 @@ class _Packing:
         return event if event.topic else replace(event, topic=self._topic_of(event.type))
 
     def _topic_of(self, name: str) -> str:
-        return self._route_of(name).topic or name
+        return self._way_of(name).topic
 
 
-def _by_type(routes: Routes) -> Callable[[str], Route]:
-    """Return the route of a type by its name; remembered, since a process puts few types."""
+def _texts(message_ids: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the ids, or raise TypeError for what no database would find."""
+    for one in message_ids:
+        if not isinstance(one, str):
+            raise TypeError(
+                f"the id of a message is a text, not a {type(one).__name__}: give `message.id`, or "
+                "`*ids` for those of a list"
+            )
+    return message_ids
+
+
+class _Way(NamedTuple):
+    """Where the messages of a type go."""
+
+    topic: str
+    places: tuple[str, ...]
+
+
+def _by_type(routes: Routes) -> Callable[[str], _Way]:
+    """Return the way of a type by its name; remembered, since a process puts few types."""
 
     @lru_cache(maxsize=1024)
-    def route_of(name: str) -> Route:
+    def way_of(name: str) -> _Way:
         route = routes.of(Message(type=name, payload=b"", id=""))
         if route is None:
             raise PutRefused(
                 f"no route takes messages of type {name}; add the type to a route, or let the "
                 "route `default` take '*'"
             )
-        return route
+        return _Way(route.topic or name, route.places)
 
-    return route_of
+    return way_of

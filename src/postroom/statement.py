@@ -17,3 +17,5 @@ class Statement:
     rows: Sequence[Row]
     name: str = ""
     """Which statement of the store this is (`insert`, `mark`); stores without SQL go by it."""
+    place: str = ""
+    """Where the store's own database is, for errors of a connection that is to another one."""

@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from types import MappingProxyType
-from typing import Protocol, runtime_checkable
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from postroom._arguments import check_fields
 from postroom.lane import Lane
@@ -56,8 +56,7 @@ class StoreFeatures:
     """Several processes may use it at once."""
 
 
-@dataclass(frozen=True, slots=True)
-class Addressed:
+class Addressed(NamedTuple):
     """A message and the route that takes it, ready to be inserted."""
 
     route: str
@@ -140,7 +139,7 @@ class Writer(Protocol):
         ...
 
     def move(self, message_ids: Collection[str], deliver_at: datetime) -> Statement:
-        """Return the statement that gives scheduled messages another time; 1 row for each."""
+        """Return the statement that moves scheduled messages, past no expiry; 1 row for each."""
         ...
 
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:

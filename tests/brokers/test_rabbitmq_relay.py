@@ -20,7 +20,7 @@ from postroom.store import Query
 from postroom.stores.memory import MemoryStore
 from tests.brokers.rabbit import TOPIC, at_port, bound_queue, clients, count, do
 from tests.brokers.relaying import paused, settled
-from tests.programs.shop import Shop
+from tests.programs.shop import Shop, billing_shop
 from tests.rabbitmq import Ground, ground
 
 
@@ -88,28 +88,7 @@ async def test_an_outage_of_the_exchange_spends_no_attempt(rabbit: Ground, excha
 
 @pytest.fixture
 def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
-    """A shop without any broker of its own."""
-    monkeypatch.chdir(tmp_path)
-    for name in ("POSTROOM_STORE", "POSTROOM_BROKER"):
-        monkeypatch.delenv(name, raising=False)
-    (tmp_path / "postroom.toml").write_text('store = "sqlite:///shop.db"\n')
-    (tmp_path / "billing.py").write_text(
-        dedent("""
-            from postroom import Consumer
-            from postroom.connections import sqlite3_transactions
-            from postroom.stores.sqlite import SqliteStore
-
-            consumer = Consumer(
-                "billing", begin=sqlite3_transactions("shop.db"), store=SqliteStore("shop.db")
-            )
-
-            @consumer.on("shop.order-placed")
-            def bill(message, context):
-                context.connection.execute("create table if not exists bills (id text)")
-                context.connection.execute("insert into bills values (?)", (message.id,))
-        """)
-    )
-    return Shop(tmp_path)
+    return billing_shop(tmp_path, monkeypatch)
 
 
 def test_from_the_topology_to_the_effect(shop: Shop, quiet: Ground, exchange: str) -> None:
@@ -186,7 +165,7 @@ def test_the_queue_of_a_consumer_is_seen_by_its_name(
     ]
     assert (found.code, [each["about"] for each in found.json["findings"]]) == (
         1,
-        ["group billing"],
+        ["group billing", "status"],
     )
     assert [each["error"] for each in dead.json["messages"]] == ["no such customer"]
     assert unknown.code == 4

@@ -34,8 +34,8 @@ async def test_what_is_sent_while_groups_are_bound_comes_to_all_or_none(
     for each in (relay, *makers):
         await each.open()
     await relay.apply_topology({})
+    results: list[BrokerError | None] = await outcome(relay, message("before"))
     making = asyncio.gather(*(maker.apply_topology(GROUPS) for maker in makers))
-    results: list[BrokerError | None] = []
     while not making.done() or results[-1] is not None:
         results += await outcome(relay, message(str(len(results))))
 

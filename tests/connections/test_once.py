@@ -12,7 +12,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from postroom import Inbox
-from postroom.connections import aiosqlite_transactions
+from postroom.connections import aiosqlite_transactions, sqlite3_transactions
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.errors import NoTransaction
 from postroom.stores.memory import MemoryStore
@@ -154,3 +154,22 @@ async def test_it_works_on_the_memory_store() -> None:
         pass
 
     assert (again, copy) == (True, False)
+
+
+async def test_an_effect_that_has_not_run_is_not_remembered(path: Path) -> None:
+    """`apply` was given what `apply_async` takes, or a function that forgets to await."""
+    inbox, called = Inbox(SqliteStore(path), "shipping"), []
+
+    async def effect(_connection: object) -> None:
+        called.append(1)
+
+    async def forgetful(connection: object) -> object:
+        return effect(connection)
+
+    with pytest.raises(TypeError, match="the effect has not run, it returned a coroutine"):
+        inbox.apply(sqlite3_transactions(path), "m", effect)
+    with pytest.raises(TypeError, match="the effect has not run, it returned a coroutine"):
+        await inbox.apply_async(aiosqlite_transactions(path), "m", forgetful)
+    first = await inbox.apply_async(aiosqlite_transactions(path), "m", effect)
+
+    assert (first, called) == (True, [1])

@@ -3,16 +3,20 @@
 import sqlite3
 import threading
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import aiosqlite
+import psycopg
 import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
 
 from postroom.connections import aiosqlite_transactions, outage, sqlite3_transactions
+from postroom.connections.outages import disk_full
 from postroom.errors import InvalidMessage, StoreUnavailable
+from postroom.stores.sqlite.errors import translate
 
 WRITE = "insert into orders (id) values ('a')"
 LOCKED = "the database is locked by another connection"
@@ -144,6 +148,21 @@ def test_full(path: Path) -> None:
     connection.close()
 
     assert outage(caught.value) == "the disk is full"
+    assert disk_full(caught.value)
+
+
+def test_no_room_for_the_shared_memory_of_a_file_is_a_full_disk() -> None:
+    """As it comes from whoever opens the file first; no small disk is at hand to bring it about."""
+    error = sqlite3.OperationalError("disk I/O error")
+    error.sqlite_errorcode = sqlite3.SQLITE_IOERR_SHMSIZE
+
+    assert disk_full(error)
+    assert "the disk is full" in translate(error, Path("shop.db"), timedelta()).reason
+
+
+def test_a_full_disk_of_postgresql_is_told_from_a_lack_of_connections() -> None:
+    assert disk_full(psycopg.errors.DiskFull())
+    assert not disk_full(psycopg.errors.TooManyConnections())
 
 
 @pytest.mark.parametrize("damage", [b"no database at all, but text" * 100])

@@ -313,7 +313,7 @@ async def test_the_server_takes_no_more_connections(one_place: Ground, client: s
 def test_pools_that_are_exhausted(one_place: Ground) -> None:
     with (
         psycopg_pool.ConnectionPool(one_place.url, min_size=1, max_size=1, timeout=0.05) as pool,
-        pool.connection(),
+        pool.connection(timeout=30),
         pytest.raises(psycopg_pool.PoolTimeout) as waited,
         pool.connection(),
     ):

@@ -305,6 +305,20 @@ def test_begin_immediately_leaves_autocommit_alone(engine: sa.Engine) -> None:
         connection.exec_driver_sql("vacuum")
 
 
+@pytest.mark.parametrize(
+    "engine",
+    [
+        sa.create_engine("postgresql+psycopg://nowhere/shop"),
+        create_async_engine("postgresql+asyncpg://nowhere/shop"),
+    ],
+    ids=["sync", "async"],
+)
+def test_begin_immediately_is_for_sqlite_only(engine: Any) -> None:
+    """It says so at once; each transaction would fail otherwise."""
+    with pytest.raises(ValueError, match="SQLite only, and this engine is for postgresql"):
+        begin_immediately(engine)
+
+
 @pytest.mark.parametrize(("table", "noted"), [("orders", False), ("postroom_outbox", True)])
 def test_only_errors_of_our_own_statements_speak_of_our_tables(
     engine: sa.Engine, outbox: SyncOutbox, table: str, *, noted: bool

@@ -3,6 +3,7 @@
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from uuid import UUID
 
 import pytest
 
@@ -98,3 +99,15 @@ async def test_scheduled_messages_are_cancelled_and_moved(shop: Any) -> None:
 
     assert done == [1, 1, 0]
     assert shop.watcher.messages() == [b, c, now]
+
+
+@pytest.mark.parametrize("wrong", [UUID(int=7), 7, b"7", ["7"], Message(type="t", payload=b"")])
+async def test_only_a_text_is_an_id(file_shop: Any, wrong: Any) -> None:
+    """The database would find nothing, or complain in its own words."""
+    await file_shop.begin()
+
+    with pytest.raises(TypeError, match=f"is a text, not a {type(wrong).__name__}: give"):
+        await file_shop.cancel("a", wrong)
+    with pytest.raises(TypeError, match=f"is a text, not a {type(wrong).__name__}: give"):
+        await file_shop.move(wrong, deliver_at=LATER)
+    await file_shop.rollback()

@@ -1,7 +1,9 @@
 """Ready-made transactions for callers without SQLAlchemy."""
 
 import sqlite3
-from contextlib import suppress
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -35,6 +37,27 @@ def test_sqlite3_rolls_back_on_an_error(path: Path, watcher: Any) -> None:
     begin.close()
 
     assert watcher.orders() == ["b"]
+
+
+def test_sqlite3_threads_wait_for_a_lock_together(path: Path) -> None:
+    """One after the other they would need eight time-outs to learn that somebody holds it."""
+    begin = sqlite3_transactions(path, timeout=0.5)
+
+    def attempt(_number: int) -> None:
+        with pytest.raises(sqlite3.OperationalError, match="locked"), begin():
+            pass
+
+    with closing(sqlite3.connect(path, isolation_level=None)) as other:
+        other.execute("begin immediate")
+        began = time.monotonic()
+        with ThreadPoolExecutor(8) as threads:
+            list(threads.map(attempt, range(8)))
+        took = time.monotonic() - began
+    with begin() as connection:
+        connection.execute(WRITE, ["a"])
+    begin.close()
+
+    assert 0.5 <= took < 2
 
 
 def test_sqlite3_keeps_its_connection(path: Path) -> None:

@@ -28,7 +28,7 @@ from tests.consumer.conftest import (
     _message,
     numbers,
 )
-from tests.consumer.test_postgresql import BEGUN_ANEW, KINDS, SERVERS, _billing_on
+from tests.consumer.postgresql import BEGUN_ANEW, KINDS, SERVERS, postgresql_billing
 from tests.consumer.test_stored import QUICK, failing
 from tests.servers import Server
 
@@ -164,7 +164,7 @@ async def test_copies_have_one_effect(billing: Billing) -> None:
 @pytest.mark.parametrize("server", SERVERS[-1:])
 async def test_no_handler_can_end_the_transaction_of_others(server: Server, kind: str) -> None:
     """A commit in the middle would keep marks of messages whose handlers have not run."""
-    async with _billing_on(kind, server) as billing:
+    async with postgresql_billing(kind, server) as billing:
         billing.invoke = ending(billing)
         await billing.publish(*orders(20, {5: "commit", 9: "rollback", 13: "select 1 / 0"}))
 

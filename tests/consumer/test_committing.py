@@ -13,7 +13,7 @@ from postroom.inbox import Inbox
 from postroom.message import Message
 from postroom.statement import Statement
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
-from tests.consumer.test_postgresql import BEGUN_ANEW, KINDS, SERVERS, _billing_on
+from tests.consumer.postgresql import BEGUN_ANEW, KINDS, SERVERS, postgresql_billing
 from tests.consumer.test_stored import QUICK
 from tests.servers import Server
 
@@ -76,7 +76,7 @@ async def test_the_rest_is_done_on_sqlite(billing: Billing) -> None:
 @pytest.mark.parametrize("server", SERVERS)
 async def test_the_rest_is_done_on_postgresql(server: Server, kind: str) -> None:
     """Also where the next transaction has failed, so that nobody can ask in it."""
-    async with _billing_on(kind, server) as billing:
+    async with postgresql_billing(kind, server) as billing:
         billing.invoke = committing(billing, WRONG)
         await finish(billing, mode="direct")
 

@@ -15,7 +15,7 @@ from postroom.connections import conflict, run, run_async
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 from tests.consumer.conftest import OrderPlaced, _message
-from tests.consumer.test_postgresql import SERVERS, PostgresqlBilling, _billing_on, ran
+from tests.consumer.postgresql import SERVERS, PostgresqlBilling, postgresql_billing, ran
 from tests.servers import Server
 
 LEVELS = ["read committed", "repeatable read", "serializable"]
@@ -69,7 +69,7 @@ async def until_two_wait(billing: PostgresqlBilling) -> None:
 async def test_three_copies_at_once_whose_first_rolls_back(
     server: Server, kind: str, level: str
 ) -> None:
-    async with _billing_on(kind, server) as billing:
+    async with postgresql_billing(kind, server) as billing:
         calls = count(1)
 
         async def fail_first_async() -> None:
@@ -98,7 +98,7 @@ async def test_three_copies_at_once_whose_first_rolls_back(
 @pytest.mark.parametrize("server", SERVERS[:1])
 async def test_apply_runs_the_whole_transaction_again(server: Server, kind: str) -> None:
     """Under SERIALIZABLE a copy that was quicker is a conflict first, and then a duplicate."""
-    async with _billing_on(kind, server) as billing:
+    async with postgresql_billing(kind, server) as billing:
         inbox = Inbox(billing.store, "billing")
         begin = at("serializable", billing)
         write = ran(billing, EFFECT)
@@ -117,7 +117,7 @@ async def test_apply_runs_the_whole_transaction_again(server: Server, kind: str)
 @pytest.mark.parametrize("server", SERVERS[:1])
 async def test_in_a_transaction_of_the_caller_a_quicker_copy_is_a_conflict(server: Server) -> None:
     """What `once` cannot cure, because the snapshot is the caller's."""
-    async with _billing_on("async asyncpg", server) as billing:
+    async with postgresql_billing("async asyncpg", server) as billing:
         inbox = Inbox(billing.store, "billing")
         async with at("repeatable read", billing)() as connection:
             quicker = await inbox.apply_async(billing.begin, "m", ran(billing, EFFECT))
@@ -130,7 +130,7 @@ async def test_in_a_transaction_of_the_caller_a_quicker_copy_is_a_conflict(serve
 
 @pytest.mark.parametrize("server", SERVERS[:1])
 async def test_apply_tells_of_an_effect_that_would_be_lost(server: Server) -> None:
-    async with _billing_on("async asyncpg", server) as billing:
+    async with postgresql_billing("async asyncpg", server) as billing:
         inbox = Inbox(billing.store, "billing")
 
         with pytest.raises(NoTransaction, match="leave that to the consumer"):

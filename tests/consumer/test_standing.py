@@ -14,12 +14,12 @@ import pytest
 from postroom import events
 from postroom.statement import Statement
 from tests.consumer.conftest import OrderPlaced
-from tests.consumer.test_postgresql import (
+from tests.consumer.postgresql import (
     BEGUN_ANEW,
     KINDS,
     SERVERS,
     PostgresqlBilling,
-    _billing_on,
+    postgresql_billing,
     ran,
 )
 from tests.servers import Server
@@ -65,7 +65,7 @@ def ending(billing: PostgresqlBilling) -> Any:
 @pytest.mark.parametrize("server", SERVERS)
 async def test_an_effect_without_its_inbox_row_is_none(server: Server, kind: str) -> None:
     """It would be lost, or come once more with every copy."""
-    async with _billing_on(kind, server) as billing:
+    async with postgresql_billing(kind, server) as billing:
         billing.invoke = ending(billing)
         await billing.publish(*(OrderPlaced(how, 1, trouble=how) for how in ENDINGS))
 
@@ -83,7 +83,7 @@ async def test_an_effect_without_its_inbox_row_is_none(server: Server, kind: str
 @pytest.mark.parametrize("server", SERVERS[-1:])
 async def test_a_handler_that_behaves_costs_no_question(server: Server) -> None:
     """After it there is nothing but the commit."""
-    async with _billing_on("async asyncpg", server) as billing:
+    async with postgresql_billing("async asyncpg", server) as billing:
         queries: list[str] = []
 
         def listen(_order: OrderPlaced, context: Any) -> None:

@@ -14,8 +14,8 @@ from postroom.message import State
 from postroom.store import Query
 from postroom.testing.clock import ManualClock
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
+from tests.consumer.postgresql import SERVERS, postgresql_billing
 from tests.consumer.test_outages import Deaf
-from tests.consumer.test_postgresql import SERVERS, _billing_on
 from tests.consumer.test_stored import QUICK, rows
 from tests.servers import Server
 
@@ -136,7 +136,7 @@ async def test_it_never_stops_the_others(
 async def test_sessions_that_are_ended_cost_nobody_an_attempt(server: Server) -> None:
     """Forty in a moment; one message that ends its own for a long time has failed."""
     clock = ManualClock()
-    async with _billing_on("async asyncpg", server) as billing:
+    async with postgresql_billing("async asyncpg", server) as billing:
 
         async def end_session(_order: OrderPlaced, context: Any) -> None:
             await context.connection.execute("select pg_terminate_backend(pg_backend_pid())")

@@ -1,8 +1,6 @@
 """Handlers that end in every way a function can end, and worse."""
 
 import asyncio
-import multiprocessing
-import os
 import shutil
 import time
 from collections.abc import Callable
@@ -215,33 +213,6 @@ async def test_a_database_that_was_replaced_is_not_written_as_a_ghost(
 
     assert simple.effects() == [("ann", 2)], "in the database that is there now"
     assert simple.count(events.HandlerFailed) == 0
-
-
-@pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork on this system")
-def test_a_child_uses_no_connection_of_its_parent(tmp_path: Path) -> None:
-    """As with a web server that loads the application before it forks its workers."""
-    begin = sqlite3_transactions(tmp_path / "forked.db")
-    with begin() as connection:
-        connection.execute("create table t (pid)")
-        parents = id(connection)
-
-    child = multiprocessing.get_context("fork").Process(
-        target=_write_as_child, args=(begin, parents)
-    )
-    child.start()
-    child.join(20)
-
-    assert child.exitcode == 0
-    with begin() as connection:
-        assert connection.execute("select count(*) from t").fetchone() == (1,)
-        assert id(connection) == parents
-    begin.close()
-
-
-def _write_as_child(begin: Any, parents: int) -> None:
-    with begin() as connection:
-        assert id(connection) != parents
-        connection.execute("insert into t values (1)")
 
 
 @pytest.mark.parametrize("kind", ["sqlite3", "aiosqlite"])

@@ -22,7 +22,7 @@ from postroom.message import Message, State
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.consumer.conftest import Billing, OrderPlaced, _message, billing_on, numbers
-from tests.consumer.test_postgresql import SERVERS, PostgresqlBilling, _billing_on
+from tests.consumer.postgresql import SERVERS, PostgresqlBilling, postgresql_billing
 from tests.consumer.test_stored import QUICK, failing, rows
 
 KEYS = ("ann", "bob", "cid")
@@ -43,7 +43,7 @@ async def either(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterato
     ground = (
         asynccontextmanager(billing_on)(request.param, tmp_path / "billing.db")
         if isinstance(request.param, str)
-        else _billing_on(*request.param)
+        else postgresql_billing(*request.param)
     )
     async with ground as billing:
         await billing.broker.close()

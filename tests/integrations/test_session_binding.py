@@ -9,6 +9,7 @@ from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from postroom.errors import PutRefused
 from postroom.integrations.sqlalchemy import SessionOutbox
+from postroom.stores.postgresql import PostgresqlStore
 from tests.integrations.conftest import Changed, Model, Order, OrderPlaced, Place, sessions_of
 
 
@@ -86,6 +87,18 @@ def test_several_engines(simple: Place) -> None:
     engine.dispose()
 
     assert simple.keys() == ["a"]
+    assert simple.orders() == ["a"]
+
+
+def test_a_store_on_another_kind_of_database_is_refused_at_the_put(simple: Place) -> None:
+    """Sessions without messages go on."""
+    outbox = SessionOutbox(PostgresqlStore("postgresql://nowhere/shop"))
+    with sessions_of(simple, outbox) as sessions, sessions.begin() as session:
+        session.add(Order("a"))
+        session.flush()
+        with pytest.raises(PutRefused, match="connection to SQLite, but the store is on Postgre"):
+            outbox.put(session, OrderPlaced("a"))
+
     assert simple.orders() == ["a"]
 
 

@@ -9,12 +9,11 @@ from pathlib import Path
 from typing import Any, TypeVar
 from uuid import uuid4
 
-from confluent_kafka import Consumer, TopicPartition
-
 from postroom.broker import Broker, Builder, Keeper
 from postroom.drivers import open_broker
 from postroom.message import Message
 from tests import kafka, nats, rabbitmq
+from tests.brokers.log import offsets
 from tests.brokers.streams import forget
 from tests.matrix.worker import CONSUMER
 from tests.servers import Server
@@ -90,14 +89,10 @@ class Log(Place):
 
     def left(self, group: str) -> int:
         """Return how many records follow the offset of the group."""
-        name = f"{self.ground.prefix}{group}"
-        look = Consumer({"bootstrap.servers": self.ground.servers, "group.id": name})
-        places = [TopicPartition(self.topic, number) for number in range(PARTITIONS)]
-        try:
-            done = [max(0, found.offset) for found in look.committed(places, timeout=20)]
-        finally:
-            look.close()
-        return len(self.sent) - sum(done)
+        done = offsets(
+            self.ground.servers, f"{self.ground.prefix}{group}", self.topic, partitions=PARTITIONS
+        )
+        return len(self.sent) - sum(offset or 0 for offset in done)
 
 
 def _topic() -> str:

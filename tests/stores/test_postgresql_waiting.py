@@ -142,6 +142,29 @@ async def test_commits_that_follow_each_other_share_one_word(
     assert told == 0
 
 
+async def test_nobody_is_told_while_each_look_finds_something(
+    ground: Ground, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """In a busy time the relay asks by itself, so that no writer pays for telling it."""
+    monkeypatch.setattr(waiting, "BUSY", 20.0)
+    store = await asleep(ground)
+    assert store._listener is not None
+    await ground.sql(PLAIN, "wakes")
+    await soon(store)
+
+    told = 0
+    for number in range(5):
+        for found in (True, False):
+            store._listener.looked(found=found)
+        told += await notifications(ground, store, f"busy-{number}")
+        async with asyncio.timeout(5):
+            await store.wait(LONG)
+    assert told == 0
+
+    await soon(store)
+    assert await notifications(ground, store, "after a look that found nothing") == 1
+
+
 async def test_a_writer_that_gives_up_costs_no_more_than_a_poll(
     ground: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:

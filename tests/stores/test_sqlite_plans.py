@@ -180,7 +180,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("insert", "mark", "tables", "version", "migrated", "renew", "relays", "suspect"),
         *("forget", "lanes", "new-lane", "pass-lane", "give-lane", "leave-lanes", "places"),
         *("last-place", "count-inbox", "count-lanes", "find", "match", "columns"),
-        *("record", "record-more", "records", "start", "advance"),
+        *("record", "record-more", "records", "start", "advance", "here"),
     }
     fragments = {name for name in SQL if name.startswith(("where-", "index-"))}
 

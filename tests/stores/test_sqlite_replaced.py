@@ -2,8 +2,10 @@
 
 import asyncio
 import os
+import sqlite3
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
 
@@ -103,6 +105,31 @@ async def test_a_wait_ends_when_the_file_is_replaced(sqlite_store: SqliteStore) 
 
     async with asyncio.timeout(10):
         await waiting
+
+
+async def test_a_copy_that_is_put_back_uses_write_ahead_logging(
+    sqlite_store: SqliteStore, tmp_path: Path
+) -> None:
+    """`VACUUM INTO` forgets it, and a reader can keep it from being switched on at once."""
+    copy = tmp_path / "copy.db"
+    with closing(sqlite3.connect(sqlite_store.path)) as connection:
+        connection.execute("vacuum into ?", (str(copy),))
+    restored = SqliteStore(copy, busy_timeout=SECOND / 20)
+    await restored.open()
+
+    with closing(sqlite3.connect(copy, isolation_level=None)) as reader:
+        reader.execute("begin")
+        assert reader.execute("select count(*) from postroom_outbox").fetchone() == (0,)
+        with pytest.raises(StoreUnavailable):
+            await lease(restored)
+        reader.execute("commit")
+        assert await lease(restored)
+
+        reader.execute("begin")
+        reader.execute("select count(*) from postroom_outbox").fetchone()
+        assert reader.execute("pragma journal_mode").fetchone() == ("wal",)
+        assert await lease(restored)
+    await restored.close()
 
 
 async def test_a_store_that_was_opened_before_a_fork_says_so(tmp_path: Path) -> None:

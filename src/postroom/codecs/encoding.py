@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from datetime import datetime
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Any, TypedDict, Unpack, cast
 from uuid import UUID
@@ -47,7 +48,11 @@ def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]
     """Return the event as a message; where nothing names a topic, that of its type's name."""
     if options and (unknown := options.keys() - PutOptions.__annotations__.keys()):
         raise TypeError(f"put() has no option {', '.join(sorted(unknown))}")
-    stamp, cls = _described(event, options.get("type"))
+    named = options.get("type")
+    cls: Any = type(event)
+    stamp = _stamp_of(cls) if named is None else None
+    if stamp is None:
+        stamp, cls = _described(event, named)
     key, version = options.get("key"), options.get("version")
     if key is None and stamp.key is not None:
         key = _field(event, stamp.key)
@@ -58,7 +63,7 @@ def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]
     message.payload = payload_of(event, cls)
     message.id = new_id_text()
     message.content_type = "application/json"
-    message.key = _key(key)
+    message.key = key if type(key) is str else _key(key)
     message.version = version
     message.headers = _headers(options.get("headers"), stamp.revision)
     message.topic = options.get("topic") or stamp.topic or topic_of(stamp.name)
@@ -74,6 +79,9 @@ _draft = draft_of(Message)
 
 def _undecided(_name: str) -> str:
     return ""
+
+
+_stamp_of = lru_cache(maxsize=1024)(message_type)
 
 
 def _described(event: object, named: "type | str | None") -> tuple[MessageType, Any]:
@@ -102,7 +110,7 @@ def _renamed(stamp: MessageType, name: str) -> MessageType:
 
 def _field(event: object, name: str) -> Any:
     try:
-        return event[name] if isinstance(event, Mapping) else getattr(event, name)
+        return event[name] if isinstance(event, dict) else getattr(event, name)
     except (AttributeError, KeyError) as error:
         raise InvalidMessage(
             f"{type(event).__qualname__} has no field {name!r}, which its @message names"
@@ -110,8 +118,8 @@ def _field(event: object, name: str) -> Any:
 
 
 def _key(value: object) -> str | None:
-    if value is None or type(value) is str:
-        return value
+    if value is None:
+        return None
     if isinstance(value, str):  # an enum's member is text and more; drivers know plain text
         return str.__str__(value)
     if isinstance(value, UUID) or (isinstance(value, int) and not isinstance(value, bool)):

@@ -31,10 +31,11 @@ def check(message: Message) -> None:
 
 def check_fields(message: Message) -> None:
     """Check everything but payload and id, which are right where we made them ourselves."""
-    _check_name("type", message.type, MAX_TYPE_BYTES)
-    _check_name("content_type", message.content_type, MAX_CONTENT_TYPE_BYTES)
-    if message.topic != "":
-        _check_name("topic", message.topic, MAX_TOPIC_BYTES)
+    names = message.type, message.content_type, message.topic
+    try:
+        _remembered(*names)
+    except TypeError:  # what has no hash is no text either
+        _check_names(*names)
     if message.key is not None:
         _check_text("key", message.key, MAX_KEY_BYTES, empty="use None for a message without a key")
     if message.version is not None:
@@ -51,9 +52,16 @@ _HEADER_NAME = re.compile(r"[!-9;-~]+")
 _VERSIONS = range(-(2**63), 2**63)
 
 
-def _check_name(field: str, value: object, limit: int) -> None:
-    """Check a text of which a process has few; those that were right are remembered."""
-    (_remembered if type(value) is str else _check_text)(field, value, limit)
+def _check_names(type_: object, content_type: object, topic: object) -> None:
+    """Check the texts of which a process has few."""
+    _check_text("type", type_, MAX_TYPE_BYTES)
+    _check_text("content_type", content_type, MAX_CONTENT_TYPE_BYTES)
+    if topic != "":
+        _check_text("topic", topic, MAX_TOPIC_BYTES)
+
+
+_remembered = lru_cache(maxsize=1024)(_check_names)
+"""Remembers those that were right."""
 
 
 def _check_text(field: str, value: object, limit: int, *, empty: str = "give it a name") -> None:
@@ -72,9 +80,6 @@ def _check_text(field: str, value: object, limit: int, *, empty: str = "give it 
             raise InvalidMessage(f"{field} {surrogate(error)}") from error
     if size > limit:
         raise InvalidMessage(f"{field} has {size} bytes in UTF-8, {limit} allowed")
-
-
-_remembered = lru_cache(maxsize=1024)(_check_text)
 
 
 def _check_version(version: object) -> None:

@@ -1,39 +1,50 @@
 """Payloads: JSON, and only what comes back from it unchanged."""
 
+from collections.abc import Callable
 from datetime import UTC, datetime
-from typing import Any
+from functools import cache
+from typing import Any, NamedTuple
 
 from postroom.codecs.faults import NAIVE, cause, walk
-from postroom.codecs.text import UNFIT, plain, reader, written
+from postroom.codecs.text import UNFIT, plain, reader, writer
 from postroom.codecs.timed import timed_fields
 from postroom.errors import InvalidMessage
 
 
+class _Form(NamedTuple):
+    """How the events of one class are written and read; found out once."""
+
+    write: Callable[[object], bytes]
+    read: Callable[[bytes], object]
+    comparable: bool
+    """Whether two events with the same content are equal."""
+
+
 def payload_of(event: object, cls: Any) -> bytes:
     """Return the event as JSON. Raises `InvalidMessage` unless the class reads the same again."""
+    made: Any = type(event)
     try:
-        payload = written(event)
+        write, read, comparable = _form(made, cls)
+        payload = write(event)
+        back = read(payload)
     except UNFIT as error:
         raise InvalidMessage(cause(event, error)) from error
     try:
-        back = reader(cls)(payload)
-    except UNFIT as error:
-        raise InvalidMessage(cause(event, error)) from error
-    if not _same(event, back):
+        same = event == back if comparable else plain(event) == plain(back)
+    except (ArithmeticError, TypeError, ValueError):  # a signaling NaN cannot even be compared
+        same = False
+    if not same:
         raise InvalidMessage(cause(event, None))
     if cls is not Any:
         _refuse_naive(event, cls)
     return payload
 
 
-def _same(event: object, back: object) -> bool:
-    config = getattr(event, "__struct_config__", None)
-    if type(event).__eq__ is object.__eq__ or (config is not None and not config.eq):
-        event, back = plain(event), plain(back)
-    try:
-        return bool(event == back)
-    except (ArithmeticError, TypeError, ValueError):  # a signaling NaN cannot even be compared
-        return False
+@cache
+def _form(made: Any, cls: Any) -> _Form:
+    config = getattr(made, "__struct_config__", None)
+    comparable = made.__eq__ is not object.__eq__ and (config is None or config.eq)
+    return _Form(writer(made), reader(cls), comparable)
 
 
 def _refuse_naive(event: object, cls: Any) -> None:

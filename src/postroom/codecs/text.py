@@ -13,11 +13,17 @@ UNFIT = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionEr
 def written(value: object) -> bytes:
     """Return the value as JSON; raises one of `UNFIT` if it cannot be."""
     cls: Any = type(value)
+    return writer(cls)(value)
+
+
+@cache
+def writer(cls: Any) -> Callable[[object], bytes]:
+    """Return what writes objects of the class as JSON; it raises one of `UNFIT`."""
     if _is_model(cls):
         from postroom.codecs import models
 
-        return models.write(value)
-    return _encoder.encode(value)
+        return models.write
+    return _encoder.encode
 
 
 @cache

@@ -5,7 +5,12 @@ from typing import Protocol
 
 from postroom.connections.asyncio import AsyncSqliteConnection, aiosqlite_transactions
 from postroom.connections.asyncpg import AsyncpgConnection, asyncpg_transactions
-from postroom.connections.clients import OwnTransaction, async_client, sync_client
+from postroom.connections.clients import (
+    OwnTransaction,
+    async_client,
+    require_database,
+    sync_client,
+)
 from postroom.connections.conflicts import persistently, persistently_async
 from postroom.connections.dbapi import SqliteConnection, sqlite3_transactions
 from postroom.connections.outages import conflict, explain, outage
@@ -107,11 +112,18 @@ async def run_async(connection: AsyncConnection, statement: Statement) -> int:
         raise
 
 
-def require_transaction(connection: SyncConnection) -> None:
-    """Raise `NoTransaction`, with the cure, unless a transaction is open that can be joined."""
-    sync_client(type(connection)).require(connection)
+def require_transaction(connection: SyncConnection, store: str = "") -> None:
+    """Raise `NoTransaction`, with the cure, unless a transaction is open that can be joined.
+
+    Raises `PutRefused` where the store of that name is on another kind of database.
+    """
+    client = sync_client(type(connection))
+    require_database(client, connection, store)
+    client.require(connection)
 
 
-def require_transaction_async(connection: AsyncConnection) -> Awaitable[None]:
-    """Raise `NoTransaction`, with the cure, unless a transaction is open that can be joined."""
-    return async_client(type(connection)).require(connection)
+def require_transaction_async(connection: AsyncConnection, store: str = "") -> Awaitable[None]:
+    """Raise what `require_transaction` does, awaited."""
+    client = async_client(type(connection))
+    require_database(client, connection, store)
+    return client.require(connection)

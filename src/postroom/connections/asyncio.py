@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakKeyDictionary
 
+from postroom._forks import Forkable, check
 from postroom.connections.dbapi import BATCH, BEGIN, CLOSED, NOT_BEGUN, Cursor
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
@@ -76,6 +77,8 @@ def aiosqlite_transactions(
     """
     import aiosqlite
 
+    # Nothing is kept, but a fork waits for what is running.
+    file = Forkable(path)
     turns: WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
     owners: WeakKeyDictionary[asyncio.Lock, asyncio.Task[object] | None] = WeakKeyDictionary()
 
@@ -90,8 +93,10 @@ def aiosqlite_transactions(
             await turn.acquire()
             owners[turn] = me
         try:
-            async with transaction() as connection:
-                yield connection
+            with file.using():
+                check(path)
+                async with transaction() as connection:
+                    yield connection
         finally:
             if queued:
                 owners[turn] = None

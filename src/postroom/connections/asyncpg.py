@@ -227,7 +227,9 @@ async def _commit(connection: Any, transaction: Any) -> None:
     The server says so in its answer alone, which asyncpg does not look at.
     """
     bare = _bare(connection)
-    if getattr(bare, "_top_xact", None) is not transaction:
+    # Looked for in the class as well: a proxy shows what it could not set.
+    known = hasattr(type(bare), "_top_xact") and bare._top_xact is transaction  # noqa: SLF001
+    if not known:
         await connection.execute("select 1")
         await transaction.commit()
         return

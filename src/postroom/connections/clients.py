@@ -36,12 +36,16 @@ Told = Callable[[Any, str], str | None]
 """Returns what the server said last of a setting, without asking it."""
 
 
-def _never(_connection: object) -> bool:
-    return False
+def _unknown(_connection: object) -> str:
+    return ""
 
 
-def _always(_connection: object) -> bool:
-    return True
+def _sqlite(_connection: object) -> str:
+    return "sqlite"
+
+
+def _postgresql(_connection: object) -> str:
+    return "postgresql"
 
 
 def untold(_connection: object, _setting: str) -> str | None:
@@ -57,7 +61,8 @@ class SyncClient(NamedTuple):
     own_savepoint: Callable[[Any], AbstractContextManager[object]] | None = None
     told: Told = untold
     """What the server said last of a setting, in a transaction that is known to be healthy."""
-    is_postgresql: Callable[[Any], bool] = _never
+    database: Callable[[Any], str] = _unknown
+    """The kind of its database, by the name of the store's driver; empty where nobody knows."""
 
     def awaited(self) -> "AsyncClient":
         """Return the same for code that awaits what is done at once."""
@@ -74,7 +79,7 @@ class SyncClient(NamedTuple):
             require,
             None if own is None else lambda connection: Awaited(own(connection)),
             self.told,
-            self.is_postgresql,
+            self.database,
         )
 
 
@@ -86,7 +91,8 @@ class AsyncClient(NamedTuple):
     own_savepoint: Callable[[Any], AbstractAsyncContextManager[object]] | None = None
     told: Told = untold
     """What the server said last of a setting, in a transaction that is known to be healthy."""
-    is_postgresql: Callable[[Any], bool] = _never
+    database: Callable[[Any], str] = _unknown
+    """The kind of its database, by the name of the store's driver; empty where nobody knows."""
 
     def savepoint(self, connection: Any) -> AbstractAsyncContextManager[object]:
         """Undo what the block ran, and only that, if the block raises."""
@@ -102,7 +108,7 @@ def sync_client(cls: type) -> SyncClient:
         case "sqlite3":
             from postroom.connections import dbapi
 
-            return SyncClient(dbapi.run, dbapi.require)
+            return SyncClient(dbapi.run, dbapi.require, database=_sqlite)
         case "sqlalchemy":
             from postroom.connections import sqlalchemy
 
@@ -111,19 +117,17 @@ def sync_client(cls: type) -> SyncClient:
                 sqlalchemy.require,
                 sqlalchemy.savepoint,
                 sqlalchemy.told,
-                sqlalchemy.is_postgresql,
+                sqlalchemy.database(cls),
             )
         case "psycopg":
             from postroom.connections import psycopg
 
-            return SyncClient(
-                psycopg.run, psycopg.require, told=psycopg.told, is_postgresql=_always
-            )
+            return SyncClient(psycopg.run, psycopg.require, told=psycopg.told, database=_postgresql)
         case "psycopg2":
             from postroom.connections import psycopg2
 
             return SyncClient(
-                psycopg2.run, psycopg2.require, told=psycopg2.told, is_postgresql=_always
+                psycopg2.run, psycopg2.require, told=psycopg2.told, database=_postgresql
             )
         case "own":
             return SyncClient(_run_own, _require_own, _savepoint_own)
@@ -142,7 +146,7 @@ def async_client(cls: type) -> AsyncClient:
         case "aiosqlite":
             from postroom.connections import asyncio
 
-            return AsyncClient(asyncio.run, asyncio.require)
+            return AsyncClient(asyncio.run, asyncio.require, database=_sqlite)
         case "sqlalchemy.ext.asyncio":
             from postroom.connections import sqlalchemy
 
@@ -150,13 +154,13 @@ def async_client(cls: type) -> AsyncClient:
                 sqlalchemy.run_async,
                 sqlalchemy.require_async,
                 sqlalchemy.savepoint_async,
-                is_postgresql=sqlalchemy.is_postgresql,
+                database=sqlalchemy.database(cls),
             )
         case "asyncpg":
             from postroom.connections import asyncpg
 
             return AsyncClient(
-                asyncpg.run, asyncpg.require, told=asyncpg.told, is_postgresql=_always
+                asyncpg.run, asyncpg.require, told=asyncpg.told, database=_postgresql
             )
         case "psycopg, awaited":
             from postroom.connections import psycopg
@@ -165,7 +169,7 @@ def async_client(cls: type) -> AsyncClient:
                 psycopg.run_async,
                 psycopg.require_async,
                 told=psycopg.told,
-                is_postgresql=_always,
+                database=_postgresql,
             )
         case "own":
             return sync_client(cls).awaited()
@@ -175,6 +179,23 @@ def async_client(cls: type) -> AsyncClient:
         f"{cls.__name__} is synchronous and would block the event loop: use SyncOutbox, in a "
         "thread of its own"
     )
+
+
+_DATABASES = {"sqlite": "SQLite", "postgresql": "PostgreSQL"}
+
+
+def require_database(client: SyncClient | AsyncClient, connection: object, store: str) -> None:
+    """Raise PutRefused where the store is on another kind of database than the connection.
+
+    `store` is the name of its driver. What is neither SQLite nor PostgreSQL is not judged.
+    """
+    found = client.database(connection)
+    if found != store and found in _DATABASES and store in _DATABASES:
+        raise PutRefused(
+            f"this is a connection to {_DATABASES[found]}, but the store is on "
+            f"{_DATABASES[store]}: connect to the database of the store, or let the store (`store` "
+            "in postroom.toml, or POSTROOM_STORE) be the database of the connection"
+        )
 
 
 _CLIENTS = {

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from os import PathLike
-from pathlib import Path
 from typing import Any, Protocol
 
+from postroom._forks import Forkable, InheritedTransaction, Place, check, place_of
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 
@@ -76,13 +76,13 @@ def run(connection: SqliteConnection, statement: Statement) -> int:
     return affected
 
 
-def begin_writing(connection: sqlite3.Connection, *, patience: float) -> None:
-    """Run BEGIN IMMEDIATE, waiting so many seconds for the write lock.
+def begin_writing(connection: sqlite3.Connection, *, patience: float, waited: float = 0.0) -> None:
+    """Run BEGIN IMMEDIATE, waiting so many seconds for the write lock, less those `waited`.
 
     SQLite's own wait sleeps up to 100 ms between two tries: beside a writer that hardly pauses
     it takes seconds until a try falls into a pause. This one tries about every millisecond.
     """
-    deadline = time.monotonic() + patience
+    deadline = time.monotonic() + patience - waited
     connection.execute("PRAGMA busy_timeout = 0")
     try:
         while True:
@@ -116,15 +116,18 @@ def require(connection: SqliteConnection) -> None:
         raise NoTransaction(NOT_BEGUN, opening=BEGIN)
 
 
-class SqliteTransactions:
+class SqliteTransactions(Forkable):
     """Opens transactions on one database file; keeps the connections for the next ones."""
 
     def __init__(self, path: str | PathLike[str], **arguments: Any) -> None:
+        super().__init__(path)
         self._path = path
         self._arguments = arguments
         self._idle: list[_Kept] = []
-        self._place: _Place = None
+        self._place: Place = None
         self._patience = max(float(arguments.get("timeout", DEFAULT_TIMEOUT)), 0.0)
+        self._locked_since: float | None = None
+        """Since when all have waited for SQLite's lock in vain; None after one that got it."""
         self._turn = threading.Lock()
         self._owner = os.getpid(), 0
         """The process and the thread whose turn it is."""
@@ -137,7 +140,7 @@ class SqliteTransactions:
         # SQLite lets one write at a time, and whoever waits there sleeps up to 100 ms between
         # two tries. Threads of one process wait here, however long the one before them takes:
         # a slow handler is no outage. Whoever begins twice in one thread is told by SQLite.
-        me = os.getpid(), threading.get_ident()
+        asked, me = time.monotonic(), (os.getpid(), threading.get_ident())
         if self._owner[0] != me[0]:
             self._turn, self._owner = threading.Lock(), (me[0], 0)
         queued = self._owner != me
@@ -145,7 +148,7 @@ class SqliteTransactions:
             self._turn.acquire()
             self._owner = me
         try:
-            with self._transaction() as connection:
+            with self.using(), self._transaction(asked) as connection:
                 yield connection
         finally:
             if queued:
@@ -153,53 +156,74 @@ class SqliteTransactions:
                 self._turn.release()
 
     @contextmanager
-    def _transaction(self) -> Iterator[sqlite3.Connection]:
+    def _transaction(self, asked: float) -> Iterator[sqlite3.Connection]:
         kept = self._take()
         connection = kept.connection
         healthy = False
         try:
-            begin_writing(connection, patience=self._patience)
+            self._begin(connection, asked)
             try:
                 yield connection
-                connection.execute("COMMIT")
+                self._commit(kept)
                 healthy = True
             except BaseException as error:
-                healthy = _rolled_back(connection) and not isinstance(error, sqlite3.Error)
+                failed = isinstance(error, sqlite3.Error)
+                healthy = kept.ours and _rolled_back(connection) and not failed
                 raise
         finally:
             if healthy:
                 self._idle.append(kept)
             else:
-                connection.close()
+                kept.close()
+
+    def _begin(self, connection: sqlite3.Connection, asked: float) -> None:
+        """Wait for SQLite's lock; what those before us waited in vain, we have waited, too.
+
+        Else the last of ten handlers learns only after ten time-outs that somebody holds it.
+        """
+        now = time.monotonic()
+        since = now if self._locked_since is None else max(self._locked_since, asked)
+        try:
+            begin_writing(connection, patience=self._patience, waited=now - since)
+        except sqlite3.OperationalError:
+            self._locked_since = self._locked_since or now
+            raise
+        self._locked_since = None
+
+    def _commit(self, kept: "_Kept") -> None:
+        if not kept.ours:  # the child of a fork has left the block, too
+            raise InheritedTransaction(self._path)
+        kept.connection.execute("COMMIT")
 
     def close(self) -> None:
         """Close the connections that nobody uses; more are opened when needed."""
         _close_all(self._idle)
 
+    def let_go(self) -> None:
+        """Close the connections that nobody uses, before a fork."""
+        for kept in tuple(self._idle):
+            if kept.has_file():
+                self._idle.remove(kept)
+                kept.close()
+
     def _take(self) -> "_Kept":
         """Return a kept connection to the file that is there now, or open one."""
-        place = _place_of(self._path)
+        place = place_of(self._path)
         if place is None and self._place is not None:
             raise _gone(self._path)
         while self._idle:
             kept = self._idle.pop()
-            if kept.pid != os.getpid():
-                # Opened before a fork: to use or even to close it here could harm the parent's.
-                _FOREIGN.append(kept.connection)
-            elif kept.place == place:
+            if kept.ours and kept.place == place:
                 return kept
-            else:
-                kept.connection.close()
+            kept.close()
+        check(self._path)
         # One thread at a time uses a connection, not always the one that opened it.
         connection = sqlite3.connect(
             self._path, isolation_level=None, check_same_thread=False, **self._arguments
         )
-        self._place = _place_of(self._path)
+        self._place = place_of(self._path)
         return _Kept(connection, os.getpid(), self._place)
 
-
-_Place = tuple[int, int] | None
-"""Device and number of a file; None where the address is no file."""
 
 _FOREIGN: list[sqlite3.Connection] = []
 
@@ -208,16 +232,22 @@ _FOREIGN: list[sqlite3.Connection] = []
 class _Kept:
     connection: sqlite3.Connection
     pid: int
-    place: _Place
+    place: Place
 
+    @property
+    def ours(self) -> bool:
+        return self.pid == os.getpid()
 
-def _place_of(path: str | PathLike[str]) -> _Place:
-    """Tell one file from another that took its place."""
-    try:
-        found = Path(path).stat()
-    except (OSError, ValueError):
-        return None
-    return found.st_dev, found.st_ino
+    def has_file(self) -> bool:
+        """Tell it from one whose tables are in memory, and would go with it."""
+        return bool(self.connection.execute("PRAGMA database_list").fetchone()[2])
+
+    def close(self) -> None:
+        if self.ours:
+            self.connection.close()
+        else:
+            # Opened before a fork: even to close it here could harm the parent's.
+            _FOREIGN.append(self.connection)
 
 
 def _gone(path: str | PathLike[str]) -> sqlite3.OperationalError:
@@ -239,7 +269,7 @@ def _rolled_back(connection: sqlite3.Connection) -> bool:
 
 def _close_all(kept: list[_Kept]) -> None:
     while kept:
-        kept.pop().connection.close()
+        kept.pop().close()
 
 
 def sqlite3_transactions(path: str | PathLike[str], **arguments: Any) -> SqliteTransactions:

@@ -5,7 +5,7 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from postroom.connections import AsyncConnection, SyncConnection
-from postroom.connections.clients import AsyncClient, async_client, sync_client
+from postroom.connections.clients import AsyncClient, async_client, require_database, sync_client
 from postroom.connections.outages import explain
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
@@ -30,12 +30,14 @@ class Joined(NamedTuple):
             explain(error, statement)
             raise
 
-    async def require(self) -> None:
+    async def require(self, store: str = "") -> None:
         """Raise `NoTransaction`, with the cure, unless a transaction is open.
 
         Whoever puts a message may write the business data first; whoever asks whether there is to
-        be any must not.
+        be any must not. Raises PutRefused where the store of that name is on another kind of
+        database.
         """
+        require_database(self.client, self.connection, store)
         try:
             await self.client.require(self.connection)
         except NoTransaction as error:

@@ -5,13 +5,18 @@ from collections.abc import Iterator
 from typing import Any
 
 from postroom.connections.paramstyle import STYLES, translate
-from postroom.connections.sqlstates import away, conflicting, failed, missing, sqlstate
+from postroom.connections.sqlstates import away, conflicting, failed, full, missing, sqlstate
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.statement import Statement
 
 FAILED = (
     "an earlier statement of the transaction failed, and the database ignores whatever follows; "
     "roll it back, or back to a savepoint, and put the message then"
+)
+_MISSING = (
+    "The database of this connection has no tables of Postroom, or those of another version. If it "
+    "is the database of the store{place}, run `postroom init`, or `await store.migrate()`. If it "
+    "is another one, first write its address as `store` in postroom.toml, or in POSTROOM_STORE."
 )
 
 _SQLITE = {
@@ -26,6 +31,8 @@ _SQLITE = {
     sqlite3.SQLITE_PROTOCOL: "the database file could not be locked",
     sqlite3.SQLITE_NOTADB: "the file is not a database",
 }
+_NO_SPACE = {sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE}
+"""The second one comes where the file is opened, for its shared memory needs space too."""
 _LOST = "the connection to the database was lost"
 _NOT_REACHED = "the database could not be reached"
 _CLOSED = "the pool of connections is closed"
@@ -55,6 +62,17 @@ def conflict(error: BaseException) -> bool:
     return any(conflicting(code_of(cause)) for cause in _causes(error))
 
 
+def disk_full(error: BaseException) -> bool:
+    """Say whether the disk of the database has no space left.
+
+    Follows the causes that an error was raised `from`.
+    """
+    return any(
+        getattr(_original(cause), "sqlite_errorcode", None) in _NO_SPACE or full(code_of(cause))
+        for cause in _causes(error)
+    )
+
+
 def code_of(error: BaseException) -> str | None:
     """Return the SQLSTATE of an error, also of one that SQLAlchemy has wrapped."""
     return sqlstate(_original(error))
@@ -72,10 +90,7 @@ def explain(error: Exception, statement: Statement) -> None:
         raise NoTransaction(FAILED) from error
     at_fault = getattr(original, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR or missing(code)
     if at_fault and _is_ours(getattr(error, "statement", None), statement):
-        error.add_note(
-            "The tables of Postroom may be missing in this database, or be of another version: "
-            "run `postroom init`, or `await store.migrate()`."
-        )
+        error.add_note(_MISSING.format(place=f", {statement.place}" if statement.place else ""))
 
 
 def _is_ours(failed_sql: object, statement: Statement) -> bool:

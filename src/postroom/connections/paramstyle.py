@@ -29,10 +29,9 @@ def bind(statement: Statement, style: str) -> tuple[str, Sequence[Any]]:
     """Return the statement's SQL and rows in the style (PEP 249, or `numeric_dollar`)."""
     if style == "named":
         return statement.sql, [_as_dict(row) for row in statement.rows]
-    sql, names = translate(statement.sql, style)
     if style == "pyformat":
-        return sql, [_as_dict(row) for row in statement.rows]
-    values = _taking(names)
+        return translate(statement.sql, style)[0], [_as_dict(row) for row in statement.rows]
+    sql, values = _placed(statement.sql, style)
     return sql, [values(row) for row in statement.rows]
 
 
@@ -52,11 +51,12 @@ def translate(sql: str, style: str) -> tuple[str, tuple[str, ...]]:
 
 
 @lru_cache(maxsize=256)
-def _taking(names: tuple[str, ...]) -> Callable[[Row], tuple[Any, ...]]:
-    """Return what takes these values out of a row, in their order."""
+def _placed(sql: str, style: str) -> tuple[str, Callable[[Row], tuple[Any, ...]]]:
+    """Return the SQL in the style, and what takes its values out of a row, in their order."""
+    sql, names = translate(sql, style)
     if len(names) > 1:
-        return itemgetter(*names)
-    return lambda row: tuple(row[name] for name in names)
+        return sql, itemgetter(*names)
+    return sql, lambda row: tuple(row[name] for name in names)
 
 
 def _place(names: list[str], name: str, style: str) -> str:

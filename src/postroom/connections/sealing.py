@@ -29,7 +29,7 @@ async def sealed(joined: Joined) -> AsyncIterator[bool]:
 
     Raises NoTransaction at the end of the block unless the transaction still stands.
     """
-    if not joined.client.is_postgresql(joined.connection):
+    if joined.client.database(joined.connection) != "postgresql":
         yield False
         return
     await joined.run(_SEAL)

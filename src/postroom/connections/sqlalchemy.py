@@ -2,7 +2,7 @@
 
 import sqlite3
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any, TypeVar
 
@@ -134,10 +134,13 @@ def told(caller: Caller, setting: str) -> str | None:
     return psycopg2.told(driver, setting) if hasattr(driver, "get_parameter_status") else None
 
 
-def is_postgresql(caller: Caller | AsyncCaller) -> bool:
-    """Say whether the database is PostgreSQL."""
-    bound = caller if isinstance(caller, Connection | AsyncConnection) else caller.get_bind()
-    return bound.dialect.name == "postgresql"
+def database(cls: type[Caller | AsyncCaller]) -> Callable[[Any], str]:
+    """Return what gives the name of the dialect for callers of this class.
+
+    It gives an empty one for a session with several engines.
+    """
+    # Once for each class: every put wants to know, and an `isinstance` takes longer than the rest.
+    return _dialect if issubclass(cls, Connection | AsyncConnection) else _dialect_of_session
 
 
 def begin_immediately(engine: EngineType) -> EngineType:
@@ -145,9 +148,15 @@ def begin_immediately(engine: EngineType) -> EngineType:
 
     Without this the driver begins late, before the first write: a savepoint that was opened
     earlier is committed when it is released, and two writers that have both read can never both
-    go on. Call it once, before the engine is used.
+    go on. Call it once, before the engine is used. Raises ValueError for an engine of another
+    database.
     """
     target = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
+    if target.dialect.name != "sqlite":
+        raise ValueError(
+            f"begin_immediately is for SQLite only, and this engine is for {target.dialect.name}: "
+            "leave the call out"
+        )
 
     @event.listens_for(target, "begin")
     def begin(connection: Connection) -> None:
@@ -160,6 +169,18 @@ def begin_immediately(engine: EngineType) -> EngineType:
             connection.exec_driver_sql("BEGIN IMMEDIATE")
 
     return engine
+
+
+def _dialect(caller: Connection | AsyncConnection) -> str:
+    return caller.dialect.name
+
+
+def _dialect_of_session(caller: Any) -> str:
+    try:
+        name: str = caller.get_bind().dialect.name
+    except UnboundExecutionError:
+        return ""
+    return name
 
 
 def _require_healthy(caller: Caller) -> None:
@@ -244,15 +265,20 @@ def _require_postgresql(connection: Connection) -> None:
         raise NoTransaction(_AUTOCOMMIT)
     if status == IN_ERROR:
         raise NoTransaction(FAILED)
-    if status != IN_TRANSACTION and _has_begun(driver, adapted):
+    if status != IN_TRANSACTION and _has_begun(connection, adapted):
         # Past the driver, which will not begin again: whatever follows would stay for good.
         raise NoTransaction(_ENDED)
 
 
-def _has_begun(driver: Any, adapted: Any) -> bool:
+def _has_begun(connection: Connection, adapted: Any) -> bool:
     """Say whether the driver believes that it has begun a transaction, where one can ask it."""
+    driver: Any = connection.connection.driver_connection
     if hasattr(driver, "get_transaction_status"):
         return bool(driver.status == _PSYCOPG2_BEGUN)
+    if hasattr(driver, "is_in_transaction") and not hasattr(adapted, "_transaction"):
+        # A SQLAlchemy that keeps it elsewhere: whoever has not begun does so at a statement.
+        connection.exec_driver_sql("select 1")
+        return _status(driver) != IN_TRANSACTION
     return getattr(adapted, "_transaction", None) is not None
 
 
@@ -291,4 +317,10 @@ def _autocommit(connection: Connection) -> bool | None:
 
 
 async def _read_autocommit(driver: Any) -> object:
-    return await driver._execute(lambda: getattr(driver._conn, "autocommit", None))  # noqa: SLF001
+    try:
+        return await driver._execute(lambda: getattr(driver._conn, "autocommit", None))  # noqa: SLF001
+    except AttributeError as error:
+        raise PutRefused(
+            f"this version of aiosqlite does not tell whether it commits by itself ({error}): "
+            "install an older one"
+        ) from error

@@ -1,8 +1,11 @@
 """What the five letters of an SQLSTATE say about whose fault an error is."""
 
 _FAILED = "25P02"
+_FULL = "53100"
+_SERIALIZATION = "40001"
+_TAKEN = "23505"
 _CONFLICTS = {
-    "40001": "the transaction came in the way of another and was rolled back",
+    _SERIALIZATION: "the transaction came in the way of another and was rolled back",
     "40P01": "the transaction waited for another in a circle and was rolled back",
     "55P03": "a lock was not given in time: look for a transaction that stays open",
 }
@@ -13,7 +16,7 @@ _OUTAGES = {
     "28P01": "the database refused the credentials",
     "3D000": "the database does not exist: create it, or correct the address",
     "53000": "the database has no resources left",
-    "53100": "the disk of the database is full: free some space",
+    _FULL: "the disk of the database is full: free some space",
     "53300": "the database takes no more connections: raise max_connections, or use a pooler",
     "57P01": "the database is shutting down, or somebody ended the connection",
     "57P02": "the database crashed and recovers",
@@ -34,8 +37,16 @@ def sqlstate(error: BaseException) -> str | None:
     for name in ("sqlstate", "pgcode"):
         code = getattr(error, name, None)
         if isinstance(code, str) and len(code) == len(_FAILED):
-            return code
+            # `CREATE TABLE IF NOT EXISTS`, by two at once: the later one finds a name taken that
+            # was free when it looked. That is a conflict, and passes when it is run again.
+            return _SERIALIZATION if code == _TAKEN and _of_the_catalog(error) else code
     return None
+
+
+def _of_the_catalog(error: BaseException) -> bool:
+    """Say whether it is about one of PostgreSQL's own tables."""
+    # asyncpg has the schema on the error itself, the clients on libpq in `diag`.
+    return getattr(getattr(error, "diag", error), "schema_name", None) == "pg_catalog"
 
 
 def away(code: str) -> str | None:
@@ -65,6 +76,11 @@ def conflicting(code: str | None) -> bool:
 def failed(code: str | None) -> bool:
     """Say whether the statement did not run because one before it had failed."""
     return code == _FAILED
+
+
+def full(code: str | None) -> bool:
+    """Say whether the disk of the database has no space left."""
+    return code == _FULL
 
 
 def missing(code: str | None) -> bool:

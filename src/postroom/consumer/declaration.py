@@ -70,7 +70,7 @@ class Declaration:
     """A message during which the process ended so often is given up without running again."""
     probe: Backoff = field(
         default_factory=lambda: Backoff(
-            initial=timedelta(milliseconds=200), maximum=timedelta(seconds=10)
+            initial=timedelta(milliseconds=200), factor=1.5, maximum=timedelta(seconds=10)
         )
     )
     """How often a broker or a database is tried that cannot be reached."""

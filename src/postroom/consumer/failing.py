@@ -30,8 +30,8 @@ Action = Literal["retry", "dead", "ignore", "pause"]
 message as done, without an effect. `pause`: nobody's fault; the consumer waits and tries again."""
 
 BEGIN = (
-    "`begin` is a function that begins one, not yet called: engine.begin, or "
-    "sqlite3_transactions(path)"
+    "`begin` is a function that begins one in the database of `store`, not yet called: "
+    "engine.begin, or sqlite3_transactions(path)"
 )
 """What a consumer takes, for errors about anything else."""
 _UNKNOWN = timedelta(seconds=30)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from postroom._arguments import check_arguments
+from postroom._arguments import check_arguments, check_run
 from postroom.codecs import decode
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message_type
@@ -126,14 +126,10 @@ def require_context(handler: Handler) -> None:
 
 def require_run(result: object) -> None:
     """Raise TypeError if a handler gave back what has still to run: nobody would run it."""
-    unrun = (inspect.isawaitable, inspect.isgenerator, inspect.isasyncgen)
-    if result is None or not any(is_one(result) for is_one in unrun):
-        return
-    if inspect.iscoroutine(result):
-        result.close()  # else Python warns of it as well
-    raise TypeError(
-        f"the handler has not run, it returned a {type(result).__name__}: what decorates an async "
-        "function has to be one as well, and to await it"
+    check_run(
+        result,
+        "handler",
+        "what decorates an async function has to be one as well, and to await it",
     )
 
 

@@ -4,12 +4,16 @@ import math
 from contextlib import suppress
 from datetime import timedelta
 
+from postroom.connections import outage
+from postroom.consumer.applying.ways import way_of
 from postroom.consumer.declaration import Declaration
+from postroom.consumer.failing import unusable
 from postroom.consumer.telling import Telling
-from postroom.errors import StoreError
+from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import Warned
 from postroom.message import Message
 from postroom.store import Query, Store, inbox_route
+from postroom.whereabouts import Local, Located, driver_of
 
 APART = "what it commits is in another database than its store: nobody tries again what fails"
 TOGETHER = "let `begin` and `store` of the consumer mean the same database"
@@ -24,6 +28,36 @@ async def at_work(store: Store, consumer: str, *, within: timedelta) -> bool:
     since = await store.now() - within
     known = await store.inboxes(window=within)
     return any(one.consumer == consumer and one.last_at >= since for one in known)
+
+
+async def is_apart(declared: Declaration) -> bool:
+    """Tell whether its transactions are certainly in another database than its open store.
+
+    Raises what to tell where they cannot be begun.
+    """
+    store = declared.store
+    if isinstance(store, Local):
+        here = store.here()
+    elif isinstance(store, Located):
+        here = await store.located()
+    else:
+        return False
+    way = way_of(declared)
+
+    async def work() -> int:
+        async with way.entered(declared.begin()) as connection:
+            transaction = way.join(connection)
+            await transaction.require(driver_of(store))
+            return await transaction.run(here)
+
+    try:
+        return await way.run(work) == 0
+    except Exception as error:
+        if (reason := outage(error)) is not None:
+            raise StoreUnavailable(reason) from error
+        raise unusable(declared.name, error) from error
+    finally:
+        way.close()
 
 
 class Sighting:

@@ -52,23 +52,25 @@ def micros(moment: datetime | None) -> int | None:
 def new_row(addressed: Addressed, now: int) -> Mapping[str, Scalar]:
     """Return the values of the row that a message begins as."""
     message = addressed.message
-    deliver_at = micros(message.deliver_at)
-    later = deliver_at is not None and deliver_at > now
+    headers, deliver_at, expires_at = message.headers, message.deliver_at, message.expires_at
+    # Without a call where there is nothing to translate: calls are what a put spends its time on.
+    due = None if deliver_at is None else to_micros(deliver_at)
+    later = due is not None and due > now
     return {
         "id": message.id,
         "route": addressed.route,
         "lane": lane_of(message.key, message.id),
         "state": "scheduled" if later else "ready",
         "version": message.version,
-        "due_at": deliver_at if later else None,
-        "deliver_at": deliver_at,
-        "expires_at": micros(message.expires_at),
+        "due_at": due if later else None,
+        "deliver_at": due,
+        "expires_at": None if expires_at is None else to_micros(expires_at),
         "created_at": now,
         "key": message.key,
         "type": message.type,
         "topic": message.topic,
         "content_type": message.content_type,
-        "headers": _headers_text(message.headers),
+        "headers": _headers_text(headers) if headers else "{}",
         "payload": message.payload,
     }
 

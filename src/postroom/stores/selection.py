@@ -19,6 +19,13 @@ class Action:
     states: tuple[State, ...]
     blocking: bool = False
     """Only rows that block their key."""
+    called: str = ""
+    """How people call it, and so the audit, where that is not its name."""
+
+    @property
+    def audited(self) -> str:
+        """Its name in the audit."""
+        return self.called or self.name
 
 
 _LOWEST_VERSION = -(2**63)
@@ -38,7 +45,8 @@ def discard_of(query: Query) -> Action:
 def replay_of(query: Query) -> Action:
     """Return the action that replays: sent and waiting rows only where the query names them."""
     named = [state for state in (State.SENT, State.WAITING) if state in query.states]
-    return Action(name="replay", states=(State.DEAD, *named))
+    retried = set(query.states) == {State.WAITING}
+    return Action(name="replay", states=(State.DEAD, *named), called="retry" if retried else "")
 
 
 def set_back(last: int, replayed: Collection[int], *, gapless: bool) -> int | None:

@@ -25,7 +25,7 @@ class Writing:
         return self._statement("cancel", [{"id": one} for one in message_ids])
 
     def move(self, message_ids: Collection[str], deliver_at: datetime) -> Statement:
-        """Return the statement that gives scheduled messages another time; 1 row for each."""
+        """Return the statement that moves scheduled messages, past no expiry; 1 row for each."""
         moment = to_micros(deliver_at)
         return self._statement("move", [{"id": one, "deliver_at": moment} for one in message_ids])
 

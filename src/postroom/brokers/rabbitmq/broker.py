@@ -59,7 +59,7 @@ class RabbitmqBroker:
         declare: bool = False,
         groups: Sequence[str] = (),
         max_message_bytes: int = 16_777_216,
-        max_in_flight: int = 1000,
+        max_in_flight: int = 500,
         heartbeat: timedelta = timedelta(seconds=10),
         connect_timeout: timedelta = timedelta(seconds=5),
         cacertfile: str | None = None,

@@ -17,7 +17,7 @@ from postroom.brokers.rabbitmq.confirms import Confirms
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
 from postroom.brokers.rabbitmq.topology import Declaration
 from postroom.brokers.tls import Tls
-from postroom.errors import BrokerUnavailable, SettingsError
+from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
 
 MISSING, REFUSED, DIFFERENT = 404, 403, 406
 
@@ -190,7 +190,7 @@ async def consume(channel: Channel, queue: str, prefetch: int) -> None:
 def _explained(closed: Closed, what: str) -> BrokerUnavailable:
     match closed.code:
         case 404:
-            return BrokerUnavailable(f"{what} does not exist ({closed.reason}); {APPLY}")
+            return TopologyMissing(f"{what} does not exist ({closed.reason}); {APPLY}")
         case 403:
             return BrokerUnavailable(f"no permission for {what}: {closed.reason}")
         case _:

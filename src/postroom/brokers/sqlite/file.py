@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from importlib.resources import files
 from pathlib import Path
 
+from postroom._forks import Forkable, InheritedTransaction, Place, check, place_of
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
 
 APPLICATION_ID = 0x506F7374
@@ -37,14 +38,15 @@ class LockTimeout(BrokerUnavailable):
     """Another connection held the write lock until the deadline."""
 
 
-class BrokerFile:
+class BrokerFile(Forkable):
     """One connection to the file, for one thread; opened when needed and after every failure."""
 
     def __init__(self, path: Path) -> None:
         """Remember the path; nothing is touched yet."""
+        super().__init__(path)
         self.path = path
         self._connection: sqlite3.Connection | None = None
-        self._identity: tuple[int, int] | None = None
+        self._place: Place = None
         self._durable: bool | None = None
 
     @contextmanager
@@ -54,7 +56,7 @@ class BrokerFile:
         Raises BrokerUnavailable where nothing was changed (LockTimeout after the deadline, a
         moment of `time.monotonic`), OutcomeUnknown where the commit itself failed strangely.
         """
-        with self._translated():
+        with self._translated(), self.using():
             connection = self._opened(deadline)
             self._set_durable(connection, durable=durable)
             self._begin(connection, deadline)
@@ -63,12 +65,12 @@ class BrokerFile:
             except BaseException:
                 _roll_back(connection)
                 raise
-        self._commit(connection)
+            self._commit(connection)
 
     @contextmanager
     def reading(self, *, deadline: float) -> Iterator[sqlite3.Connection]:
         """Run the body outside of a transaction: each statement sees the newest state."""
-        with self._translated():
+        with self._translated(), self.using():
             yield self._opened(deadline)
 
     def close(self) -> None:
@@ -78,11 +80,21 @@ class BrokerFile:
             with suppress(sqlite3.Error):
                 connection.close()
 
+    def let_go(self) -> None:
+        """Close the connection before a fork."""
+        self.close()
+
     def _opened(self, deadline: float) -> sqlite3.Connection:
-        if self._connection is not None and self._identity == identity(self.path):
+        if self._connection is not None and self._place == place_of(self.path):
             return self._connection
         self.close()
-        connection = sqlite3.connect(self.path, timeout=0, isolation_level=None)
+        check(self.path)
+        connection = sqlite3.connect(
+            self.path,
+            timeout=0,
+            isolation_level=None,
+            check_same_thread=False,  # a fork closes it on its own thread
+        )
         try:
             patience = max(int((deadline - time.monotonic()) * 1000), 0)
             connection.execute(f"PRAGMA busy_timeout = {patience}")
@@ -91,7 +103,7 @@ class BrokerFile:
         except BaseException:
             connection.close()
             raise
-        self._connection, self._identity = connection, identity(self.path)
+        self._connection, self._place = connection, place_of(self.path)
         self._durable = None
         return connection
 
@@ -130,6 +142,8 @@ class BrokerFile:
     def _translated(self) -> Iterator[None]:
         try:
             yield
+        except InheritedTransaction as error:
+            raise BrokerUnavailable(str(error)) from error
         except sqlite3.Error as error:
             if primary_code(error) is None:
                 raise  # a mistake in how sqlite3 is used, not the state of the file
@@ -153,15 +167,6 @@ def explain(error: sqlite3.Error) -> str:
     """Say in words what a result code means."""
     name = getattr(error, "sqlite_errorname", type(error).__name__)
     return f"{_REASONS.get(primary_code(error) or 0, 'SQLite reports an error')} ({name})"
-
-
-def identity(path: Path) -> tuple[int, int] | None:
-    """Tell one file from another that took its place; None where there is none."""
-    try:
-        status = path.stat()
-    except OSError:
-        return None
-    return status.st_dev, status.st_ino
 
 
 def _roll_back(connection: sqlite3.Connection) -> None:

@@ -7,15 +7,15 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from postroom._forks import Forkable, check, place_of
 from postroom._notice import VERSION, Notice
-from postroom.brokers.sqlite.file import identity
 
 _CHECK = 0.5
 """Seconds after which it looks whether another file took the place of its own."""
 _REOPEN = 0.1
 
 
-class Watch:
+class Watch(Forkable):
     """Calls `changed` within some milliseconds after each commit to the file, by anybody.
 
     Only a hint: whoever waits for it also looks by itself from time to time.
@@ -23,10 +23,12 @@ class Watch:
 
     def __init__(self, path: Path, changed: Callable[[], None]) -> None:
         """Start the thread."""
+        super().__init__(path)
         self._path = path
         self._changed = changed
         self._stop = threading.Event()
         self._notice = Notice()
+        self._connection: sqlite3.Connection | None = None
         self._thread = threading.Thread(target=self._run, name="postroom-watch", daemon=True)
         self._thread.start()
 
@@ -39,29 +41,47 @@ class Watch:
 
     def _run(self) -> None:
         while not self._stop.is_set():
-            with suppress(sqlite3.Error):
-                self._follow()
+            with suppress(sqlite3.Error), self.using():
+                try:
+                    self._follow(self._open())
+                finally:
+                    self.let_go()
             self._stop.wait(_REOPEN)
 
-    def _follow(self) -> None:
-        """Poll until the file fails, or another takes its place."""
-        followed = identity(self._path)
-        address = f"{self._path.as_uri()}?mode=rw"  # never create it
-        connection = sqlite3.connect(address, uri=True, isolation_level=None, timeout=0)
-        try:
-            version = connection.execute(VERSION).fetchone()
-            self._notice.follow(self._path)
-            self._changed()
-            while identity(self._path) == followed:
-                check_at = time.monotonic() + _CHECK
-                while time.monotonic() < check_at:
-                    if self._stop.is_set():
-                        return
-                    newest = connection.execute(VERSION).fetchone()
-                    if newest != version:
-                        version = newest
-                        self._notice.committed()
-                        self._changed()
-                    self._notice.wait()
-        finally:
+    def let_go(self) -> None:
+        """Close the connection, also before a fork."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
             connection.close()
+
+    def _open(self) -> sqlite3.Connection:
+        check(self._path)
+        self._connection = sqlite3.connect(
+            f"{self._path.as_uri()}?mode=rw",  # never create it
+            uri=True,
+            isolation_level=None,
+            timeout=0,
+            check_same_thread=False,  # a fork closes it on its own thread
+        )
+        return self._connection
+
+    def _follow(self, connection: sqlite3.Connection) -> None:
+        """Poll until the file fails, another takes its place, or a fork closes it."""
+        followed = place_of(self._path)
+        version = connection.execute(VERSION).fetchone()
+        self._notice.follow(self._path)
+        self._changed()
+        while place_of(self._path) == followed:
+            check_at = time.monotonic() + _CHECK
+            while time.monotonic() < check_at:
+                if self._stop.is_set():
+                    return
+                newest = connection.execute(VERSION).fetchone()
+                if newest != version:
+                    version = newest
+                    self._notice.committed()
+                    self._changed()
+                with self.resting():
+                    self._notice.wait()
+                if self._connection is None:
+                    return

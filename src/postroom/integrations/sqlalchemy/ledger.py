@@ -7,7 +7,7 @@ from typing import Any
 from sqlalchemy import inspect
 from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 
-from postroom.errors import NoTransaction
+from postroom.errors import PutRefused
 from postroom.message import Message
 
 
@@ -32,7 +32,7 @@ class Ledger:
         self._kept: list[Kept] = []
         self._undone: list[Kept] = []
         self._tracked: dict[InstanceState[Any], object] = {}
-        self.refusal: NoTransaction | None = None
+        self.refusal: PutRefused | None = None
         """Why nothing can be put on the session's connection."""
         self.committing = 0
         """How many commits have been announced and not done yet; a savepoint's counts too."""

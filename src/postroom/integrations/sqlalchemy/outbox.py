@@ -17,6 +17,7 @@ from postroom.message import Message
 from postroom.outbox import SyncOutbox
 from postroom.route import Routes
 from postroom.store import Writer
+from postroom.whereabouts import driver_of
 
 Bound = TypeVar("Bound", bound=Sessions)
 T = TypeVar("T")
@@ -51,6 +52,7 @@ class SessionOutbox:
         as they do for `Session.connection`.
         """
         self._outbox = SyncOutbox(store, routes=routes, limits=limits)
+        self._driver = driver_of(store)
         self._limits = limits or Limits()
         self._bind_arguments = dict(bind_arguments or {})
         self._collectors: list[tuple[type[Any], Callable[[Any], Iterable[object]]]] = []
@@ -115,7 +117,7 @@ class SessionOutbox:
         if not session.is_active:
             raise NoTransaction("the session's transaction has failed; roll it back first")
         if ledger.refusal is not None:
-            raise NoTransaction(*ledger.refusal.args)
+            raise type(ledger.refusal)(*ledger.refusal.args)
         return ledger, owner
 
     # What the session tells
@@ -145,8 +147,8 @@ class SessionOutbox:
             return
         ledger = self._ledger(session)
         try:
-            require_transaction(connection)
-        except NoTransaction as refusal:
+            require_transaction(connection, self._driver)
+        except PutRefused as refusal:
             ledger.refusal = refusal
             if ledger.unwritten():
                 raise

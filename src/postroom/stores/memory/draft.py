@@ -71,11 +71,12 @@ class Draft:
         return self._change((row, None) for row in self._scheduled(message_ids))
 
     def move(self, message_ids: Collection[str], deliver_at: datetime) -> int:
-        """Give scheduled rows another time."""
+        """Give scheduled rows another time, if they live longer."""
         moment = _exactly(deliver_at)
         return self._change(
             (row, replace(row, due_at=moment, message=replace(row.message, deliver_at=moment)))
             for row in self._scheduled(message_ids)
+            if row.message.expires_at is None or row.message.expires_at > moment
         )
 
     def mark(self, consumer: str, message_id: str, key: str | None) -> int:

@@ -227,7 +227,8 @@ class MemoryStore(Writing):
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Make matching dead (or, if the query names them, sent) rows ready; return how many."""
         with self._guard:
-            rows = self._tables.matching(query, replay_of(query).states, limit)
+            action = replay_of(query)
+            rows = self._tables.matching(query, action.states, limit)
             self._tables.forget(() if dry_run else rows)
             for row in () if dry_run else rows:
                 again = replace(
@@ -243,7 +244,7 @@ class MemoryStore(Writing):
                     self._tables.change(again)
                 else:
                     self._tables.move_to_end(again)
-            return self._acted("replay", actor, described(query), len(rows), dry_run=dry_run)
+            return self._acted(action.audited, actor, described(query), len(rows), dry_run=dry_run)
 
     async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Delete matching rows that are dead, waiting, held or scheduled; return how many."""

@@ -29,7 +29,7 @@ class Writing:
         return _deed("cancel", lambda draft: draft.cancel(message_ids))
 
     def move(self, message_ids: Collection[str], deliver_at: datetime) -> Statement:
-        """Return the statement that gives scheduled messages another time; 1 row for each."""
+        """Return the statement that moves scheduled messages, past no expiry; 1 row for each."""
         return _deed("move", lambda draft: draft.move(message_ids, deliver_at))
 
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:

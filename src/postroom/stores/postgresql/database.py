@@ -21,6 +21,8 @@ Doing = Callable[[Work], Awaitable[T]]
 
 _TRIES = 5
 """Of a transaction that met another (a deadlock, a serialization failure)."""
+_MOMENT = 0.2
+"""Seconds in which a server that is there has taken a connection."""
 _MILLISECOND = timedelta(milliseconds=1)
 _ARRAYS = (
     "select cast($1 as bigint[]), cast($2 as smallint[]), cast($3 as text[]),"
@@ -79,6 +81,7 @@ class Database:
         pool = asyncpg.create_pool(
             min_size=0,
             max_size=self._size,
+            connect=_connect,
             init=self._connected,
             reset=_leave_as_it_is,
             **self._arguments(),
@@ -90,6 +93,10 @@ class Database:
         except CLIENT_ERRORS as error:
             pool.terminate()
             raise translate(error, self.place) from error
+        except BaseException:
+            self._pool = None
+            pool.terminate()
+            raise
 
     async def close(self) -> None:
         """Let running work end, and disconnect; idempotent."""
@@ -104,7 +111,7 @@ class Database:
 
     async def connect(self) -> Any:
         """Return a connection outside the pool."""
-        return await asyncpg.connect(**self._arguments())
+        return await _connect(**self._arguments())
 
     async def connect_for_work(self) -> Any:
         """Return a connection outside the pool that can be used like those in it."""
@@ -252,6 +259,26 @@ class _NotBegun(Exception):
     def __init__(self, cause: BaseException) -> None:
         super().__init__(str(cause))
         self.cause = cause
+
+
+async def _connect(*arguments: Any, **named: Any) -> Any:
+    """Connect; whoever is cancelled meanwhile leaves nothing behind.
+
+    An attempt of asyncpg that is cancelled in the moment in which the wire is there leaves a
+    future with an error that nobody fetches, and asyncio prints that. So it gets time to end.
+    """
+    attempt = asyncio.ensure_future(asyncpg.connect(*arguments, **named))
+    try:
+        return await asyncio.shield(attempt)
+    except asyncio.CancelledError:
+        try:
+            await asyncio.wait((attempt,), timeout=_MOMENT)
+        finally:
+            attempt.cancel()
+        await asyncio.wait((attempt,))
+        if not attempt.cancelled() and attempt.exception() is None:
+            _end(attempt.result())
+        raise
 
 
 async def _unchecked(_work: Work) -> None:

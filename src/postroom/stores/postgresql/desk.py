@@ -81,7 +81,7 @@ async def act(work: Work, action: Action, query: Query, *, limit: int, actor: st
     matches = [one for one in await matching(work, query, action, limit) if one[2:] in lanes]
     count = await _CHANGES[action.name](work, matches, narrowed(query, action.states))
     if count:
-        await record(work, action.name, actor, described(query), count)
+        await record(work, action.audited, actor, described(query), count)
     return count
 
 

@@ -74,7 +74,8 @@ delete from postroom_outbox where id = any (cast(:id as text[])) and state = 'sc
 update postroom_outbox as entry
 set due_at = moved.moment + {woken}, deliver_at = moved.moment
 from (select (cast(:deliver_at as bigint[]))[1] as moment) as moved
-where entry.id = any (cast(:id as text[])) and entry.state = 'scheduled';
+where entry.id = any (cast(:id as text[])) and entry.state = 'scheduled'
+    and (entry.expires_at is null or entry.expires_at > moved.moment);
 
 -- name: mark
 -- The microseconds of the time are a number by which `unmark` knows the row.
@@ -181,6 +182,19 @@ where last.version = case when last.version < excluded.version then excluded.ver
 update postroom_version set version = version
 where consumer = cast(:consumer as text) and key_hash = cast(:key_hash as bytea)
     and version >= cast(:version as bigint);
+
+-- name: place
+-- No two servers start in the same microsecond.
+select
+    cast(oid as bigint),
+    cast(extract(epoch from pg_postmaster_start_time()) * 1000000 as bigint)
+from pg_database where datname = current_database();
+
+-- name: here
+select 1 from pg_database
+where datname = current_database() and cast(oid as bigint) = cast(:number as bigint)
+    and cast(extract(epoch from pg_postmaster_start_time()) * 1000000 as bigint)
+        = cast(:started as bigint);
 
 -- name: encoding
 select current_setting('server_encoding');

@@ -82,6 +82,11 @@ class PostgresqlStore(Writing):
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
         return writing.statement(self._sql, name, rows, self._now())
 
+    async def located(self) -> Statement:
+        """Return the statement that affects 1 row in a transaction in this database, else 0."""
+        ((number, started),) = await self._database.read(lambda work: work.rows("place"))
+        return Statement(self._sql["here"], [{"number": number, "started": started}], "here")
+
     # The connections and the tables
 
     async def open(self) -> None:
@@ -183,6 +188,8 @@ class PostgresqlStore(Writing):
         )
         if self._marks.wants_candidate:
             self._marks.propose(await self._database.write(reading.position))
+        if self._listener is not None:
+            self._listener.looked(found=bool(entries))
         return entries
 
     async def settle(

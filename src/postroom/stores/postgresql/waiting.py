@@ -21,6 +21,11 @@ REST = 0.01
 
 The commits of a busy time share one word: each that has to give it pays for that.
 """
+BUSY = 0.25
+"""Seconds for which we say nothing, and look every `REST`, as long as each look finds something.
+
+Asking is then cheaper than being told, for the writers too.
+"""
 ANSWER = 2.0
 """Seconds for the answer; a connection whose packets are dropped says nothing for ever."""
 _ASKED = 3
@@ -55,7 +60,10 @@ class Listener:
         self._asked_at = 0.0
         self._taken = False
         """Whether our word was taken back, and nobody has looked since it was given again."""
+        self._found = False
+        """Whether a look since the last wait has found something."""
         self._rested_at = 0.0
+        self._busy_until = 0.0
         self._deaf = False
         self._closed = False
         self._pause = 1.0
@@ -74,6 +82,19 @@ class Listener:
         without waiting until it is given again; the next call gives it, and asks for another look:
         what is committed after that one is heard.
         """
+        found, self._found = self._found, False
+        if self._taken and found and time.monotonic() < self._busy_until:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(REST):
+                    await sleep()
+            return
+        await self._hear(sleep)
+
+    def looked(self, *, found: bool) -> None:
+        """Learn from each look whether this is a busy time."""
+        self._found = self._found or found
+
+    async def _hear(self, sleep: Callable[[], Awaitable[None]]) -> None:
         sleeping = asyncio.ensure_future(sleep())
         hearing = asyncio.ensure_future(self._heard.wait())
         try:
@@ -81,7 +102,8 @@ class Listener:
                 if self._heard.is_set():
                     self._heard.clear()
                     self._taken = True
-                    self._rested_at = time.monotonic() + REST
+                    now = time.monotonic()
+                    self._rested_at, self._busy_until = now + REST, now + BUSY
                     break
                 async with self._turn:
                     missed = await self._missed()

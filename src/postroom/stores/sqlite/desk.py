@@ -72,7 +72,7 @@ def act(work: Work, action: Action, query: Query, *, limit: int, actor: str, dry
         matches = matching(work, query, action, limit)
         if matches:
             _CHANGES[action.name](work, matches)
-            record(work, action.name, actor, described(query), len(matches))
+            record(work, action.audited, actor, described(query), len(matches))
         return len(matches)
 
 

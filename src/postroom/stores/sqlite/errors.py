@@ -35,6 +35,9 @@ def needs_reconnect(error: sqlite3.Error) -> bool:
 def translate(error: sqlite3.Error, path: Path, busy: timedelta) -> StoreError:
     """Return the store's error that says what to do; the caller raises it from the cause."""
     code = code_of(error)
+    if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_IOERR_SHMSIZE:
+        # Whoever opens the file first makes its shared memory, and finds no room for it.
+        code = sqlite3.SQLITE_FULL
     if code in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}:
         return StoreUnavailable(
             f"another process has held the write lock for {busy.total_seconds():g} s: {path}; "

@@ -9,6 +9,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TypeVar
 
+from postroom._forks import check
 from postroom._notice import VERSION
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.stores.sqlite.errors import code_of, needs_reconnect, translate
@@ -98,6 +99,8 @@ class File:
                 if needs_reconnect(error):
                     thread.drop()
                     self._seen = None
+                if code_of(error) == sqlite3.SQLITE_BUSY:
+                    self._checked = False  # it may be locked for want of write-ahead logging
                 raise self._explained(error, unit if checked else None) from error
 
         return await thread.run(guarded)
@@ -160,11 +163,13 @@ class File:
                 raise StoreUnavailable(f"the database {self._path} was there and is gone")
             raise SchemaMismatch(f"there is no database at {self._path} yet: run `postroom init`")
         try:
+            check(self._path)
             connection = sqlite3.connect(
                 f"{self._path.as_uri()}?mode=rw",
                 uri=True,
                 timeout=self._busy.total_seconds(),
                 isolation_level=None,
+                check_same_thread=False,  # a fork closes it on its own thread
             )
             connection.execute("pragma synchronous = full")
             self._known = True

@@ -14,7 +14,7 @@ delete from postroom_outbox where id = :id and state = 'scheduled';
 
 -- name: move
 update postroom_outbox set due_at = :deliver_at, deliver_at = :deliver_at
-where id = :id and state = 'scheduled';
+where id = :id and state = 'scheduled' and (expires_at is null or expires_at > :deliver_at);
 
 -- name: mark
 insert into postroom_inbox (consumer, message_key, message_id, handled_at)
@@ -83,6 +83,15 @@ where last.version = case when last.version < excluded.version then excluded.ver
 -- name: passed
 update postroom_version set version = version
 where consumer = :consumer and key_hash = :key_hash and version >= :version;
+
+-- name: here
+-- SQLite names files in full; one in memory is nobody's mistake.
+update postroom_schema set version = version
+where version = (select max(version) from postroom_schema)
+    and exists (
+        select 1 from pragma_database_list
+        where file collate nocase in (:path, :resolved) or (name = 'main' and file = '')
+    );
 
 -- name: tables
 select count(*) from sqlite_master where type = 'table' and name = 'postroom_schema';

@@ -3,6 +3,7 @@
 import sqlite3
 import time
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import timedelta
 
 from postroom.errors import StoreUnavailable
@@ -69,6 +70,16 @@ def statements(script: str) -> Iterator[str]:
         if line.rstrip().endswith(";") and sqlite3.complete_statement(statement):
             yield statement
             statement = ""
+
+
+def keep_wal(work: Work) -> None:
+    """Switch back to write-ahead logging where a copy was put in place that does not use it.
+
+    `VACUUM INTO` makes such copies. Without it one open reader stops all writers, this change
+    too: then the next connection tries again, or the work after one that found the file locked.
+    """
+    with suppress(sqlite3.OperationalError):
+        work.connection.execute("pragma journal_mode = wal")
 
 
 def _use_wal(work: Work, deadline: float) -> None:

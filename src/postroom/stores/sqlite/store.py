@@ -20,7 +20,7 @@ from postroom.stores.selection import RELEASE, Action, Plan, discard_of, replay_
 from postroom.stores.sharing import Place
 from postroom.stores.sqlite import desk, leases, pruning, reading, settling, sweeping
 from postroom.stores.sqlite.file import File
-from postroom.stores.sqlite.schema import migrate, printed, version_of
+from postroom.stores.sqlite.schema import keep_wal, migrate, printed, version_of
 from postroom.stores.sqlite.work import Work
 from postroom.stores.version import check_version
 from postroom.stores.writing import Values, Writing
@@ -54,6 +54,7 @@ class SqliteStore(Writing):
             raise ValueError("each connection would get a database of its own: use MemoryStore")
         check_span("busy_timeout", busy_timeout, most=LONGEST_PATIENCE)
         self.path = Path(path).expanduser().absolute()
+        self._place = str(self.path)
         self.prefix = check_prefix(prefix)
         self._clock = clock or SystemClock()
         self._busy = busy_timeout
@@ -69,13 +70,18 @@ class SqliteStore(Writing):
         """Return the statement that adds these rows, in this order."""
         now = to_micros(self._clock.now())
         rows = [new_row(message, now) for message in messages]
-        return Statement(self._sql["insert"], rows, "insert")
+        return Statement(self._sql["insert"], rows, "insert", self._place)
+
+    def here(self) -> Statement:
+        """Return the statement that affects 1 row in a transaction on this file, else 0."""
+        row = {"path": self._place, "resolved": str(self.path.resolve())}
+        return Statement(self._sql["here"], [row], "here")
 
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
         now = to_micros(self._clock.now())
         # Rows are run one by one, so many are written as one is.
         sql = self._sql[name.replace("-many", "")]
-        return Statement(sql, [{"now": now, **row} for row in rows], name)
+        return Statement(sql, [{"now": now, **row} for row in rows], name, self._place)
 
     # The file and its tables
 
@@ -281,3 +287,4 @@ class SqliteStore(Writing):
 
     def _check(self, work: Work) -> None:
         check_version(version_of(work), self._migrations, self.path)
+        keep_wal(work)

@@ -7,12 +7,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
+from postroom._forks import Forkable, Place, place_of
+
 T = TypeVar("T")
 
 _ABANDONED: list[sqlite3.Connection] = []
 
 
-class ConnectionThread:
+class ConnectionThread(Forkable):
     """Runs work on one connection, one piece after another, in the order it was given.
 
     Work that has begun goes on to its end although its caller was cancelled, so no transaction
@@ -21,8 +23,9 @@ class ConnectionThread:
 
     def __init__(self, name: str, path: Path, connect: Callable[[], sqlite3.Connection]) -> None:
         """Name the thread; `connect` runs on it when work arrives and there is a new file."""
+        super().__init__(path)
         self._path = path
-        self._place: tuple[int, int] | None = None
+        self._place: Place = None
         self.files = 0
         """How many files were opened, one in the place of the other; for work on the thread."""
         self._connect = connect
@@ -39,10 +42,19 @@ class ConnectionThread:
             self._connection.close()
             self._connection = None
 
+    def let_go(self) -> None:
+        """Close the connection before a fork."""
+        self.drop()
+
+    @property
+    def connected(self) -> bool:
+        """Whether there still is a connection; for work that let a fork happen meanwhile."""
+        return self._connection is not None
+
     @property
     def replaced(self) -> bool:
         """Whether the file that was opened is not the one that is there now."""
-        return self._connection is not None and _place_of(self._path) != self._place
+        return self._connection is not None and place_of(self._path) != self._place
 
     def abandon(self) -> None:
         """Forget the connection unclosed, in the child of a fork: it belongs to the parent."""
@@ -53,25 +65,24 @@ class ConnectionThread:
     async def close(self) -> None:
         """Wait for the work that was given, close the connection and end the thread."""
         try:
-            await asyncio.wrap_future(self._executor.submit(self.drop))
+            await asyncio.wrap_future(self._executor.submit(self._finish))
         finally:
             self._executor.shutdown(wait=False)
 
+    def _finish(self) -> None:
+        with self.using():
+            self.drop()
+
     def _with_connection(self, work: Callable[[sqlite3.Connection], T]) -> T:
+        with self.using():
+            return work(self._opened())
+
+    def _opened(self) -> sqlite3.Connection:
         if self.replaced:
             self.drop()
         if self._connection is None:
             self._connection = self._connect()
-            place = _place_of(self._path)
+            place = place_of(self._path)
             self.files += place != self._place
             self._place = place
-        return work(self._connection)
-
-
-def _place_of(path: Path) -> tuple[int, int] | None:
-    """Tell one file from another that took its place; None where there is none."""
-    try:
-        found = path.stat()
-    except OSError:
-        return None
-    return found.st_dev, found.st_ino
+        return self._connection

@@ -74,7 +74,10 @@ class Watcher:
     def _follow(self, connection: sqlite3.Connection, enough: threading.Event) -> None:
         check_at = time.monotonic() + _CHECK
         while not (self._closing or self._look(connection) or enough.is_set()):
-            self._notice.wait()
+            with self._thread.resting():
+                self._notice.wait()
+            if not self._thread.connected:
+                return
             if time.monotonic() >= check_at:
                 if self._thread.replaced:
                     return

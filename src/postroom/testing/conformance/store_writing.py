@@ -155,6 +155,19 @@ class WritingTests(StoreHooks):
         assert await stage.ids(State.READY) == ["ready", "c"]
         assert await stage.run(store.cancel(["c"])) == 0
 
+    async def test_nothing_is_moved_past_its_expiry(self, stage: Stage) -> None:
+        """A put refuses such times: it could never be sent."""
+        now, store = stage.clock.now(), stage.store
+        ends = message("ends", deliver_at=now + SECOND, expires_at=now + 9 * SECOND)
+        await stage.put(ends, message("stays", deliver_at=now + SECOND))
+
+        moved = [
+            await stage.run(store.move(["ends", "stays"], now + seconds * SECOND))
+            for seconds in (10, 9, 8)
+        ]
+
+        assert moved == [1, 1, 2]
+
     async def test_a_mark_affects_one_row_at_the_first_sight_only(self, stage: Stage) -> None:
         assert await stage.mark("shipping", "1") == 1
         assert await stage.mark("shipping", "1") == 0

@@ -1,0 +1,169 @@
+"""A consumer whose database is PostgreSQL, through every client."""
+
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
+from pathlib import Path
+from typing import Any
+
+import asyncpg
+import psycopg_pool
+from psycopg2.pool import ThreadedConnectionPool
+from sqlalchemy.ext.asyncio import async_sessionmaker
+from sqlalchemy.orm import sessionmaker
+
+from postroom.connections import (
+    asyncpg_transactions,
+    psycopg2_transactions,
+    psycopg_transactions,
+    run,
+    run_async,
+)
+from postroom.statement import Statement
+from tests.consumer.conftest import Billing
+from tests.postgresql import Ground, ground
+from tests.servers import Server, needed, postgresql_servers
+
+SERVERS: list[Any] = list(needed(postgresql_servers(), "PostgreSQL"))
+TABLES = (
+    "create table effect (place serial, consumer text, customer text, number int)",
+    "create table stock (article text primary key, pieces int not null)",
+    "insert into stock values ('a', 100), ('b', 100)",
+)
+SIZE = 8
+"""Connections of a pool."""
+
+
+class PostgresqlBilling(Billing):
+    """A consumer whose database is a schema in PostgreSQL."""
+
+    def __init__(self, kind: str, place: Ground, begin: Callable[[], Any]) -> None:
+        super().__init__(kind, Path())
+        self.store = place.store
+        self.place = place
+        self.begin = begin
+
+    def effects(self, name: str = "billing") -> list[tuple[str, int]]:
+        """Return the committed effects in the order in which they were written."""
+        sql = "select customer, number from effect where consumer = %s order by place"
+        return self.query(sql, name)
+
+    def query(self, sql: str, *values: object) -> list[Any]:
+        """Ask the database on a connection of its own."""
+        return self.place.query(sql, *values)
+
+    def _transactions(self) -> tuple[Callable[[], Any], bool]:
+        return self.begin, "async" in self.kind
+
+
+async def _asyncpg(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+    pool = await stack.enter_async_context(
+        asyncpg.create_pool(
+            place.url, server_settings={"search_path": place.path}, min_size=1, max_size=SIZE
+        )
+    )
+    return asyncpg_transactions(pool)
+
+
+async def _psycopg(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+    pool = psycopg_pool.ConnectionPool(
+        place.url, kwargs={"options": place.options}, min_size=1, max_size=SIZE, open=True
+    )
+    stack.callback(pool.close)
+    return psycopg_transactions(pool)
+
+
+async def _async_psycopg(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+    pool = psycopg_pool.AsyncConnectionPool(
+        place.url, kwargs={"options": place.options}, min_size=1, max_size=SIZE, open=False
+    )
+    await stack.enter_async_context(pool)
+    return psycopg_transactions(pool)
+
+
+async def _psycopg2(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+    pool = ThreadedConnectionPool(1, SIZE, place.url, options=place.options)
+    stack.callback(pool.closeall)
+    return psycopg2_transactions(pool)
+
+
+async def _core(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+    engine = place.engine("psycopg", pool_size=SIZE)
+    stack.callback(engine.dispose)
+    return engine.begin
+
+
+async def _session(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+    engine = place.engine("psycopg2", pool_size=SIZE)
+    stack.callback(engine.dispose)
+    return sessionmaker(engine).begin
+
+
+async def _async_core(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+    engine = place.async_engine("asyncpg", pool_size=SIZE)
+    stack.push_async_callback(engine.dispose)
+    return engine.begin
+
+
+async def _async_session(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+    engine = place.async_engine("psycopg", pool_size=SIZE)
+    stack.push_async_callback(engine.dispose)
+    return async_sessionmaker(engine).begin
+
+
+KINDS = {
+    "async asyncpg": _asyncpg,
+    "psycopg": _psycopg,
+    "async psycopg": _async_psycopg,
+    "psycopg2": _psycopg2,
+    "connection psycopg": _core,
+    "session psycopg2": _session,
+    "async connection asyncpg": _async_core,
+    "async session psycopg": _async_session,
+}
+
+
+async def _pool_itself(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+    pool = psycopg_pool.ConnectionPool(
+        place.url, kwargs={"options": place.options}, min_size=1, max_size=SIZE, open=True
+    )
+    stack.callback(pool.close)
+
+    @contextmanager
+    def begin() -> Iterator[Any]:
+        with pool.connection() as connection:
+            connection.execute("select 1")
+            yield connection
+
+    return begin
+
+
+BEGUN_ANEW = {"psycopg2": _psycopg2, "the pool of psycopg": _pool_itself}
+"""Where a rollback is followed by another transaction, without a word."""
+
+
+@asynccontextmanager
+async def postgresql_billing(kind: str, server: Server) -> AsyncIterator[PostgresqlBilling]:
+    """Give a consumer with that client, in a schema of its own."""
+    with ground(server.url, *TABLES) as place:
+        async with AsyncExitStack() as stack:
+            begin = await {**KINDS, **BEGUN_ANEW}[kind](place, stack)
+            billing = PostgresqlBilling(kind, place, begin)
+            await billing.store.open()
+            stack.push_async_callback(billing.store.close)
+            await billing.broker.open()
+            yield billing
+            await billing.broker.close()
+
+
+def ran(billing: PostgresqlBilling, *statements: Statement) -> Callable[[Any], Any]:
+    """Return what runs the statements on a context's connection, to be awaited if need be."""
+
+    async def awaited(connection: Any) -> None:
+        for statement in statements:
+            await run_async(connection, statement)
+
+    def plain(connection: Any) -> None:
+        for statement in statements:
+            run(connection, statement)
+
+    return awaited if "async" in billing.kind else plain
