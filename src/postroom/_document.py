@@ -282,12 +282,20 @@ class Reader:
         return ", ".join([": ".join(filter(None, [self.file, path])), *names])
 
 
+_BARE = re.compile(
+    r"^\s*[\w.]+\s*=\s*((?!(true|false|inf|nan)\b)[a-z/]|\d+(ms|s|m|h|d)\b)",
+    re.MULTILINE | re.IGNORECASE,
+)
+"""A value that begins like text, or like a duration, and not like anything that TOML knows."""
+
+
 def parse(text: str, file: str) -> Mapping[str, Any]:
     """Return the document that this TOML text is, or raise SettingsError."""
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        raise SettingsError(f"{file}: not valid TOML: {error}") from error
+        hint = '; text stands in quotes: store = "sqlite:///shop.db"' if _BARE.search(text) else ""
+        raise SettingsError(f"{file}: not valid TOML: {error}{hint}") from error
 
 
 def dotted_keys(table: Table, path: str = "") -> Iterator[str]:

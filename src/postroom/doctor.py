@@ -1,14 +1,18 @@
 """The doctor: what will go wrong though everything runs, and what to do about it."""
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 
 from postroom._clock import span
-from postroom.broker import Broker, Builder, Keeper, Rewindable
+from postroom.broker import Broker, Builder, Compacting, Keeper, QueueStatus, Rewindable
+from postroom.connections.outages import disk_full
 from postroom.consumer import Consumer
-from postroom.consumer.sighting import APART, TOGETHER, at_work
+from postroom.consumer.sighting import APART, TOGETHER, at_work, is_apart
+from postroom.errors import PostroomError, StoreUnavailable
 from postroom.message import State, made_at
 from postroom.settings import Retention
 from postroom.store import InboxStatus, Query, Store, inbox_route
@@ -17,6 +21,12 @@ SETTLED = timedelta(seconds=30)
 """After so long the consumers of a process are up, and those that it replaces are gone."""
 _AT_ONCE = timedelta(hours=1)
 """Who begins within this time after another fell silent may be the same under a new name."""
+
+_SCARCE = 16 * 2**20
+"""Four times what the log of a SQLite file grows to before it is written back."""
+
+_AWAY = "start the database of its `begin`, or correct the address there"
+_FULL = "free space on the disk of the database of its `begin`"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,6 +102,20 @@ async def window(
     )
 
 
+async def compacted(name: str, broker: Broker, topics: Collection[str]) -> Finding | None:
+    """Tell which topics lose messages that nobody has read yet, by their own settings."""
+    if not isinstance(broker, Compacting) or not topics:
+        return None
+    if not (found := await broker.compacted(sorted(topics))):
+        return None
+    return Finding(
+        about=f"broker {name}",
+        problem=f"it compacts {', '.join(found)}: of each key it keeps the newest message only, "
+        "and a consumer that was down misses the others",
+        cure="set cleanup.policy=delete there; if only the newest of a key matters, all is well",
+    )
+
+
 async def idle_queues(broker: Broker, consumers: Collection[str]) -> AsyncIterator[Finding]:
     """Go through the groups that nobody works for, and the consumers that have no queue."""
     if not isinstance(broker, Keeper):
@@ -101,16 +125,26 @@ async def idle_queues(broker: Broker, consumers: Collection[str]) -> AsyncIterat
         if queue.group and queue.ready and queue.consumers == 0:
             yield Finding(
                 about=f"group {queue.group}",
-                problem=f"{queue.ready} messages wait for it and no consumer is alive",
+                problem=f"{queue.ready} message{'s' if queue.ready > 1 else ''} and no consumer is "
+                "alive",
                 cure="run it: postroom consume MODULE:CONSUMER",
             )
-    if isinstance(broker, Builder):
-        for group in sorted({*consumers} - {queue.group for queue in queues}):
-            yield Finding(
-                about=f"group {group}",
-                problem="it has no queue in the broker, so no message comes to it",
-                cure="make it: postroom topology MODULE:CONSUMER --apply",
-            )
+    for one in missing_queues(broker, queues, consumers):
+        yield one
+
+
+def missing_queues(
+    broker: Broker, queues: Collection[QueueStatus], consumers: Collection[str]
+) -> Iterator[Finding]:
+    """Go through the consumers that have no queue in a broker where one has to be made."""
+    if not isinstance(broker, Builder):
+        return
+    for group in sorted({*consumers} - {queue.group for queue in queues}):
+        yield Finding(
+            about=f"group {group}",
+            problem="it has no queue in the broker, so no message comes to it",
+            cure="make it: postroom topology MODULE:CONSUMER --apply",
+        )
 
 
 async def old_letters(broker: Broker, kept: Retention) -> AsyncIterator[Finding]:
@@ -158,6 +192,59 @@ async def unpruned(store: Store, kept: Retention) -> Finding | None:
     return None
 
 
+def linked(about: str, place: Store | Broker) -> Finding | None:
+    """Tell whether the file of a store or broker has a second name."""
+    path = file_of(place)
+    if path is None or not path.exists() or path.stat().st_nlink <= 1:
+        return None
+    return Finding(
+        about=about,
+        problem=f"{path} has another name (a hard link): who opens it by that one uses another "
+        "log, which damages the file or ends in disk errors",
+        cure=f"remove the other name; `find DIRECTORY -samefile {path}` tells it",
+    )
+
+
+def cramped(about: str, place: Store | Broker) -> Finding | None:
+    """Tell whether the disk below the file of a store or broker has next to nothing left."""
+    path = file_of(place)
+    # The file itself may still have to be made.
+    if path is None or not (directory := path.resolve().parent).exists():
+        return None
+    free = shutil.disk_usage(directory).free
+    if free >= _SCARCE:
+        return None
+    return Finding(
+        about=about,
+        problem=f"the disk of {path} has {free / 2**20:.1f} MiB left, and once it is full nothing "
+        "can be written",
+        cure="free space there",
+    )
+
+
+def file_of(place: Store | Broker) -> Path | None:
+    """Return where the file of a store or broker is, or will be; None where it has none."""
+    path = getattr(place, "path", None)
+    return path if isinstance(path, Path) else None
+
+
+async def apart(consumer: Consumer) -> Finding | None:
+    """Compare the database of the consumer's transactions with that of its store."""
+    about = f"consumer {consumer.name}"
+    if not any(True for _ in consumer.handlers):
+        # Whether its transactions are awaited is not known yet.
+        return None
+    try:
+        if not await is_apart(consumer):
+            return None
+    except StoreUnavailable as error:
+        cure = _FULL if disk_full(error) else _AWAY
+        return Finding(about=about, problem=error.reason, cure=cure)
+    except PostroomError as error:
+        return Finding(about=about, problem=error.reason, cure=TOGETHER)
+    return Finding(about=about, problem=APART, cure=TOGETHER)
+
+
 async def elsewhere(consumer: Consumer, effect: asyncio.Event) -> AsyncIterator[Finding]:
     """Look whether the consumer's store has seen its first effect, once there is one."""
     store = consumer.store
@@ -183,6 +270,9 @@ async def at_start(
         short = await window(consumer.broker or "", broker, consumer.topics, kept)
         if short is not None:
             yield short
+        thin = await compacted(consumer.broker or "", broker, consumer.topics)
+        if thin is not None:
+            yield thin
     if new and isinstance(store, Store):
         await asyncio.sleep(SETTLED.total_seconds())
         if (found := await predecessors(store, consumer.name)) is not None:

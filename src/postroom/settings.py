@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal
+from urllib.parse import quote
 
 from postroom._arguments import check_fields
 from postroom._clock import check_span
@@ -122,8 +123,10 @@ class Settings:
         """Read `postroom.toml` and the environment, which comes first where both speak.
 
         The file is `path`, else what `POSTROOM_CONFIG` names (these must exist), else
-        `postroom.toml` in the working directory if there is one. Raises SettingsError with
-        the file, the key and an example for whatever is unknown or of a wrong kind.
+        `postroom.toml` in the working directory if there is one. SQLite's relative paths begin
+        in the folder of the file, those of the environment in the working directory. Raises
+        SettingsError with the file, the key and an example for whatever is unknown or of a wrong
+        kind.
         """
         file = _file(path, environ)
         table = _table()
@@ -134,7 +137,8 @@ class Settings:
         given = {*document, *reader.variables}
         addresses: list[str] = [key for key in ("store", "broker") if key in given]
         addresses += [f"brokers.{name}" for name in settings.brokers]
-        return replace(settings, origins={key: reader.origin(key) for key in addresses})
+        settings = replace(settings, origins={key: reader.origin(key) for key in addresses})
+        return _beside(file, settings, reader.variables) if file else settings
 
 
 def require_broker(name: str, known: Collection[str], who: str) -> None:
@@ -157,6 +161,30 @@ def _check_name(broker: str) -> None:
         raise SettingsError(
             f"brokers: {broker!r} is not a name of small letters, digits and _, such as 'audit'"
         )
+
+
+def _beside(file: Path, settings: Settings, variables: Collection[str]) -> Settings:
+    """Return the settings of a file, with the relative paths that stand in it made absolute.
+
+    A command that cron runs with `--config` would else find, or make, another database.
+    """
+    # Not of what the file is a link to: Kubernetes mounts settings as links into other folders.
+    folder = file.parent.resolve()
+    if folder == Path.cwd():
+        return settings
+
+    def found(key: str, address: str) -> str:
+        scheme, _, path = address.partition(":///")
+        if scheme != "sqlite" or path.startswith("/") or key in variables:
+            return address
+        return f"sqlite:///{quote(str(folder))}/{path}"
+
+    return replace(
+        settings,
+        store=found("store", settings.store),
+        broker=found("broker", settings.broker),
+        brokers={name: found(f"brokers.{name}", at) for name, at in settings.brokers.items()},
+    )
 
 
 # The tables of the file

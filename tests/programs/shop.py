@@ -10,8 +10,10 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 
+import pytest
 from typer.testing import CliRunner
 
 from postroom.brokers.sqlite import EmbeddedBroker
@@ -193,3 +195,29 @@ async def _rejected(
         assert not any(await broker.publish(sent, timeout=timedelta(seconds=5)))
         for _ in messages:
             await (await anext(box)).reject(reason)
+
+
+def billing_shop(path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
+    """Return a shop without any broker of its own, and with a consumer: `billing:consumer`."""
+    monkeypatch.chdir(path)
+    monkeypatch.delitem(sys.modules, "billing", raising=False)  # that of another shop
+    for name in ("POSTROOM_STORE", "POSTROOM_BROKER"):
+        monkeypatch.delenv(name, raising=False)
+    (path / "postroom.toml").write_text('store = "sqlite:///shop.db"\n')
+    (path / "billing.py").write_text(
+        dedent("""
+            from postroom import Consumer
+            from postroom.connections import sqlite3_transactions
+            from postroom.stores.sqlite import SqliteStore
+
+            consumer = Consumer(
+                "billing", begin=sqlite3_transactions("shop.db"), store=SqliteStore("shop.db")
+            )
+
+            @consumer.on("shop.order-placed")
+            def bill(message, context):
+                context.connection.execute("create table if not exists bills (id text)")
+                context.connection.execute("insert into bills values (?)", (message.id,))
+        """)
+    )
+    return Shop(path)

@@ -1,9 +1,11 @@
-"""The command line with several brokers: each command finds the one that is meant."""
+"""The command line with several brokers, or with none named: each command finds what is meant."""
+
+from pathlib import Path
 
 import pytest
 
 from postroom.message import Message
-from tests.programs.shop import CONFIG, Shop
+from tests.programs.shop import CONFIG, Shop, billing_shop
 
 ADDRESS = "sqlite:///audit.db?busy_timeout=200ms"
 AUDIT = f"""
@@ -107,3 +109,33 @@ def test_topology_is_that_of_every_broker_which_has_one(two: Shop) -> None:
     ]
     assert "queue" not in {one["kind"] for one in there["parts"]}
     assert (wrong.code, "did you mean 'audit'?" in wrong.err) == (2, True)
+
+
+@pytest.mark.parametrize("command", [("relay",), ("consume", "billing:consumer")], ids=" ".join)
+def test_a_new_broker_that_nobody_has_named_is_told_of(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
+) -> None:
+    """The messages may be in another, or be waited for there; what is there already is meant."""
+    shop = billing_shop(tmp_path, monkeypatch)
+    assert shop.cli("init").code == 0
+    shop.put(shop.order())
+    word = f"nothing names a broker, so a new and empty one is used, {tmp_path}/postroom-broker.db"
+
+    named = shop.cli(*command, "--until-empty", POSTROOM_BROKER="sqlite:///broker.db")
+    shop.put(shop.order())
+    looked = shop.cli("status")
+    first, second = (shop.cli(*command, "--until-empty") for _ in range(2))
+
+    assert (named.code, looked.code, first.code, second.code) == (0, 0, 0, 0)
+    assert word in first.err
+    assert [word in one.err for one in (named, looked, second)] == [False] * 3
+
+
+def test_a_relay_that_sends_to_named_brokers_alone_needs_no_other(empty_shop: Shop) -> None:
+    routes = AUDIT.replace('["audit.*"]', '["*"]').replace("trail", "default")
+    (empty_shop.path / "postroom.toml").write_text(routes)
+    assert empty_shop.cli("init").code == 0
+
+    done = empty_shop.cli("relay", "--until-empty")
+
+    assert (done.code, "nothing names a broker" in done.err) == (0, False)

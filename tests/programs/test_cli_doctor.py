@@ -4,11 +4,23 @@ import sqlite3
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from textwrap import dedent
+from types import SimpleNamespace
+
+import pytest
 
 from postroom.message import Message
 from tests.programs.shop import Shop
 
 HOUR = 3_600_000_000
+WITHOUT_TABLES = """
+from postroom import Consumer
+from postroom.connections import sqlite3_transactions
+from postroom.stores.sqlite import SqliteStore
+
+begin, store = sqlite3_transactions("new.db"), SqliteStore("new.db")
+consumer = Consumer("billing", begin=begin, store=store)
+consumer.on("shop.order-placed")(lambda message, context: None)
+"""
 
 
 def remember(shop: Shop, consumer: str, *hours_ago: float) -> None:
@@ -44,12 +56,13 @@ def test_a_renamed_consumer_and_an_old_dead_letter_are_found(shop: Shop) -> None
     done, text = shop.cli("doctor", "--json"), shop.cli("doctor").out
 
     assert done.code == 1
-    renamed, letter = done.json["findings"]
+    renamed, letter, dead = done.json["findings"]
     assert renamed["about"] == "consumer invoicing"
     assert renamed["problem"].startswith("it began 30m after billing fell silent")
     assert renamed["cure"].startswith("name it billing again")
     assert letter["about"] == "group shipping"
     assert "its oldest dead letter is 40d old" in letter["problem"]
+    assert dead["problem"].startswith("group shipping: 1 dead letter")
     assert "! consumer invoicing: it began" in text
     assert "  -> name it billing again" in text
 
@@ -64,10 +77,68 @@ def test_what_lies_in_the_table_for_too_long_is_found(shop: Shop) -> None:
             (40 * 24 * HOUR, 40 * 24 * HOUR),
         )
 
-    dead, sent = shop.cli("doctor", "--json").json["findings"]
+    dead, sent, *present = shop.cli("doctor", "--json").json["findings"]
 
     assert dead["cure"].endswith("postroom dead list --route default")
     assert sent["problem"].startswith("the oldest sent message is 40d old")
+    assert [one["about"] for one in present] == ["status", "status"]
+
+
+def test_what_status_worries_about_is_found_too(shop: Shop) -> None:
+    """Who runs only one of the two at night hears of it."""
+    shop.dead(1)
+    shop.put(shop.order())
+    assert shop.cli("relay", "--until-empty").code == 0
+    shop.put(shop.order(), shop.order())
+
+    done = shop.cli("doctor", "--json")
+
+    problems = [one["problem"] for one in done.json["findings"]]
+    assert done.code == 1
+    assert problems == shop.cli("status", "--json").json["problems"]
+    assert problems == [
+        "route default: 1 dead (postroom dead list --route default)",
+        "2 unsent and no relay alive (postroom relay)",
+        "topic shop.order-placed: 1 message, nobody subscribes",
+    ]
+
+
+def test_a_consumer_whose_database_has_no_tables_does_not_hide_the_rest(shop: Shop) -> None:
+    (shop.path / "without_tables.py").write_text(WITHOUT_TABLES)
+    shop.put(shop.order())
+
+    done = shop.cli("doctor", "without_tables:consumer", "--json")
+
+    assert done.code == 1
+    lacking, *_, unsent = done.json["findings"]
+    assert lacking["about"] == "store of billing"
+    assert unsent["problem"] == "1 unsent and no relay alive (postroom relay)"
+
+
+def test_a_queue_that_nobody_works_off_is_counted_in_good_english(shop: Shop) -> None:
+    shop.subscribe("shipping", "shop.order-placed")
+    shop.put(shop.order())
+    assert shop.cli("relay", "--until-empty").code == 0
+
+    (found,) = shop.cli("doctor", "--json").json["findings"]
+
+    assert found["problem"] == "1 message and no consumer is alive"
+
+
+def test_a_disk_with_next_to_nothing_left_is_found(
+    shop: Shop, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=2**20))
+
+    done = shop.cli("doctor", "--json")
+
+    assert done.code == 1
+    assert [(one["about"], one["cure"]) for one in done.json["findings"]] == [
+        ("store", "free space there"),
+        ("broker default", "free space there"),
+    ]
+    assert "shop.db has 1.0 MiB left" in done.json["findings"][0]["problem"]
+    assert shop.cli("status", "--check").code == 0
 
 
 def test_a_broker_that_is_away_does_not_hide_the_rest(shop: Shop) -> None:
@@ -80,6 +151,32 @@ def test_a_broker_that_is_away_does_not_hide_the_rest(shop: Shop) -> None:
     renamed, away = done.json["findings"]
     assert (renamed["about"], away["about"]) == ("consumer invoicing", "broker default")
     assert "set POSTROOM_BROKER if another is meant" in away["cure"]
+
+
+AWAY = """
+from postroom import Consumer, Postroom
+from postroom.connections import sqlite3_transactions
+
+store = Postroom.from_settings().store
+consumer = Consumer("billing", begin=sqlite3_transactions("shop.db"), store=store)
+consumer.on("shop.order-placed")(lambda message, context: None)
+"""
+
+
+def test_a_database_that_is_away_does_not_hide_the_rest(shop: Shop) -> None:
+    (shop.path / "far_away.py").write_text(AWAY)
+    nobody = "postgresql://postgres@127.0.0.1:1/shop"
+    lost = {"POSTROOM_STORE": nobody, "POSTROOM_BROKER": "sqlite:////no/such/directory/b.db"}
+
+    done = shop.cli("doctor", "far_away:consumer", "--json", **lost)
+
+    assert (done.code, done.err) == (1, "")
+    assert done.json["asked"] == [f"store {nobody}", "store of billing", "broker default"]
+    store, own, broker = done.json["findings"]
+    assert (store["about"], own["about"]) == (f"store {nobody}", "store of billing")
+    assert "Connect call failed" in store["problem"]
+    assert "POSTROOM_STORE" in store["cure"]
+    assert broker["about"] == "broker default"
 
 
 def test_the_variable_of_a_further_broker_is_named(shop: Shop) -> None:
@@ -120,3 +217,58 @@ def test_the_topics_of_a_consumer_are_looked_at(shop: Shop) -> None:
     assert "store of billing" in well.json["asked"]
     (found,) = short.json["findings"]
     assert found["cure"] == 'write [retention] and below it inbox = "90d"'
+
+
+APART = """
+from postroom import Consumer
+from postroom.connections import sqlite3_transactions
+from postroom.stores.sqlite import SqliteStore
+
+begin = sqlite3_transactions("shop.db")
+well = Consumer("billing", begin=begin, store=SqliteStore("shop.db"))
+apart = Consumer("billing", begin=begin, store=SqliteStore("other.db"))
+for one in well, apart:
+    one.on("shop.order-placed")(lambda message, context: None)
+"""
+
+
+def test_a_consumer_whose_store_is_another_database_is_found_before_it_runs(shop: Shop) -> None:
+    """Both have the tables of Postroom, so that nothing fails."""
+    (shop.path / "two_databases.py").write_text(APART)
+    assert shop.cli("init", POSTROOM_STORE="sqlite:///other.db").code == 0
+
+    well = shop.cli("doctor", "two_databases:well", "--json").json["findings"]
+    (found,) = shop.cli("doctor", "two_databases:apart", "--json").json["findings"]
+    quiet = shop.cli("status", "two_databases:well", "--json").json["problems"]
+    (told,) = shop.cli("status", "two_databases:apart", "--json").json["problems"]
+
+    assert (well, quiet) == ([], [])
+    assert found["about"] == "consumer billing"
+    assert "in another database than its store" in found["problem"]
+    assert told.startswith("consumer billing: what it commits is in another database")
+
+
+MOVED = """
+import os
+
+from postroom import Consumer
+from postroom.connections import sqlite3_transactions
+from postroom.stores.postgresql import PostgresqlStore
+
+store = PostgresqlStore(os.environ["POSTROOM_STORE"])
+billing = Consumer("billing", begin=sqlite3_transactions("shop.db"), store=store)
+billing.on("shop.order-placed")(lambda message, context: None)
+"""
+
+
+def test_a_consumer_that_was_moved_by_half_is_found_before_it_runs(
+    shop: Shop, postgresql: str
+) -> None:
+    (shop.path / "moved.py").write_text(MOVED)
+    assert shop.cli("init", POSTROOM_STORE=postgresql).code == 0
+
+    run = shop.cli("doctor", "moved:billing", "--json", POSTROOM_STORE=postgresql)
+
+    (found,) = run.json["findings"]
+    assert "a connection to SQLite, but the store is on PostgreSQL" in found["problem"]
+    assert "let `begin` and `store` of the consumer mean the same database" in found["cure"]

@@ -109,6 +109,16 @@ def test_keys_that_wait_for_a_consumer(shop: Shop) -> None:
     assert shop.cli("held", "list", "--from", "biling").code == 4
 
 
+def test_a_release_of_what_waits_for_another_try_names_the_cure(shop: Shop) -> None:
+    shop.keep(Kept("billing", shop.order(key="bad"), Retry(delay=LATER, error="not yet")))
+
+    done = shop.cli("held", "release", "--from", "billing", "--key", "bad", "--yes")
+
+    assert done.out.startswith("0 keys were")
+    assert "a head waits for its next try; `postroom retry` tries it now" in done.err
+    assert shop.cli("held", "release", "--key", "good", "--yes").err == ""
+
+
 def test_what_waits_for_another_version_says_so(shop: Shop) -> None:
     reason = "waits for version 4 of order-7"
     early = Retry(delay=LATER, error=reason, blocks=False, attempted=False)
@@ -180,6 +190,7 @@ def test_what_waits_can_be_tried_at_once(shop: Shop) -> None:
     stored = shop.cli("show", order.id, "--json").json
 
     assert done.out == "1 message that waits was made ready to be tried now\n"
+    assert [one["action"] for one in shop.cli("audit", "--json").json["records"]] == ["retry"]
     assert "for 1 dead message there is `postroom dead replay`" in done.err
     assert (stored["state"], stored["attempts"], stored["due_at"]) == ("ready", 0, None)
     assert shop.cli("status", "--json").json["consumers"]["mail"]["waiting"] == 1

@@ -338,15 +338,15 @@ def test_a_relay_without_tables_ends_with_3(empty_shop: Shop) -> None:
     ],
 )
 def test_a_wrong_path_is_explained(shipping: Shop, path: str, expected: str) -> None:
-    (shipping.path / "broken.py").write_text("1 / 0")
-    (shipping.path / "needs.py").write_text("import xyz")
-    (shipping.path / "nothing.py").write_text("")
+    for name, text in {"broken": "1 / 0", "needs": "import xyz", "nothing": ""}.items():
+        (shipping.path / f"{name}.py").write_text(text)
 
     code, out, err = finished(shipping, "consume", path)
 
     assert (code, out) == (2, "")
     assert expected in err
     assert "Traceback" not in err
+    assert ("the same command with --debug shows where" in err) == ("importing" in expected)
 
 
 def test_a_consumer_without_handlers_ends_with_2(shipping: Shop) -> None:
@@ -396,5 +396,5 @@ def test_the_working_directory_of_a_caller_is_not_needed(shop: Shop, tmp_path: P
         check=False,
     )
 
-    # Relative paths in the settings are relative to where the command runs.
-    assert process.returncode == 3
+    assert process.returncode == 0, process.stderr
+    assert not list(elsewhere.iterdir())

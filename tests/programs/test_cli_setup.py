@@ -35,11 +35,13 @@ def test_init_does_only_what_is_missing_and_says_so(empty_shop: Shop) -> None:
     first, second = empty_shop.cli("init"), empty_shop.cli("init")
 
     assert (first.code, second.code) == (0, 0)
-    assert first.out.splitlines() == [
+    *steps, note = first.out.splitlines()
+    assert steps == [
         "postroom.toml: written",
         "sqlite:///postroom.db: applied 0001_first_tables",
         "sqlite:///postroom-broker.db: ready",
     ]
+    assert note.startswith("The store has to be the database of your application")
     assert second.out.splitlines() == [
         "postroom.toml: was there, left as it is",
         "sqlite:///postroom.db: up to date",
@@ -65,11 +67,25 @@ def test_init_leaves_a_file_of_the_user_alone(empty_shop: Shop) -> None:
     assert not (empty_shop.path / "postroom.toml").exists()
 
 
+def test_init_writes_the_file_that_the_environment_names(empty_shop: Shop) -> None:
+    """Its tables go beside it, wherever the command runs."""
+    (empty_shop.path / "home").mkdir()
+
+    done = empty_shop.cli("init", POSTROOM_CONFIG="home/shop.toml")
+
+    assert done.code == 0
+    assert not (empty_shop.path / "postroom.toml").exists()
+    assert {"shop.toml", "postroom.db"} <= {
+        path.name for path in (empty_shop.path / "home").iterdir()
+    }
+
+
 def test_init_writes_the_addresses_in_use(empty_shop: Shop) -> None:
     done = empty_shop.cli("init", POSTROOM_STORE="sqlite:///a.db?busy_timeout=2s")
 
     again = empty_shop.cli("status", "--json")
     assert (done.code, again.code) == (0, 0)
+    assert "your application" not in done.out
     text = (empty_shop.path / "postroom.toml").read_text()
     assert 'store = "sqlite:///a.db?busy_timeout=2s"' in text
     assert 'broker = "sqlite:///postroom-broker.db"' in text
@@ -110,6 +126,17 @@ def test_every_help_has_examples(shop: Shop, command: tuple[str, ...]) -> None:
     assert [line for line in text.splitlines() if "<bool>" in line and "--help" not in line] == []
     if command not in {("dead",), ("held",)}:
         assert f"postroom {' '.join(command)}" in text.partition("Examples:")[2]
+
+
+@pytest.mark.parametrize("command", [(), *commands()], ids=" ".join)
+def test_every_example_can_be_pasted(shop: Shop, command: tuple[str, ...]) -> None:
+    """With its remark, and in one line."""
+    text = shop.cli(*command, "--help").out.partition("Examples:")[2].partition("Exit codes:")[0]
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
+
+    assert [line for line in lines if not line.startswith("$ ")] == []
+    script = "\n".join(line.removeprefix("$ ") for line in lines)
+    subprocess.run(["/usr/bin/env", "bash", "-n"], input=script, text=True, check=True)
 
 
 def test_the_help_lists_the_exit_codes(shop: Shop) -> None:
@@ -243,14 +270,22 @@ def test_global_options_stand_before_or_after_the_command(
     )
 
 
-def test_an_error_is_one_line_and_what_to_do(shop: Shop) -> None:
+def test_an_error_is_one_line_that_says_what_to_do(shop: Shop) -> None:
     done = shop.cli("status", POSTROOM_STORE="sqlite:///other.db")
 
     assert done.code == 3
+    (only,) = done.err.splitlines()
+    assert only.startswith("error: there is no database at ")
+    assert only.endswith("run `postroom init`")
+
+
+def test_a_wrong_setting_is_followed_by_where_all_of_them_are(shop: Shop) -> None:
+    done = shop.cli("status", POSTROOM_STORE="mongodb://db")
+
+    assert done.code == 2
     first, second = done.err.splitlines()
-    assert first.startswith("error: there is no database at ")
-    assert first.endswith("run `postroom init`")
-    assert second == "  -> see docs/reference/errors.md#schemamismatch"
+    assert first.startswith("error: ")
+    assert second == "  -> `postroom init` in an empty folder writes a file with every setting"
 
 
 def test_in_the_wrong_folder_the_folder_is_asked_about(empty_shop: Shop) -> None:

@@ -1,7 +1,10 @@
 """The commands that only look: what status finds wrong, and all that show tells of one message."""
 
+import sqlite3
+from contextlib import closing
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from textwrap import dedent
 
 import pytest
 
@@ -136,6 +139,24 @@ def test_status_finds_messages_of_a_route_that_nobody_serves(
     assert STRANDED not in served.json["problems"]
 
 
+def test_the_last_relay_is_missed_unless_it_was_stopped(shop: Shop) -> None:
+    """Also when nothing is unsent: on a full disk nothing can be put."""
+    assert shop.cli("relay", "--until-empty").code == 0
+    stopped = shop.cli("status", "--check")
+    shop.lease("killed", {"default": True})
+    alive = shop.cli("status", "--check")
+    with closing(sqlite3.connect(shop.path / "shop.db")) as connection, connection:
+        connection.execute("update postroom_relay set seen_at = seen_at - 2 * lease")
+    gone = shop.cli("status", "--check", "--json")
+    shop.lease("next", {"default": True})
+    replaced = shop.cli("status", "--check")
+
+    assert (stopped.code, alive.code, gone.code, replaced.code) == (0, 0, 1, 0)
+    (told,) = gone.json["problems"]
+    assert told.startswith("relay killed: gone for 2h")
+    assert told.endswith("without having stopped, and no other is alive (postroom relay)")
+
+
 def test_until_empty_is_not_empty_with_messages_that_nobody_serves(shop: Shop) -> None:
     shop.put(parcel(), shop.order())
     (shop.path / "postroom.toml").write_text(ONE_ROUTE)
@@ -207,6 +228,22 @@ def test_show_of_an_unknown_id_exits_with_4(shop: Shop) -> None:
     assert (done.code, done.out) == (4, "")
 
 
+@pytest.mark.parametrize(
+    ("given", "cure"),
+    [
+        ("01a2987b", "the whole id is needed"),
+        ("01a2987b-7c1e-7d55", "the whole id is needed"),
+        ("01a2987b-7c1e-7d55-8f0e-2f1f5b6c7d8e", "sent messages are deleted by prune"),
+        ("order-7", "sent messages are deleted by prune"),
+    ],
+)
+def test_show_of_a_shortened_id_asks_for_the_whole(shop: Shop, given: str, cure: str) -> None:
+    done = shop.cli("show", given)
+
+    assert done.code == 4
+    assert cure in done.err
+
+
 def test_show_tells_what_a_consumer_stored_from_the_message_itself(shop: Shop) -> None:
     order = shop.order()
     shop.put(order)
@@ -218,3 +255,47 @@ def test_show_tells_what_a_consumer_stored_from_the_message_itself(shop: Shop) -
     assert (both.json["state"], stored.json["state"]) == ("ready", "dead")
     assert "--route inbox:billing" in both.err
     assert stored.json["error"] == "no such customer"
+
+
+def test_a_named_consumer_without_a_queue_is_a_problem(shop: Shop, rabbitmq: str) -> None:
+    """Somebody has deleted it: nothing else would ever say so."""
+    (shop.path / "queueless.py").write_text(
+        dedent("""
+            from postroom import Consumer
+            from postroom.connections import sqlite3_transactions
+            from postroom.stores.sqlite import SqliteStore
+
+            begin, store = sqlite3_transactions("shop.db"), SqliteStore("shop.db")
+            one = Consumer("billing", begin=begin, store=store)
+            other = Consumer("shipping", begin=begin, store=store)
+            for each in one, other:
+                each.on("shop.order-placed")(lambda message, context: None)
+        """)
+    )
+    there = {"POSTROOM_BROKER": rabbitmq}
+    assert shop.cli("topology", "queueless:other", "--apply", **there).code == 0
+
+    before = shop.cli("status", "queueless:one", "--check", **there)
+    made = shop.cli("topology", "queueless:one", "--apply", **there)
+    after = shop.cli("status", "queueless:one", "--check", **there)
+
+    assert (before.code, made.code, after.code) == (1, 0, 0)
+    assert "! group billing: it has no queue in the broker" in before.out
+
+
+def test_a_broker_that_lacks_its_exchange_is_not_away(shop: Shop, rabbitmq: str) -> None:
+    """Who reads that it is looks for a server that does not run."""
+    there = {"POSTROOM_BROKER": f"{rabbitmq}?exchange=sales"}
+
+    status, seen = shop.cli("status", **there), shop.cli("status", "--json", **there)
+    doctor, init = shop.cli("doctor", **there), shop.cli("init", **there)
+
+    assert (status.code, doctor.code, init.code) == (3, 1, 3)
+    assert seen.json["broker"]["reachable"] is True
+    assert "away" not in status.out
+    for said in (status.out, doctor.out, init.err):
+        assert "the exchange 'sales' does not exist" in said
+        assert "`postroom topology MODULE:CONSUMER --apply` makes what is missing" in said
+    for said in (doctor.out, init.err):
+        assert "?exchange=NAME" in said
+        assert "if another is meant" not in said

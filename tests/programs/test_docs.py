@@ -56,21 +56,27 @@ def matches(shown: str, printed: str) -> bool:
     return fnmatchcase(printed.strip(), pattern)
 
 
+def run(command: str, folder: Path) -> str:
+    """Type a command of a page; return what it prints."""
+    done = subprocess.run(  # noqa: S602 - the commands stand in our own pages
+        command,
+        shell=True,
+        cwd=folder,
+        env=environment(),
+        capture_output=True,
+        text=True,
+        timeout=50,
+        check=False,
+    )
+    assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+    return done.stdout
+
+
 def run_console(text: str, folder: Path) -> None:
     """Run the commands of a console block, one after the other, and compare what they print."""
     for command, shown in re.findall(r"^\$ (.+)\n((?:(?!\$ ).*\n)*)", text, flags=re.MULTILINE):
-        run = subprocess.run(  # noqa: S602 - the commands stand in our own pages
-            command,
-            shell=True,
-            cwd=folder,
-            env=environment(),
-            capture_output=True,
-            text=True,
-            timeout=50,
-            check=False,
-        )
-        assert run.returncode == 0, f"{command}\n{run.stdout}{run.stderr}"
-        assert matches(shown, run.stdout), f"{command}\n{run.stdout}{run.stderr}"
+        printed = run(command, folder)
+        assert matches(shown, printed), f"{command}\n{printed}"
 
 
 def follow(page: Iterable[Block], folder: Path) -> None:

@@ -81,13 +81,10 @@ def test_every_error_has_its_place_on_the_errors_page() -> None:
     assert described == classes
 
 
-def test_the_pointer_in_an_error_leads_to_its_place() -> None:
-    error = errors.NoTransaction("no transaction")
-
-    pointer = re.search(r"\(see (.+)#(.+)\)$", str(error))
-
-    assert pointer is not None
-    assert pointer[2] in anchors(ROOT / pointer[1])
+@pytest.mark.parametrize("path", SOURCES, ids=name)
+def test_the_product_points_to_no_page(path: Path) -> None:
+    """Who has installed the package has no `docs/`: an error says the cure itself."""
+    assert not re.search(r"\bdocs/|\w\.md\b", path.read_text())
 
 
 def test_every_event_is_on_the_events_page_as_its_class_says() -> None:

@@ -59,11 +59,14 @@ def test_the_reference_lists_the_exit_codes() -> None:
 
 
 @pytest.mark.parametrize("name", ["relay", "retention", "limits", "log"])
-def test_every_setting_is_in_the_reference_with_its_default(name: str, tmp_path: Path) -> None:
+def test_every_setting_is_in_the_reference_with_its_default(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     rows = re.findall(r"^\| `([\w.]+)` \| `(.+?)` \|", section(SETTINGS, name), re.MULTILINE)
 
     known = {key.partition(".")[2] for key in dotted_keys(_table()) if key.startswith(f"{name}.")}
     assert {key for key, _ in rows} == known
+    monkeypatch.chdir(tmp_path)
     path = tmp_path / "postroom.toml"
     path.write_text(f"[{name}]\n" + "".join(f"{key} = {value}\n" for key, value in rows))
     assert Settings.load(path, {}) == Settings()

@@ -1,5 +1,6 @@
 """Settings from a file of a test's own."""
 
+from contextlib import chdir
 from pathlib import Path
 
 import pytest
@@ -11,10 +12,11 @@ HUSH = "s3cr3t"
 
 
 def load(tmp_path: Path, text: str = "", **environ: str) -> Settings:
-    """Return the settings that this text and these variables make."""
+    """Return the settings that this text and these variables make, in the folder of the file."""
     path = tmp_path / "postroom.toml"
     path.write_text(text)
-    return Settings.load(path, environ)
+    with chdir(tmp_path):
+        return Settings.load(path, environ)
 
 
 def refusal(tmp_path: Path, text: str = "", **environ: str) -> str:

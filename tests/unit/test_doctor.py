@@ -1,8 +1,11 @@
 """The doctor: what goes wrong without a sound is found, and what is well is left alone."""
 
 import asyncio
-from collections.abc import Sequence
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
@@ -10,11 +13,14 @@ from postroom import doctor, events
 from postroom.app import Postroom
 from postroom.broker import Rewindable
 from postroom.brokers.memory import MemoryBroker
+from postroom.connections import sqlite3_transactions
 from postroom.consumer import Consumer
+from postroom.consumer.declaration import Begin
 from postroom.message import Message
 from postroom.settings import Retention, Settings
 from postroom.store import inbox_route
 from postroom.stores.memory import MemoryStore
+from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.waiting import until
 
@@ -173,6 +179,47 @@ async def test_relays_prune_by_themselves_if_told(store: MemoryStore) -> None:
 
         (record,) = await postroom.desk.audit()
     assert (record.actor, record.action) == ("relay", "prune")
+
+
+async def test_a_file_with_a_second_name_is_told(tmp_path: Path) -> None:
+    store = SqliteStore(tmp_path / "shop.db")
+    await store.open()
+    await store.migrate()
+    await store.close()
+    assert doctor.linked("store", store) is None
+
+    (tmp_path / "other.db").hardlink_to(store.path)
+
+    found = doctor.linked("store", store)
+    assert found is not None
+    assert "hard link" in found.problem
+    assert doctor.linked("store", MemoryStore()) is None
+
+
+@contextmanager
+def on_a_full_disk() -> Iterator[sqlite3.Connection]:
+    """Begin nothing, for SQLite finds no room for another page."""
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.execute("pragma max_page_count = 1")
+        connection.execute("create table orders (id)")
+        yield connection
+
+
+@pytest.mark.parametrize(
+    ("begin", "cure"),
+    [
+        (on_a_full_disk, "free space"),
+        (sqlite3_transactions("/no/such/directory/shop.db"), "start the database"),
+    ],
+)
+async def test_the_cure_for_a_full_disk_is_space(tmp_path: Path, begin: Begin, cure: str) -> None:
+    consumer = Consumer("billing", begin=begin, store=SqliteStore(tmp_path / "shop.db"))
+    consumer.on("t")(lambda _message, _context: None)
+
+    found = await doctor.apart(consumer)
+
+    assert found is not None
+    assert found.cure.startswith(cure)
 
 
 async def test_effects_in_another_database_are_warned_of_before_anything_fails() -> None:

@@ -7,11 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.cli.template import template
+from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError
 from postroom.relay import RelayOptions
 from postroom.route import Route
 from postroom.settings import Retention, Settings, duration
+from postroom.stores.sqlite import SqliteStore
 from tests.unit.settings_file import HUSH, load, refusal
 
 TEMPLATE = template(Settings().store, Settings().broker)
@@ -82,6 +85,47 @@ def test_the_working_directory_is_searched(tmp_path: Path, monkeypatch: pytest.M
     Path("postroom.toml").write_text("[relay]\nbatch = 7")
 
     assert Settings.load(environ={}).relay.batch == 7
+
+
+def test_the_paths_in_a_file_begin_in_its_folder(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A command that cron runs in another folder would find, or make, another database."""
+    home, elsewhere = tmp_path / "a shop?", tmp_path / "elsewhere"
+    for folder in (home, elsewhere):
+        folder.mkdir()
+    file = home / "postroom.toml"
+    file.write_text(
+        """
+        store = "sqlite:///data/shop.db?busy_timeout=2s"
+        [brokers]
+        archive = "sqlite:////srv/archive.db"
+        audit = "sqlite:///audit.db"
+        """
+    )
+    monkeypatch.chdir(elsewhere)
+
+    settings = Settings.load(file, {"POSTROOM_BROKERS__AUDIT": "sqlite:///mine.db"})
+
+    store, broker = store_of(settings), broker_of(settings)
+    assert isinstance(store, SqliteStore)
+    assert isinstance(broker, EmbeddedBroker)
+    assert (store.path, broker.path) == (home / "data/shop.db", home / "postroom-broker.db")
+    assert settings.brokers == {
+        "archive": "sqlite:////srv/archive.db",
+        "audit": "sqlite:///mine.db",
+    }
+
+
+def test_a_file_that_is_a_link_leaves_the_paths_where_the_link_is(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/postroom.toml").write_text('store = "sqlite:///shop.db"')
+    (tmp_path / "postroom.toml").symlink_to("data/postroom.toml")
+    monkeypatch.chdir(tmp_path)
+
+    assert Settings.load(environ={}).store == "sqlite:///shop.db"
 
 
 def test_a_named_file_must_exist(tmp_path: Path) -> None:

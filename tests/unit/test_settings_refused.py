@@ -197,6 +197,14 @@ def test_a_file_that_is_not_toml_is_refused(tmp_path: Path) -> None:
     assert refusal(tmp_path, "store =").startswith("postroom.toml: not valid TOML: ")
 
 
+def test_text_without_quotes_is_told_from_other_mistakes(tmp_path: Path) -> None:
+    quotes = 'text stands in quotes: store = "sqlite:///shop.db"'
+
+    assert refusal(tmp_path, "store = sqlite:///shop.db").endswith(quotes)
+    assert refusal(tmp_path, "[relay]\npoll = 50ms").endswith(quotes)
+    assert quotes not in refusal(tmp_path, "[retention]\nautomatic = true\nsent =")
+
+
 def test_a_file_that_is_not_utf8_or_a_directory_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "postroom.toml"
     path.write_bytes(b"\xff\xfe")

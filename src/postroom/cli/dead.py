@@ -120,7 +120,7 @@ def _end(*, incomplete: bool) -> None:
     "show",
     epilog=examples(
         "postroom dead show 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
-        "postroom dead show 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e --from shipping --json",
+        "postroom dead show 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e --from mail --json",
     ),
 )
 def show_dead(
@@ -154,7 +154,7 @@ def show_dead(
         "postroom dead replay --type shop.order-placed --since 2h --yes",
         "postroom dead replay 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
         "postroom dead replay --from shipping --key order-7",
-        "postroom dead replay --force  (also what is older than consumers remember)",
+        "postroom dead replay --force  # also what is older than consumers remember",
     ),
 )
 def replay(  # noqa: PLR0913 - its parameters are its options
@@ -197,7 +197,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         "postroom dead discard 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
         "postroom dead discard --type shop.test --dry-run --json",
         "postroom dead discard --from shipping --since 1d --yes",
-        "postroom dead discard --from shipping 17  (a position: one copy of a message)",
+        "postroom dead discard --from shipping 17  # one copy, by its position",
     ),
 )
 def discard(  # noqa: PLR0913 - its parameters are its options

@@ -1,6 +1,7 @@
 """`doctor`: ask every server, and say what will go wrong though everything runs."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 import typer
 
@@ -9,16 +10,21 @@ from postroom._redact import redacted
 from postroom.app import Postroom
 from postroom.cli.exits import cure_of
 from postroom.cli.loading import Consumers, consumers_at
+from postroom.cli.overview import overview
 from postroom.cli.screen import document, show
-from postroom.cli.start import Json, examples, fail_if, opened, run
+from postroom.cli.start import Json, common, examples, fail_if, opened, run
 from postroom.consumer import Consumer
 from postroom.doctor import SETTLED, Finding
-from postroom.errors import PostroomError
+from postroom.drivers import MEMORY
+from postroom.errors import PostroomError, StoreUnavailable
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX
 from postroom.store import Store
 
 app = typer.Typer()
+
+_LOOK = "`postroom status` has the numbers, `postroom --help` the commands that change them"
+_MEND = "mend that, or correct the address (POSTROOM_STORE) if another database is meant"
 
 
 @app.command(
@@ -36,16 +42,10 @@ def doctor(
 ) -> None:
     """Ask the database and the brokers, and check what nobody notices until it is too late.
 
+    What `status` counts as a problem is one here too.
     Each problem comes with its cure; exit code 1 if there is one. Changes nothing.
     """
-    consumers = consumers_at(paths)
-
-    async def work() -> tuple[list[str], list[Finding]]:
-        async with opened(context) as postroom:
-            asked: list[str] = []
-            return asked, [one async for one in _findings(postroom, consumers, asked)]
-
-    asked, found = run(work())
+    asked, found = run(_examined(context, consumers_at(paths)))
     if as_json:
         findings = [{"about": one.about, "problem": one.problem, "cure": one.cure} for one in found]
         document({"asked": asked, "findings": findings})
@@ -60,24 +60,103 @@ def doctor(
     fail_if(found)
 
 
+async def _examined(
+    context: typer.Context, consumers: Sequence[Consumer]
+) -> tuple[list[str], list[Finding]]:
+    """Return who was asked, and what is wrong."""
+    settings = common(context).settings()
+    name = f"store {redacted(settings.store)}"
+    asked: list[str] = []
+    found: list[Finding] = []
+    try:
+        async with opened(context) as postroom:
+            stores = {name: postroom.store}
+            ready = await _prepared(postroom, consumers, stores, asked, found)
+            found += [one async for one in _findings(postroom, ready, stores, asked)]
+            found += await _of_status(postroom, ready.reached, found)
+    except StoreUnavailable as error:
+        # Raised by the opening alone. The others are asked with an empty store in its place.
+        asked.append(name)
+        found.append(_away(name, error))
+        async with Postroom(replace(settings, store=f"{MEMORY}:"), observers=()) as postroom:
+            stores = {}
+            ready = await _prepared(postroom, consumers, stores, asked, found)
+            found += [one async for one in _findings(postroom, ready, stores, asked)]
+    # The store of a consumer may be the one of the settings, opened a second time.
+    return asked, list(dict.fromkeys(found))
+
+
+@dataclass(frozen=True, slots=True)
+class _Ready:
+    """The consumers, as they would run."""
+
+    every: Sequence[Consumer]
+    reached: Sequence[Consumer]
+    """Those whose store answers."""
+
+
+async def _prepared(
+    postroom: Postroom,
+    consumers: Sequence[Consumer],
+    stores: dict[str, Store],
+    asked: list[str],
+    found: list[Finding],
+) -> _Ready:
+    """Add the stores of the consumers to the others, and tell which are away."""
+    every, reached = [], []
+    for consumer in consumers:
+        name = f"store of {consumer.name}"
+        try:
+            reached.append(await postroom.prepare(consumer))
+        except StoreUnavailable as error:
+            asked.append(name)
+            found.append(_away(name, error))
+            every.append(consumer.within(postroom.routes, postroom.observers))
+        else:
+            every.append(reached[-1])
+            if isinstance(consumer.store, Store) and consumer.store is not postroom.store:
+                stores[name] = consumer.store
+    return _Ready(every, reached)
+
+
+def _away(name: str, error: StoreUnavailable) -> Finding:
+    return Finding(about=name, problem=error.reason, cure=_MEND)
+
+
 async def _findings(
-    postroom: Postroom, consumers: Sequence[Consumer], asked: list[str]
+    postroom: Postroom, ready: _Ready, stores: Mapping[str, Store], asked: list[str]
 ) -> AsyncIterator[Finding]:
     """Go through what is wrong; where a server does not answer, the next is asked."""
-    stores: dict[str, Store] = {f"store {redacted(postroom.settings.store)}": postroom.store}
-    prepared = [await postroom.prepare(each) for each in consumers]
-    postroom.know(consumer.name for consumer in prepared)
-    for consumer in prepared:
-        if isinstance(consumer.store, Store) and consumer.store is not postroom.store:
-            stores[f"store of {consumer.name}"] = consumer.store
+    postroom.know(consumer.name for consumer in ready.every)
     for name, store in stores.items():
         async for one in _asked(name, _of_store(postroom, store), asked):
             yield one
+    for consumer in ready.reached:
+        if (found := await doctors.apart(consumer)) is not None:
+            yield found
     for name in postroom.brokers:
         variable = f"{PREFIX}BROKER" + ("" if name == DEFAULT_BROKER else f"S__{name.upper()}")
-        findings = _of_broker(postroom, name, [one for one in prepared if one.broker == name])
+        findings = _of_broker(postroom, name, [one for one in ready.every if one.broker == name])
         async for one in _asked(f"broker {name}", findings, asked, broker=variable):
             yield one
+
+
+async def _of_status(
+    postroom: Postroom, prepared: Sequence[Consumer], said: Collection[Finding]
+) -> list[Finding]:
+    """Return what `status` counts as a problem, but for what is said already."""
+    try:
+        problems = (await overview(postroom, prepared)).problems()
+    except PostroomError as error:
+        if prepared:
+            # The database of one of them may be away, and not the one of the settings.
+            return await _of_status(postroom, (), said)
+        problems = [error.reason]
+    return [
+        Finding(about="status", problem=problem, cure=_LOOK)
+        for problem in problems
+        if not any(one.problem and one.problem in problem for one in said)
+    ]
 
 
 async def _asked(
@@ -87,11 +166,16 @@ async def _asked(
     try:
         async for one in findings:
             yield one
+    except StoreUnavailable as error:
+        yield _away(name, error)
     except PostroomError as error:
         yield Finding(about=name, problem=error.reason, cure=cure_of(error, broker=broker))
 
 
 async def _of_store(postroom: Postroom, store: Store) -> AsyncIterator[Finding]:
+    for look in (doctors.linked, doctors.cramped):
+        if (found := look("store", store)) is not None:
+            yield found
     now, inboxes = await store.now(), await store.inboxes(window=SETTLED)
     postroom.know(each.consumer for each in inboxes)
     for one in doctors.successors(inboxes, now):
@@ -105,9 +189,14 @@ async def _of_broker(
     postroom: Postroom, name: str, consumers: Sequence[Consumer]
 ) -> AsyncIterator[Finding]:
     broker, kept = postroom.brokers[name], postroom.settings.retention
+    for look in (doctors.linked, doctors.cramped):
+        if (found := look(f"broker {name}", broker)) is not None:
+            yield found
     await broker.ping()
     topics = {topic for consumer in consumers for topic in consumer.topics}
     if (found := await doctors.window(name, broker, topics, kept)) is not None:
+        yield found
+    if (found := await doctors.compacted(name, broker, topics)) is not None:
         yield found
     async for one in doctors.idle_queues(broker, [consumer.name for consumer in consumers]):
         yield one

@@ -8,6 +8,7 @@ from postroom.errors import (
     SettingsError,
     StoreError,
     StoreUnavailable,
+    TopologyMissing,
 )
 
 
@@ -64,18 +65,21 @@ def code_of(error: PostroomError) -> Exit:
 
 
 def cure_of(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
-    """Return what to do about it, with the page that says more.
+    """Return what to do about it; empty where the reason says it all.
 
     `broker` is the variable that has the address of the broker in question.
     """
-    page = str(error).removeprefix(error.reason).strip(" ()")
     match error:
         case StoreUnavailable():
-            hint = "nothing was changed; set POSTROOM_STORE if another database is meant"
+            return "nothing was changed; set POSTROOM_STORE if another database is meant"
+        case TopologyMissing():
+            return (
+                "messages wait in the outbox meanwhile; if it is there under another name, write "
+                f"that behind the address in {broker}, as in ?exchange=NAME"
+            )
         case BrokerUnavailable():
-            hint = f"messages wait in the outbox meanwhile; set {broker} if another is meant"
+            return f"messages wait in the outbox meanwhile; set {broker} if another is meant"
         case SettingsError():
-            hint = "all settings: docs/reference/settings.md"
+            return "`postroom init` in an empty folder writes a file with every setting"
         case _:
-            hint = ""
-    return "; ".join(filter(None, [hint, page]))
+            return ""

@@ -124,9 +124,17 @@ def release(  # noqa: PLR0913 - its parameters are its options
             if group is not None:
                 await require_inbox(postroom, group)
             await _all_blocking(postroom.desk, wanted)
-            await change.make(partial(postroom.desk.release, wanted.query(State.DEAD)))
+            if not await change.make(partial(postroom.desk.release, wanted.query(State.DEAD))):
+                await _tell_waiting(postroom.desk, wanted)
 
     run(work())
+
+
+async def _tell_waiting(desk: Desk, wanted: Selection) -> None:
+    """Name the command for heads that are not dead, where nothing else was found."""
+    found = await desk.find(wanted.query(State.WAITING), limit=_PAGE)
+    if any(one.blocks and one.message.key for one in found):
+        say("note: a head waits for its next try; `postroom retry` tries it now")
 
 
 async def _all_blocking(desk: Desk, wanted: Selection) -> None:

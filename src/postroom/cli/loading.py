@@ -63,7 +63,7 @@ def _broken(name: str, error: Exception) -> CommandFailed:
     return CommandFailed(
         Exit.USAGE,
         f"importing {name!r} failed: {type(error).__name__}: {error}",
-        cure="`postroom --debug consume ...` shows where",
+        cure="the same command with --debug shows where",
     )
 
 

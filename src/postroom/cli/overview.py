@@ -12,10 +12,11 @@ from postroom._clock import span
 from postroom._redact import redacted
 from postroom.app import Postroom
 from postroom.cli.inboxes import InboxSeen, inbox_table, inboxes_seen, known_in
-from postroom.cli.queues import BrokerSeen, brokers_seen, queue_table
+from postroom.cli.queues import BrokerSeen, brokers_seen, queue_table, told
 from postroom.cli.reasons import waiting_because
 from postroom.cli.screen import age, counted, made_table, printable
 from postroom.consumer import Consumer
+from postroom.doctor import Finding
 from postroom.lane import LANES
 from postroom.message import State
 from postroom.route import DEFAULT_BROKER
@@ -41,6 +42,8 @@ class Overview:
     inboxes: Sequence[InboxSeen] = ()
     refusals: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Why messages wait for another try, by route."""
+    apart: Sequence[Finding] = ()
+    """Consumers whose transactions are not in the database of their store."""
 
     def problems(self, max_age: timedelta | None = None) -> list[str]:
         """Return what a person should look at, as sentences.
@@ -48,7 +51,7 @@ class Overview:
         Without an age, a queue is given longer than the outbox: consumers try again later.
         """
         unsent, queued = (max_age, max_age) if max_age is not None else (_UNSENT_AGE, _QUEUED_AGE)
-        found = self._outbox_problems(unsent)
+        found = [*self._outbox_problems(unsent), *map(told, self.apart)]
         for inbox in self.inboxes:
             found += inbox.problems(self.at, queued)
         if self.stats.blocked_keys and any(
@@ -73,10 +76,19 @@ class Overview:
         unsent = sum(unserved(self.stats, ()).values())
         if unsent and not alive:
             found.append(f"{unsent} unsent and no relay alive (postroom relay)")
+        elif self.relays and not alive:
+            # One that is stopped leaves no trace: this one was killed, or cannot use the database.
+            last = max(self.relays, key=lambda relay: relay.seen_at)
+            found.append(
+                f"relay {last.name}: gone for {age(last.seen_at, self.at)} without having stopped, "
+                "and no other is alive (postroom relay)"
+            )
         served = {route for relay in alive for route in relay.routes} if alive else self.routes
         found += told_unserved(unserved(self.stats, served))
         paused = sorted({route for relay in alive for route in relay.paused_routes})
-        found += [f"route {route}: paused, its broker cannot be reached" for route in paused]
+        found += [
+            f"route {route}: paused, its broker cannot be reached or used" for route in paused
+        ]
         return found
 
     @property
@@ -128,11 +140,13 @@ def told_unserved(found: Mapping[str, int]) -> list[str]:
     ]
 
 
-async def overview(postroom: Postroom, consumers: Sequence[Consumer] = ()) -> Overview:
+async def overview(
+    postroom: Postroom, consumers: Sequence[Consumer] = (), apart: Sequence[Finding] = ()
+) -> Overview:
     """Look at the store, which must answer, at the brokers, which may be away, and at these."""
     stats = await postroom.desk.stats()
     postroom.know([*known_in(stats), *(one.name for one in consumers)])
-    brokers = await brokers_seen(postroom)
+    brokers = await brokers_seen(postroom, consumers)
     return Overview(
         at=datetime.now(UTC),
         store=redacted(postroom.settings.store),
@@ -145,6 +159,7 @@ async def overview(postroom: Postroom, consumers: Sequence[Consumer] = ()) -> Ov
             for route in stats.counts
             if consumer_of(route) is None
         },
+        apart=apart,
     )
 
 
@@ -206,7 +221,8 @@ def as_screen(seen: Overview, problems: Sequence[str]) -> RenderableType:
 
 def _broker_line(seen: BrokerSeen) -> Text:
     name = "" if seen.name == DEFAULT_BROKER else f" ({seen.name})"
-    return Text(f"broker  {seen.address}{name}" + (": away" if seen.error else ""))
+    state = "" if seen.error is None else ": not ready" if seen.answers else ": away"
+    return Text(f"broker  {seen.address}{name}{state}")
 
 
 def _route(seen: Overview, route: str) -> dict[str, Any]:

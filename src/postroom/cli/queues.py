@@ -12,7 +12,9 @@ from postroom._redact import redacted
 from postroom.app import Postroom
 from postroom.broker import Broker, Introduced, Keeper, QueueStatus
 from postroom.cli.screen import age, counted, made_table
-from postroom.errors import BrokerError
+from postroom.consumer import Consumer
+from postroom.doctor import Finding, missing_queues
+from postroom.errors import BrokerError, TopologyMissing
 from postroom.route import DEFAULT_BROKER
 
 
@@ -27,8 +29,12 @@ class BrokerSeen:
     """None where the broker does not show its queues, or is away."""
     error: str | None = None
     """Why it cannot be used."""
+    answers: bool = True
+    """Whether it is there at all."""
     unseen: str = ""
     """What is not seen of it, and how it would be."""
+    missing: Sequence[Finding] = ()
+    """Consumers that were named and have no queue there."""
 
     @property
     def title(self) -> str:
@@ -52,6 +58,7 @@ class BrokerSeen:
             f"group {group}: {counted(dead, 'dead letter')} (postroom dead list --from {group})"
             for group, dead in sorted(self.dead_letters.items())
         ]
+        found += [told(one) for one in self.missing]
         for queue in self.queues or ():
             if not queue.group:
                 number = counted(queue.ready, "message")
@@ -72,7 +79,7 @@ class BrokerSeen:
         """Return it as JSON holds it."""
         return {
             "address": self.address,
-            "reachable": self.error is None,
+            "reachable": self.answers,
             "error": self.error,
             "queues": None if self.queues is None else [_queue(queue) for queue in self.queues],
             "dead_letters": sum(self.dead_letters.values()),
@@ -84,29 +91,44 @@ def title_of(broker: str) -> str:
     return "broker" if broker == DEFAULT_BROKER else f"broker {broker}"
 
 
-async def brokers_seen(postroom: Postroom) -> Sequence[BrokerSeen]:
-    """Look at all brokers at once; each may be away."""
+def told(finding: Finding) -> str:
+    """Return what the doctor finds as one of the sentences of `status`."""
+    return f"{finding.about}: {finding.problem} ({finding.cure})"
+
+
+async def brokers_seen(
+    postroom: Postroom, consumers: Sequence[Consumer] = ()
+) -> Sequence[BrokerSeen]:
+    """Look at all brokers at once, and for the queues of these consumers; each may be away."""
     addresses = postroom.settings.by_broker
     looks = (
-        _look(name, addresses.get(name, ""), broker) for name, broker in postroom.brokers.items()
+        _look(
+            name,
+            addresses.get(name, ""),
+            broker,
+            [one.name for one in consumers if one.broker == name],
+        )
+        for name, broker in postroom.brokers.items()
     )
     return await asyncio.gather(*looks)
 
 
-async def _look(name: str, address: str, broker: Broker) -> BrokerSeen:
-    queues, error = None, None
+async def _look(name: str, address: str, broker: Broker, groups: Sequence[str]) -> BrokerSeen:
+    queues, error, answers = None, None, True
     try:
         await broker.ping()
         if isinstance(broker, Keeper):
             queues = await broker.queues()
     except BrokerError as lost:
-        error = lost.reason
+        error, answers = lost.reason, isinstance(lost, TopologyMissing)
     return BrokerSeen(
         name=name,
         address=redacted(address),
         queues=queues,
         error=error,
+        answers=answers,
         unseen="" if error or queues else _unseen(name, broker),
+        missing=() if queues is None else tuple(missing_queues(broker, queues, groups)),
     )
 
 

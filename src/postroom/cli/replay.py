@@ -38,7 +38,7 @@ _KEPT = (
 
 @app.command(
     epilog=examples(
-        "postroom replay --since 2h  (the broker has lost a queue)",
+        "postroom replay --since 2h  # the broker has lost a queue",
         "postroom replay --from billing --since 3h --until 2h --dry-run",
         "postroom replay --from billing --since 2h --type shop.order-placed",
     )

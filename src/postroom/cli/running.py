@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from postroom import events
+from postroom._garbage import collected_seldom
 from postroom._tasks import task_group
 from postroom.app import Postroom, require_own_names
 from postroom.broker import ALL_TOPICS, Keeper
@@ -27,6 +28,7 @@ from postroom.cli.start import (
     run,
     stopped_by_signals,
     ticking,
+    warn_of_new_broker,
 )
 from postroom.cli.tally import Tally
 from postroom.consumer import Consumer
@@ -99,8 +101,7 @@ def relay(
                 opened(context, [logs, tally], patient=lasting, health=health) as postroom,
             ):
                 made = postroom.relay(name=name)
-                if all(route.consumers for route in postroom.routes):
-                    say(_NOTHING_TO_SEND)
+                _look_at_routes(postroom)
                 if once:
                     await _once(made, tally)
                 else:
@@ -116,7 +117,8 @@ def relay(
         }
         return {**done, **left}
 
-    done = run(work())
+    with collected_seldom():
+        done = run(work())
     _tell(done, as_json=as_json)
     if left := told_unserved(done.get("unserved", {})):
         raise CommandFailed(Exit.WRONG, f"not empty: {'; '.join(left)}")
@@ -156,6 +158,7 @@ def consume(
                 ticking(logs),
                 opened(context, [logs, tally], patient=not until_empty, health=health) as postroom,
             ):
+                warn_of_new_broker(postroom, {consumer.broker for consumer in consumers})
                 prepared = [await postroom.prepare(consumer) for consumer in consumers]
                 empty = _queues_empty(postroom, prepared) if until_empty else None
                 await _until(postroom, _all(postroom, prepared), empty, timeout, tally)
@@ -172,13 +175,22 @@ def consume(
     _tell(run(work()), as_json=as_json)
 
 
+def _look_at_routes(postroom: Postroom) -> None:
+    """Say what is odd about where the messages are to go."""
+    used = {route.broker for route in postroom.routes if not route.consumers}
+    if not used:
+        say(_NOTHING_TO_SEND)
+    warn_of_new_broker(postroom, used)
+
+
 async def _once(relay: Relay, tally: Tally) -> None:
     try:
         await relay.step()
     finally:
         await relay.leave()
     if tally.paused:
-        raise CommandFailed(Exit.UNREACHABLE, f"the broker cannot be reached: {tally.paused}")
+        reason = f"the broker cannot be reached or used: {tally.paused}"
+        raise CommandFailed(Exit.UNREACHABLE, reason)
 
 
 async def _until(

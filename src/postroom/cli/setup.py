@@ -19,20 +19,26 @@ from postroom.settings import FILE, PREFIX, Settings
 
 app = typer.Typer()
 
+_YOURS = (
+    "The store has to be the database of your application, and nobody has named it: if that is not "
+    "{store}, write its address as `store` in {config}, and run this again."
+)
+
 
 @app.command(
     epilog=examples(
         "postroom init",
-        "postroom --config /etc/postroom.toml init",
         "POSTROOM_STORE=sqlite:////srv/shop.db postroom init --json",
+        "postroom --config /etc/postroom.toml init",
     )
 )
 def init(context: typer.Context, *, as_json: Json = False) -> None:
     """Write postroom.toml, create the tables, and get the broker ready.
 
-    Does only what is missing, so it can run before every start of a program.
+    The store has to be the database of your application: name it in POSTROOM_STORE the first time,
+    or in postroom.toml. Does only what is missing, so it can run before every start of a program.
     """
-    config = common(context).config or Path(FILE)
+    config = common(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
     written = _write_config(config)
 
     # Said as it goes: where the broker fails, a person knows that the store is done.
@@ -51,6 +57,8 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
             config.unlink(missing_ok=True)
             tell(f"{config}: removed again")
         raise
+    if written and not os.environ.get(f"{PREFIX}STORE", "").strip():
+        tell(_YOURS.format(store=done["store"], config=config))
     if as_json:
         document({"config": {"path": str(config), "written": written}, **done})
 

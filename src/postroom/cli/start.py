@@ -6,7 +6,7 @@ import getpass
 import logging
 import signal
 import sys
-from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator
+from collections.abc import AsyncIterator, Container, Coroutine, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,10 +18,12 @@ from postroom import _signals
 from postroom.app import Postroom
 from postroom.cli.exits import CommandFailed, Exit, code_of
 from postroom.cli.screen import say
+from postroom.doctor import file_of
 from postroom.drivers import MEMORY, scheme_of
 from postroom.errors import SchemaMismatch
 from postroom.events import Observer
 from postroom.observe.logs import LogObserver, handler
+from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
 
 T = TypeVar("T")
@@ -31,6 +33,10 @@ DryRun = Annotated[bool, typer.Option("--dry-run", help="Count exactly, change n
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
 
 _TICK = 1.0
+_NEW_BROKER = (
+    "warning: nothing names a broker, so a new and empty one is used, {}: if another is meant, "
+    "write its address as `broker` in postroom.toml, or in POSTROOM_BROKER"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -82,6 +88,17 @@ async def opened(
             raise
         here = f"nothing names a database in {Path.cwd()}: is it the folder of your postroom.toml?"
         raise CommandFailed(code_of(error), error.reason, cure=here) from error
+
+
+def warn_of_new_broker(postroom: Postroom, used: Container[str | None]) -> None:
+    """Say so where one of the brokers that are used is a file that nobody named, still to be made.
+
+    Messages would go into it, or be looked for there, while those who wait read another.
+    """
+    path = file_of(postroom.broker)
+    named = DEFAULT_BROKER not in used or "broker" in postroom.settings.origins
+    if not named and path is not None and not path.exists():
+        say(_NEW_BROKER.format(path))
 
 
 @contextmanager

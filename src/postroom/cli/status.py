@@ -1,6 +1,7 @@
 """`status` and `show`: look, without changing anything."""
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
@@ -10,6 +11,7 @@ from typing import Annotated
 import typer
 from rich.live import Live
 
+from postroom import doctor as doctors
 from postroom.cli.change import ALL
 from postroom.cli.exits import CommandFailed, Exit
 from postroom.cli.loading import Consumers, consumers_at
@@ -21,13 +23,17 @@ from postroom.store import Query, consumer_of
 
 app = typer.Typer()
 
+_DELETED = "sent messages are deleted by prune, or at once without keep_sent"
+_WHOLE = "the whole id is needed, and this looks like the beginning of one"
+_SHORTENED = re.compile(r"[0-9a-f]{4,8}|[0-9a-f]{8}-[0-9a-f-]{0,26}", re.IGNORECASE)
+
 
 @app.command(
     epilog=examples(
         "postroom status",
-        "postroom status shop.billing:consumer  (also its own database, and its queue)",
+        "postroom status shop.billing:consumer  # its database and queue too",
         "postroom status --watch 2",
-        "postroom status --check --max-age 10m  (exit code 1 if something is wrong)",
+        "postroom status --check --max-age 10m  # exit code 1 if something is wrong",
         "postroom status --json | jq .outbox.unsent",
     )
 )
@@ -60,7 +66,8 @@ def status(
     async def work() -> tuple[bool, bool]:
         async with opened(context) as postroom:
             prepared = [await postroom.prepare(each) for each in consumers]
-            look = partial(overview, postroom, prepared)
+            apart = [one for each in prepared if (one := await doctors.apart(each)) is not None]
+            look = partial(overview, postroom, prepared, apart)
             if watch:
                 await _watch(look, limit, watch)
                 return False, False
@@ -121,7 +128,7 @@ def show(
                 raise CommandFailed(
                     Exit.NOT_FOUND,
                     f"no message {message_id} in the outbox",
-                    cure="sent messages are deleted by prune, or at once without keep_sent",
+                    cure=_WHOLE if _is_shortened(message_id) else _DELETED,
                 )
             # What consumers have stored of it comes after the message itself.
             first, *others = sorted(found, key=lambda one: consumer_of(one.route) is not None)
@@ -133,3 +140,8 @@ def show(
                 say(f"also under the route {other.route}: --route {other.route} shows that")
 
     run(work())
+
+
+def _is_shortened(message_id: str) -> bool:
+    """Whether it looks like the beginning of an id that Postroom has made."""
+    return _SHORTENED.fullmatch(message_id) is not None

@@ -75,7 +75,7 @@ _REST = """\
 [relay.probe]
 # initial = "200ms"
 # maximum = "10s"
-# factor = 2.0
+# factor = 1.5
 # jitter = 0.2
 
 [retention]

@@ -22,7 +22,7 @@ Stored = Annotated[
 
 @app.command(
     epilog=examples(
-        "postroom retry --from billing  (what it needs is back)",
+        "postroom retry --from billing  # what it needs is back",
         "postroom retry --route mail --dry-run",
     )
 )
@@ -59,7 +59,7 @@ def retry(  # noqa: PLR0913 - its parameters are its options
 
 @app.command(
     epilog=examples(
-        "postroom discard --from billing  (a consumer that is gone for good)",
+        "postroom discard --from billing  # a consumer that is gone for good",
         "postroom discard --from billing --type shop.refunded --dry-run",
         "postroom discard 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
     )
