@@ -12,6 +12,7 @@ from bench.postgresql.ground import Ground
 from bench.postgresql.running import relayed
 from bench.postgresql.scale import Scale
 from bench.report import Result, compared
+from postroom._garbage import collected_seldom
 from postroom.lane import lane_of
 from postroom.relay.options import RelayOptions
 from postroom.route import Route
@@ -28,8 +29,12 @@ _CUSTOMER = "customer"
 
 
 def measure(course: Course, url: str, ground: Ground, scale: Scale) -> Iterator[Result]:
-    """Send equal backlogs in turn: by the bare client, of many keys, and of one."""
-    rounds = asyncio.run(_rounds(course, url, replace(ground, payload=PAYLOAD), scale))
+    """Send equal backlogs in turn: by the bare client, of many keys, and of one.
+
+    All in a process like the one of `postroom relay`.
+    """
+    with collected_seldom():
+        rounds = asyncio.run(_rounds(course, url, replace(ground, payload=PAYLOAD), scale))
     for name, base, goal in (
         (_KEYS, course.base, course.goal),
         (_PIPELINED, _KEYS, 0.7),

@@ -25,6 +25,7 @@ class Scale:
     held: int = 100_000
     kept: int = 10_000
     """Messages that a consumer holds back in its inbox."""
+    kept_rounds: int = 8
     handled: int = 3_000
     """Messages that it handles beside them in a round."""
     relays: int = 4
@@ -52,6 +53,7 @@ QUICK = Scale(
     looks=11,
     held=10_000,
     kept=5_000,
+    kept_rounds=2,
     handled=1_500,
     relay_rounds=1,
     shared=10_000,

@@ -33,10 +33,13 @@ def measure(ground: Ground, scale: Scale) -> Iterator[Result]:
         first = scale.kept + 1
         for name, delivered in (("delivered", True), ("worked off", False)):
             pairs = []
-            for _ in range(scale.rounds + 1):
+            for number in range(scale.kept_rounds + 1):
                 count = range(first, first := first + scale.handled)
-                beside = asyncio.run(_rate(ground, count, delivered=delivered))
-                pairs.append((beside, asyncio.run(_rate(free, count, delivered=delivered))))
+                rates = {
+                    place.schema: asyncio.run(_rate(place, count, delivered=delivered))
+                    for place in ((ground, free) if number % 2 else (free, ground))
+                }
+                pairs.append((rates[ground.schema], rates[free.schema]))
             yield compared(
                 f"other keys {name} beside {scale.kept:,} held in the inbox{scale.suffix}",
                 pairs[1:],
