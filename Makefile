@@ -13,6 +13,9 @@ PIP   = $(BIN)/python -m pip --disable-pip-version-check --quiet
 DEMO := $(VENV)/.installed-demo
 DEV  := $(VENV)/.installed-dev
 
+# Many images set it. The tests start hundreds of processes, and each would compile the package anew.
+unexport PYTHONDONTWRITEBYTECODE
+
 # What `make test` runs, in this order.
 STEPS := lint types imports unit crash
 
