@@ -116,7 +116,7 @@ class Process:
         self.passed = 0
         """How many spots it has come by."""
         self.asking = 0
-        """How many of its calls the store is working on."""
+        """How many calls the store is working on: its own, and looks of the witness."""
         self._witness = witness
         self._lock = lock
         self._fate: Fate = "health"
@@ -135,8 +135,13 @@ class Process:
 
     @property
     def runs(self) -> bool:
-        """Whether it is within a step and not frozen."""
-        return self.task is not None and not self.task.done() and not self.frozen
+        """Whether it is within a step and not frozen, or the store still works for it.
+
+        The witness would else judge a call from before the freeze by who owns the lanes after it.
+        """
+        if self.task is None or self.task.done():
+            return False
+        return not self.frozen or self.asking > 0
 
     def begin_step(self, fate: Fate, spot: str) -> "asyncio.Task[Step]":
         """Start a step, which meets its fate at that spot if it comes there."""
@@ -204,8 +209,12 @@ class Process:
         self, messages: Sequence[Message], target: Callable[..., Awaitable[Any]], *, stopped: bool
     ) -> Any:
         """Publish after the witness has looked; the look must not change who goes first."""
-        async with self._publishing:
-            await self._witness.before_publish(self, messages, stopped=stopped)
+        self.asking += 1
+        try:
+            async with self._publishing:
+                await self._witness.before_publish(self, messages, stopped=stopped)
+        finally:
+            self.asking -= 1
         ids = {message.id for message in messages}
         self.tried |= ids
         self.in_flight |= ids

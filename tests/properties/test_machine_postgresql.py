@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 from hypothesis import HealthCheck, settings
-from hypothesis.errors import FlakyStrategyDefinition
+from hypothesis.errors import FlakyFailure, FlakyStrategyDefinition
 from hypothesis.stateful import run_state_machine_as_test
 
 from tests.properties.ground import PostgresqlGround
@@ -29,12 +29,15 @@ def run(machine: type[OutboxMachine], given: settings) -> None:
 
     Marks rise only past transactions that are over, also those of other tests on the server, so
     what a read finds may differ from run to run. The rules hold all the same, and a rule that is
-    broken is told as ever.
+    broken is told as ever: also where the same steps did not break it a second time.
     """
-    for _ in range(TRIES - 1):
-        with suppress(FlakyStrategyDefinition):
-            return run_state_machine_as_test(machine, settings=given)
-    return run_state_machine_as_test(machine, settings=given)
+    try:
+        for _ in range(TRIES - 1):
+            with suppress(FlakyStrategyDefinition):
+                return run_state_machine_as_test(machine, settings=given)
+        return run_state_machine_as_test(machine, settings=given)
+    except FlakyFailure as once:
+        raise once.exceptions[0] from once
 
 
 @pytest.mark.timeout(3600 if LONG else 900)
