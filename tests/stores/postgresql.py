@@ -21,7 +21,7 @@ from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.database import Patience
 from postroom.stores.postgresql.marks import Marks
 from postroom.stores.postgresql.names import identifier
-from postroom.stores.postgresql.sweeping import Budget, Progress
+from postroom.stores.postgresql.searches import Progress
 from postroom.testing.clock import ManualClock
 from tests.waiting import until
 
@@ -73,9 +73,12 @@ Plant = tuple[str, str, str]
 
 def unhurried(clock: Clock) -> Progress:
     """Return searches that are never put off because a busy machine made one slow."""
-    return Progress(
-        keys=Budget(clock.elapsed), times=Budget(clock.elapsed), below=Budget(clock.elapsed)
-    )
+    return Progress(clock.elapsed)
+
+
+def exhausted() -> Progress:
+    """Return searches that have no time left, ever."""
+    return Progress(lambda: -1.0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from uuid import uuid4
 import asyncpg
 import pytest
 
-from postroom.errors import StoreError
+from postroom.errors import SchemaMismatch, StoreError
 from postroom.message import State
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore
@@ -78,8 +78,25 @@ async def test_several_instances_that_start_at_once_migrate_once(ground: Ground)
 
     applied = await asyncio.gather(*(store.migrate() for store in stores))
 
-    assert sorted(len(names) for names in applied) == [0, 0, 0, 0, 0, 1]
+    assert sorted(len(names) for names in applied) == [0, 0, 0, 0, 0, 2]
     assert len(await lease(stores[0])) == 64
+
+
+async def test_tables_of_the_first_version_are_upgraded_with_their_messages(ground: Ground) -> None:
+    await drop(ground.url, ground.schema)
+    old, new = await ground.store(), await ground.store()
+    old._migrations = old._migrations[:1]
+    await old.migrate()
+    await lease(old)
+    await ground.put(message("a"))
+    with pytest.raises(SchemaMismatch, match="postroom init"):
+        await lease(new)
+
+    assert await new.migrate() == ["0002_orphaned_count"]
+
+    lanes = await lease(new)
+    await new.sweep(lanes, limit=9, orphans=True)
+    assert ids(await ground.look(new, lanes)) == ["a"]
 
 
 async def test_a_migration_that_fails_leaves_nothing(ground: Ground) -> None:

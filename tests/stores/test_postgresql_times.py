@@ -3,9 +3,8 @@
 import pytest
 
 from postroom._clock import to_micros
-from postroom.stores.postgresql.sweeping import Budget, Progress
 from tests.stores.explaining import Seen, buffers, seen
-from tests.stores.postgresql import Ground, lease
+from tests.stores.postgresql import Ground, exhausted, lease, unhurried
 
 __all__ = ["seen"]
 
@@ -17,15 +16,11 @@ from generate_series(1, $2) as n
 MANY = 3_000
 
 
-def spent() -> Budget:
-    """Return a budget that has nothing left."""
-    return Budget(lambda: -1.0)
-
-
 async def test_rows_that_were_due_before_are_not_walked_over_each_time(
     ground: Ground, seen: Seen
 ) -> None:
     store = await ground.store()
+    store._progress = exhausted()
     lanes = await lease(store)
     long_ago = to_micros(ground.clock.now()) - 60_000_000
     async with ground.connected() as other, other.transaction(isolation="repeatable_read"):
@@ -34,7 +29,6 @@ async def test_rows_that_were_due_before_are_not_walked_over_each_time(
         await ground.sql("delete from postroom_outbox")
 
         await store.sweep(lanes, limit=500, orphans=False)
-        store._progress.times = spent()
         await store.sweep(lanes, limit=500, orphans=False)
 
     first, second = (buffers(plan) for plan in seen["look"])
@@ -48,19 +42,19 @@ async def test_a_row_that_was_committed_after_it_was_due_is_found(
 ) -> None:
     """Usually at once; if its transaction was very long, by the next search of everything."""
     store = await ground.store()
+    store._progress = exhausted()
     lanes = await lease(store)
     await store.sweep(lanes, limit=500, orphans=False)
     await ground.sql(ADD, to_micros(ground.clock.now()) - late * 1_000_000, 1)
 
-    store._progress.times = spent()
     assert (await store.sweep(lanes, limit=500, orphans=False)).scheduled == found
-    store._progress.times = Progress().times
+    store._progress.of("default").times = unhurried(ground.clock).of("default").times
     assert (await store.sweep(lanes, limit=500, orphans=False)).scheduled == 1 - found
 
 
 async def test_a_new_owner_finds_what_was_due_before_it_came(ground: Ground) -> None:
     store = await ground.store()
-    store._progress.times = spent()
+    store._progress = exhausted()
     await ground.sql(ADD, 1, 1)
 
     assert (await store.sweep(await lease(store), limit=500, orphans=False)).scheduled == 1

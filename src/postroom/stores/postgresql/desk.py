@@ -9,6 +9,7 @@ from postroom._clock import nearest_moment
 from postroom.message import Entry, State
 from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats
 from postroom.stores.postgresql.leases import relays
+from postroom.stores.postgresql.settling import note_orphans
 from postroom.stores.postgresql.work import Work
 from postroom.stores.rows import entry_of, inbox_status, record_of
 from postroom.stores.selection import (
@@ -80,6 +81,8 @@ async def act(work: Work, action: Action, query: Query, *, limit: int, actor: st
     )
     matches = [one for one in await matching(work, query, action, limit) if one[2:] in lanes]
     count = await _CHANGES[action.name](work, matches, narrowed(query, action.states))
+    if unblocked := {(route, lane) for _, blocks, route, lane in matches if blocks}:
+        await note_orphans(work, unblocked)
     if count:
         await record(work, action.audited, actor, described(query), count)
     return count

@@ -558,6 +558,15 @@ cross join lateral (
 ) as parked
 limit :limit;
 
+-- name: note-orphaned
+update postroom_lane as lane set orphaned = lane.orphaned + 1
+from unnest(cast(:routes as text[]), cast(:numbers as smallint[])) as touched (route, number)
+where lane.route = touched.route and lane.number = touched.number;
+
+-- name: count-orphaned
+select cast(sum(orphaned) as bigint) from postroom_lane
+where route = :route and number = any (cast(:numbers as smallint[]));
+
 -- name: blocked-keys
 -- One key after another, so that a key with many rows costs no more than one with few.
 with recursive blocked (hash, number) as (

@@ -11,6 +11,7 @@ from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.postgresql.marks import Marks, known
 from postroom.stores.postgresql.work import Work
 from postroom.stores.rows import storable
+from postroom.stores.sharing import Place
 
 CHUNK = 500
 """Held rows of one key that become ready together."""
@@ -53,19 +54,31 @@ async def release(
 ) -> int:
     """Make the first held rows of these keys ready if only such stand first; return how many.
 
-    The lanes are of one route, and locked.
+    The lanes are of one route, and locked. Keys for which there is no room are left to the next
+    sweep.
     """
-    return int(
-        await work.value(
-            "release",
-            route=lanes[0].route,
-            keys=[key for key, _, _ in blocked],
-            lanes=[lane for _, lane, _ in blocked],
-            afters=[after for _, _, after in blocked],
-            chunk=CHUNK,
-            room=room,
-            **known(lanes, marks),
-        )
+    route = lanes[0].route
+    freed: int = await work.value(
+        "release",
+        route=route,
+        keys=[key for key, _, _ in blocked],
+        lanes=[lane for _, lane, _ in blocked],
+        afters=[after for _, _, after in blocked],
+        chunk=CHUNK,
+        room=room,
+        **known(lanes, marks),
+    )
+    if freed == room:
+        await note_orphans(work, {(route, lane) for _, lane, _ in blocked})
+    return freed
+
+
+async def note_orphans(work: Work, places: Collection[Place]) -> None:
+    """Tell the owners of these lanes, which are locked, that held rows may be without a head."""
+    await work.change(
+        "note-orphaned",
+        routes=[route for route, _ in places],
+        numbers=[number for _, number in places],
     )
 
 

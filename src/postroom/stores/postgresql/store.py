@@ -17,6 +17,7 @@ from postroom.stores.postgresql.marks import Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
 from postroom.stores.postgresql.reader import Reader
 from postroom.stores.postgresql.schema import migrate, printed, require_utf8, version_of
+from postroom.stores.postgresql.searches import Progress
 from postroom.stores.postgresql.waiting import Listener
 from postroom.stores.postgresql.work import Work
 from postroom.stores.queries import check_prefix
@@ -64,7 +65,7 @@ class PostgresqlStore(Writing):
         self._sql = queries(self._names)
         self._migrations = migrations(self._names)
         self._marks = Marks()
-        self._progress = sweeping.Progress()
+        self._progress = Progress()
         self._database = Database(
             dsn, self._sql, size=connections, patience=patience or Patience(), now=self._now
         )
@@ -218,6 +219,14 @@ class PostgresqlStore(Writing):
         """Make ready what is due in these lanes; writes nothing when nothing is due."""
         if not lanes:
             return Swept()
+        try:
+            return await self._sweep(lanes, limit=limit, orphans=orphans)
+        except BaseException:
+            for lane in lanes:
+                self._progress.of(lane.route).keys.repeat()
+            raise
+
+    async def _sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
         found = await self._database.read(
             lambda work: sweeping.look(
                 work, self._marks, lanes, self._progress, limit=limit, orphans=orphans

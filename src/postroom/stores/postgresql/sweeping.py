@@ -1,7 +1,6 @@
 """Make ready what is due, and free what nothing blocks any more."""
 
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from datetime import datetime
@@ -12,64 +11,14 @@ from postroom.lane import Lane
 from postroom.message import State
 from postroom.store import Swept
 from postroom.stores.postgresql.marks import Marks, known
+from postroom.stores.postgresql.searches import FIRST, KeySearch, Progress, Searches
 from postroom.stores.postgresql.settling import Blocked, by_route, fence, release
 from postroom.stores.postgresql.work import Work
 
 KEYS = 1_000
 """Blocked keys looked at by one sweep; the next one goes on behind them."""
-SHARE = 0.003
-"""Of the time may be spent on searches that walk over dead rows while vacuum is held back."""
-SMALL_SHARE = 0.002
-"""The same for a search that finds nothing unless somebody broke a rule."""
-_FIRST = -(2**63)
-_CHEAP = 0.002
-"""Seconds that such a search may always take: it walked over few dead rows."""
 _LATE = 10_000_000
 """Microseconds that a transaction may take to commit a row that was due before, and yet be seen."""
-
-
-class Budget:
-    """Lets a search run at most that share of the time."""
-
-    def __init__(self, tick: Callable[[], float] = time.monotonic, *, share: float = SHARE) -> None:
-        """Measure by that clock."""
-        self._tick = tick
-        self._share = share
-        self._began = 0.0
-        self._free_at = 0.0
-
-    @property
-    def left(self) -> bool:
-        """Whether it may run now."""
-        return self._tick() >= self._free_at
-
-    def __enter__(self) -> None:
-        """Begin to measure."""
-        self._began = self._tick()
-
-    def __exit__(self, *_error: object) -> None:
-        """End to measure."""
-        now = self._tick()
-        if now - self._began > _CHEAP:
-            self._free_at = now + (now - self._began) / self._share
-
-
-@dataclass(slots=True)
-class Progress:
-    """How far the searches have come, each a little at a time."""
-
-    after: dict[str, int] = field(default_factory=dict)
-    """Up to which key (its hash) each route was searched for held rows that nothing blocks."""
-    keys: Budget = field(default_factory=Budget)
-    since: dict[tuple[str, int], int] = field(default_factory=dict)
-    """From which moment on each lane is searched for rows that are due; before it there are none.
-
-    A row that comes late with an earlier moment is found by the next search of the whole lane.
-    """
-    times: Budget = field(default_factory=Budget)
-    lane: int = 0
-    """Which lane is searched next for rows below its mark."""
-    below: Budget = field(default_factory=lambda: Budget(share=SMALL_SHARE))
 
 
 @dataclass(slots=True)
@@ -126,6 +75,8 @@ async def look(
 ) -> Found:
     """Look with plain reads what there is to do."""
     found = Found()
+    if orphans and marks.receded(position := await work.value("position")):
+        found.receded = position
     for route, owned in by_route(lanes).items():
         numbers = [lane.number for lane in owned]
         todo = found.routes[route] = Todo()
@@ -136,15 +87,10 @@ async def look(
                     todo.due[number] = due_at
         rows = await work.rows("expired-parked", route=route, numbers=numbers, limit=limit)
         todo.parked = [tuple(row) for row in rows]
-    if orphans and marks.receded(position := await work.value("position")):
-        found.receded = position
-    if orphans and progress.keys.left:
-        with progress.keys:
-            for route, owned in by_route(lanes).items():
-                found.routes[route].orphans = await _orphans(work, owned, progress)
-    if orphans and progress.below.left:
-        with progress.below:
-            found.below = await _below(work, marks, lanes, progress)
+        if orphans:
+            searches = progress.of(route)
+            todo.orphans = await _orphans(work, owned, searches.keys)
+            found.below = found.below or await _below(work, marks, owned, searches)
     return found
 
 
@@ -183,39 +129,46 @@ async def next_due(work: Work, lanes: Sequence[Lane], progress: Progress, swept:
 async def _times(work: Work, lanes: Sequence[Lane], progress: Progress) -> Sequence[Any]:
     """Return for each lane of one route when something is due first, if ever, and the time."""
     route, numbers = lanes[0].route, [lane.number for lane in lanes]
-    whole = progress.times.left
-    since = [_FIRST if whole else progress.since.get((route, each), _FIRST) for each in numbers]
-    with progress.times if whole else nullcontext():
+    searches = progress.of(route)
+    whole = searches.times.left
+    since = [FIRST if whole else searches.since.get(each, FIRST) for each in numbers]
+    with searches.times if whole else nullcontext():
         rows = await work.rows("look", route=route, numbers=numbers, since=since)
     for number, due_at, now in rows:
-        progress.since[route, number] = min(now, now if due_at is None else due_at) - _LATE
+        searches.since[number] = min(now, now if due_at is None else due_at) - _LATE
     return rows
 
 
 async def _below(
-    work: Work, marks: Marks, lanes: Sequence[Lane], progress: Progress
+    work: Work, marks: Marks, lanes: Sequence[Lane], searches: Searches
 ) -> tuple[Lane, int] | None:
     """Look for a ready row below the mark of one lane, another one each time.
 
     There is none unless somebody wrote to the table past every rule (gave a place by hand, or
     set a state); a message would else never be sent.
     """
-    progress.lane = (progress.lane + 1) % len(lanes)
-    lane = lanes[progress.lane]
+    if not searches.below.left:
+        return None
+    searches.lane = (searches.lane + 1) % len(lanes)
+    lane = lanes[searches.lane]
     (mark,) = marks.of([lane])
     if mark.place <= 0:
         return None
-    seq = await work.value("ready-below", route=lane.route, number=lane.number, mark=mark.place)
+    with searches.below:
+        seq = await work.value("ready-below", route=lane.route, number=lane.number, mark=mark.place)
     return None if seq is None else (lane, seq)
 
 
-async def _orphans(work: Work, lanes: Sequence[Lane], progress: Progress) -> list[Blocked]:
+async def _orphans(work: Work, lanes: Sequence[Lane], search: KeySearch) -> list[Blocked]:
     """Return keys of these lanes whose first blocking row is itself a held one."""
     route, numbers = lanes[0].route, {lane.number for lane in lanes}
-    after = progress.after.pop(route, _FIRST)
-    rows: Sequence[Any] = await work.rows("blocked-keys", route=route, after=after, limit=KEYS)
-    if len(rows) == KEYS:
-        progress.after[route] = rows[-1][0]
+    # New lanes are a reason too: their last owner may have ended before it came to search.
+    reason = (lanes, await work.value("count-orphaned", route=route, numbers=list(numbers)))
+    if not search.is_due(reason):
+        return []
+    with search.budget:
+        rows = await work.rows("blocked-keys", route=route, after=search.after, limit=KEYS)
+    search.turn(reason, rows[-1][0] if len(rows) == KEYS else None)
     return [
         (key, lane, 0) for _, key, lane, state in rows if state == State.HELD and lane in numbers
     ]
@@ -238,8 +191,8 @@ async def _sweep(
     if parked:
         await work.change("unblock", seqs=[seq for _, _, seq in parked])
     blocked = [one for one in (*parked, *todo.orphans) if one[0] is not None and one[1] in numbers]
-    if blocked and (room := limit - swept.freed):
-        freed = await release(work, marks, lanes, blocked, room=room)
+    if blocked:
+        freed = await release(work, marks, lanes, blocked, room=limit - swept.freed)
     return replace(
         swept,
         due=swept.due + waiting,
