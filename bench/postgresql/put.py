@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
 from bench import stage
 from bench.postgresql import shops
@@ -27,7 +28,7 @@ def measure(ground: Ground, scale: Scale) -> Iterator[Result]:
         pairs = _pairs(ground, shop, put, scale, asleep=asleep)
         yield compared(f"put, {name}{tail}", pairs, unit="us/transaction", goal=1.5)
     for name, what in (("a message", put), ("another row", shops.plain_row)):
-        pairs = _pairs(ground, shops.leanest, what, scale, asleep=False)
+        pairs = _pairs(ground, shops.leanest, what, replace(scale, put_seconds=0), asleep=False)
         yield compared(f"{name} beside a single INSERT{tail}", pairs, unit="us/transaction")
 
 
@@ -51,11 +52,12 @@ async def _alternating(
     ground: Ground, shop: shops.Shop, put: shops.Put, scale: Scale
 ) -> Sequence[tuple[float, float]]:
     """Begin with either in turn; the first round only warms up."""
-    pairs, first = [], 0
+    pairs: list[tuple[float, float]] = []
+    first, end = 0, time.monotonic() + scale.put_seconds
     async with shop(ground, scale.connections) as place:
-        for number in range(scale.put_rounds + 1):
+        while len(pairs) <= scale.put_rounds or time.monotonic() < end:
             micros = {}
-            for given in (put, None) if number % 2 else (None, put):
+            for given in (put, None) if len(pairs) % 2 else (None, put):
                 micros[given] = await _micros(place, given, first, scale)
                 first += scale.transactions
             pairs.append((micros[put], micros[None]))

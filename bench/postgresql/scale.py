@@ -9,6 +9,8 @@ class Scale:
 
     connections: int = 16
     put_rounds: int = 11
+    put_seconds: float = 120.0
+    """Rounds of a put with a goal go on for so long: their ratios differ by a third either way."""
     transactions: int = 1_600
     """Of one round of a put, on all connections together."""
     rounds: int = 5
@@ -44,6 +46,7 @@ class Scale:
 FULL = Scale()
 QUICK = Scale(
     put_rounds=3,
+    put_seconds=0,
     transactions=800,
     rounds=2,
     rows=5_000,
