@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from pathlib import Path
 from typing import Any, Literal
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from postroom._arguments import check_fields
 from postroom._clock import check_span
@@ -163,8 +163,17 @@ def _check_name(broker: str) -> None:
         )
 
 
+def anchored(address: str, folder: Path) -> str:
+    """Return the address, beginning in that folder if it is the relative path of a SQLite file."""
+    scheme, _, rest = address.partition(":///")
+    path = unquote(rest.partition("?")[0])
+    if scheme != "sqlite" or path in {"", ":memory:"} or path.startswith(("/", "~")):
+        return address
+    return f"sqlite:///{quote(str(folder))}/{rest}"
+
+
 def _beside(file: Path, settings: Settings, variables: Collection[str]) -> Settings:
-    """Return the settings of a file, with the relative paths that stand in it made absolute.
+    """Return the settings of a file, with its relative paths and the default ones made absolute.
 
     A command that cron runs with `--config` would else find, or make, another database.
     """
@@ -174,10 +183,7 @@ def _beside(file: Path, settings: Settings, variables: Collection[str]) -> Setti
         return settings
 
     def found(key: str, address: str) -> str:
-        scheme, _, path = address.partition(":///")
-        if scheme != "sqlite" or path.startswith("/") or key in variables:
-            return address
-        return f"sqlite:///{quote(str(folder))}/{path}"
+        return address if key in variables else anchored(address, folder)
 
     return replace(
         settings,

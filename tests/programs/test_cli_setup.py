@@ -80,6 +80,14 @@ def test_init_writes_the_file_that_the_environment_names(empty_shop: Shop) -> No
     }
 
 
+def test_a_file_in_another_folder_names_the_database_that_init_made(empty_shop: Shop) -> None:
+    (empty_shop.path / "home").mkdir()
+
+    empty_shop.cli("init", POSTROOM_CONFIG="home/shop.toml", POSTROOM_STORE="sqlite:///a.db")
+
+    assert empty_shop.cli("status", POSTROOM_CONFIG="home/shop.toml").code == 0
+
+
 def test_init_writes_the_addresses_in_use(empty_shop: Shop) -> None:
     done = empty_shop.cli("init", POSTROOM_STORE="sqlite:///a.db?busy_timeout=2s")
 

@@ -117,6 +117,14 @@ def test_the_paths_in_a_file_begin_in_its_folder(
     }
 
 
+@pytest.mark.parametrize("path", ["~/shop.db", ":memory:", "", ":memory:?busy_timeout=2s"])
+def test_what_is_no_relative_path_stays_as_it_is(tmp_path: Path, path: str) -> None:
+    file = tmp_path / "postroom.toml"
+    file.write_text(f'store = "sqlite:///{path}"')
+
+    assert Settings.load(file, {}).store == f"sqlite:///{path}"
+
+
 def test_a_file_that_is_a_link_leaves_the_paths_where_the_link_is(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

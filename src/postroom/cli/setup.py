@@ -15,7 +15,7 @@ from postroom.cli.start import Json, common, examples, opened, run
 from postroom.cli.template import template
 from postroom.drivers import broker_of, store_of
 from postroom.route import DEFAULT_BROKER
-from postroom.settings import FILE, PREFIX, Settings
+from postroom.settings import FILE, PREFIX, Settings, anchored
 
 app = typer.Typer()
 
@@ -76,7 +76,7 @@ def schema(context: typer.Context, *, as_json: Json = False) -> None:
 def _write_config(path: Path) -> bool:
     if path.exists():
         return False
-    text = template(*_addresses())
+    text = template(*_addresses(path))
     try:
         with path.open("x", encoding="utf-8") as file:
             file.write(text)
@@ -87,7 +87,7 @@ def _write_config(path: Path) -> bool:
     return True
 
 
-def _addresses() -> tuple[str, str]:
+def _addresses(file: Path) -> tuple[str, str]:
     """Return store and broker of the environment, else the defaults; refuse what cannot be used.
 
     A file with an address that does not work would stay when the variable is mended.
@@ -95,6 +95,9 @@ def _addresses() -> tuple[str, str]:
     names = {name: f"{PREFIX}{name.upper()}" for name in ("store", "broker")}
     given = {name: os.environ.get(variable, "").strip() for name, variable in names.items()}
     found = {name: text for name, text in given.items() if text}
+    if file.parent.resolve() != Path.cwd():
+        # In the file a relative path would mean another database.
+        found = {name: anchored(text, Path.cwd()) for name, text in found.items()}
     defaults = Settings(origins={name: names[name] for name in found})
     settings = replace(
         defaults,
