@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 from uuid import uuid4
 
 import pytest
@@ -32,6 +33,8 @@ from tests.kafka import OwnKafka
 pytestmark = [pytest.mark.crash, pytest.mark.timeout(120)]
 
 SHORT = timedelta(seconds=2)
+PATIENT = dict.fromkeys(("session_timeout", "connect_timeout"), timedelta(seconds=15))
+"""Time-outs that a short cut does not reach, on a slow machine either."""
 
 
 @pytest.fixture
@@ -40,9 +43,10 @@ def topic(own_kafka: OwnKafka) -> str:
 
 
 @pytest.fixture
-async def broker(own_kafka: OwnKafka) -> AsyncIterator[KafkaBroker]:
-    """A client at the wire that can be cut."""
-    made = KafkaBroker(own_kafka.proxied, session_timeout=SESSION)
+async def broker(own_kafka: OwnKafka, request: pytest.FixtureRequest) -> AsyncIterator[KafkaBroker]:
+    """A client at the wire that can be cut; a parameter gives it other time-outs."""
+    timeouts: dict[str, Any] = getattr(request, "param", {"session_timeout": SESSION})
+    made = KafkaBroker(own_kafka.proxied, **timeouts)
     await made.open()
     yield made
     await made.close()
@@ -137,6 +141,7 @@ async def test_who_is_cut_off_commits_nothing_over_the_new_owner(
         await other.close()
 
 
+@pytest.mark.parametrize("broker", [PATIENT], indirect=True)
 async def test_who_was_cut_off_while_its_topic_was_made_again_begins_anew(
     own_kafka: OwnKafka, broker: KafkaBroker, topic: str, wire: Callable[[], None]
 ) -> None:

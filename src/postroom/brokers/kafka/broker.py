@@ -232,6 +232,7 @@ class KafkaBroker:
             watching.cancel()
             self._subscriptions.discard(subscription)
             await subscription.leave()
+            await asyncio.wait((watching,))
 
     async def _ids(self, topics: Sequence[str]) -> dict[str, str]:
         """Return the ids of these topics.
@@ -253,12 +254,17 @@ class KafkaBroker:
         """
         while True:
             await asyncio.sleep(_LOOK)
-            with suppress(BrokerUnavailable):  # whether anybody answers, the subscription asks
+            try:
                 found = await self._known().look(ids, self._patience, to_read=True)
-                for name, topic in found.items():
-                    if isinstance(topic, Topic) and topic.id not in {ids[name], ""}:
-                        subscription.fail(f"the topic {name} was deleted and made again")
-                        return
+            except BrokerUnavailable:
+                continue  # whether anybody answers, the subscription asks
+            except Exception as error:  # noqa: BLE001 - nobody else would hear of it
+                subscription.fail(f"its topics cannot be watched: {error!r}")
+                return
+            for name, topic in found.items():
+                if isinstance(topic, Topic) and topic.id not in {ids[name], ""}:
+                    subscription.fail(f"the topic {name} was deleted and made again")
+                    return
 
     def _consumer_config(self, group: str, prefetch: int) -> dict[str, Any]:
         session = int(self._session * 1000)
