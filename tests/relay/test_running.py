@@ -80,15 +80,17 @@ async def test_run_sends_stops_and_gives_back(stage: Stage) -> None:
     assert not (await stage.store.stats()).relays
 
 
+@pytest.mark.parametrize(("seconds", "tries"), [(5, 1), (0, 2)])
 async def test_a_relay_waits_for_a_locked_database_once_at_its_end(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+    stage: Stage, monkeypatch: pytest.MonkeyPatch, seconds: int, tries: int
 ) -> None:
-    """Each wait takes as long as the time-out for the lock."""
+    """Each wait takes as long as the time-out for the lock; a refusal at once is no wait."""
     waits = 0
 
     async def locked(*_arguments: Any) -> None:
         nonlocal waits
         waits += 1
+        stage.clock.advance(seconds)
         raise StoreUnavailable("locked")
 
     monkeypatch.setattr(stage.store, "give", locked)
@@ -97,6 +99,7 @@ async def test_a_relay_waits_for_a_locked_database_once_at_its_end(
     relay = Relay(
         stage.store,
         stage.broker,
+        clock=stage.clock,
         observers=[lambda event: owns.set() if isinstance(event, events.LanesTaken) else None],
     )
     running = asyncio.ensure_future(relay.run(stop))
@@ -106,7 +109,7 @@ async def test_a_relay_waits_for_a_locked_database_once_at_its_end(
         stop.set()
         await running
 
-    assert waits == 1
+    assert waits == tries
 
 
 async def test_run_outlives_an_outage_of_the_database(stage: Stage) -> None:

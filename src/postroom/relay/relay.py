@@ -30,6 +30,8 @@ T = TypeVar("T")
 
 _SIGN = 1.0
 """Seconds between two signs of life of a loop."""
+_WAITED = 0.5
+"""Seconds of a failed call that are not worth spending again at the end."""
 
 
 class Relay:
@@ -131,7 +133,7 @@ class Relay:
                 await stop.wait()
                 self._stopping.set()
                 self._nudge()
-                unheard = await self._guarded(self._tenure.give_idle) is None
+                unheard = await self._give_idle()
                 if loops:
                     await asyncio.wait(loops)
                 for task in background:
@@ -238,6 +240,12 @@ class Relay:
 
     async def _guarded(self, work: Callable[[], Awaitable[T]]) -> T | None:
         return await self._absence.guard(work, self._stopping)
+
+    async def _give_idle(self) -> bool:
+        """Give the idle lanes back; return whether that has waited for the database in vain."""
+        began = self._clock.elapsed()
+        given = await self._guarded(self._tenure.give_idle)
+        return given is None and self._clock.elapsed() - began >= _WAITED
 
     async def _leave(self, *, silently: bool) -> None:
         """Say goodbye, unless the first word of it has just waited for the database in vain."""
