@@ -175,8 +175,11 @@ def test_a_fork_waits_for_the_transaction_of_another_thread(tmp_path: Path) -> N
     begin.close()
 
 
-def test_a_fork_within_a_transaction_is_told(tmp_path: Path) -> None:
+def test_a_fork_within_a_transaction_is_told(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The child could only fail, or lose what it commits; the parent goes on."""
+    monkeypatch.setattr("postroom._forks._PATIENCE", 60)
     begin, other = (sqlite3_transactions(tmp_path / name) for name in ("shop.db", "other.db"))
     insert(begin)
     began = time.monotonic()
@@ -188,7 +191,7 @@ def test_a_fork_within_a_transaction_is_told(tmp_path: Path) -> None:
 
     assert "was in a transaction when this process was forked" in here
     assert there == "done"
-    assert time.monotonic() - began < 5
+    assert time.monotonic() - began < 30
     with begin() as connection:
         assert connection.execute("select count(*) from orders").fetchone() == (2,)
     begin.close()

@@ -43,7 +43,8 @@ def doctor(
     """Ask the database and the brokers, and check what nobody notices until it is too late.
 
     What `status` counts as a problem is one here too.
-    Each problem comes with its cure; exit code 1 if there is one. Changes nothing.
+    Each problem comes with its cure; exit code 1 if there is one. Changes no data; a consumer
+    that is named begins one transaction, which shows its database.
     """
     asked, found = run(_examined(context, consumers_at(paths)))
     if as_json:

@@ -75,7 +75,8 @@ def cure_of(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
         case TopologyMissing():
             return (
                 "messages wait in the outbox meanwhile; if it is there under another name, write "
-                f"that behind the address in {broker}, as in ?exchange=NAME"
+                f"that behind the address in {broker}, as in ?exchange=NAME for RabbitMQ or "
+                "?stream=NAME for NATS"
             )
         case BrokerUnavailable():
             return f"messages wait in the outbox meanwhile; set {broker} if another is meant"

@@ -105,6 +105,7 @@ def release(  # noqa: PLR0913 - its parameters are its options
 ) -> None:
     """Let keys go on past their dead heads; the heads stay dead and can be replayed later.
 
+    Replayed, a head comes after the messages that have passed it.
     A head that waits for its next try is not dead: it goes on by itself.
     """
     wanted = selected(ids, type_name=type_name, key=key, route=route_of(route, group))
@@ -125,16 +126,18 @@ def release(  # noqa: PLR0913 - its parameters are its options
                 await require_inbox(postroom, group)
             await _all_blocking(postroom.desk, wanted)
             if not await change.make(partial(postroom.desk.release, wanted.query(State.DEAD))):
-                await _tell_waiting(postroom.desk, wanted)
+                await _tell_why_none(postroom.desk, wanted)
 
     run(work())
 
 
-async def _tell_waiting(desk: Desk, wanted: Selection) -> None:
-    """Name the command for heads that are not dead, where nothing else was found."""
+async def _tell_why_none(desk: Desk, wanted: Selection) -> None:
+    """Say why nothing was found, and which command helps."""
     found = await desk.find(wanted.query(State.WAITING), limit=_PAGE)
     if any(one.blocks and one.message.key for one in found):
         say("note: a head waits for its next try; `postroom retry` tries it now")
+    else:
+        say("note: no such key is parked; `postroom held list` shows what is there")
 
 
 async def _all_blocking(desk: Desk, wanted: Selection) -> None:

@@ -5,7 +5,6 @@ import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
-from functools import partial
 from typing import Annotated
 
 import typer
@@ -66,8 +65,14 @@ def status(
     async def work() -> tuple[bool, bool]:
         async with opened(context) as postroom:
             prepared = [await postroom.prepare(each) for each in consumers]
-            apart = [one for each in prepared if (one := await doctors.apart(each)) is not None]
-            look = partial(overview, postroom, prepared, apart)
+            doubted = list(prepared)
+
+            async def look() -> Overview:
+                # Not again once it was right: on SQLite the question takes the write lock.
+                apart = [(each, one) for each in doubted if (one := await doctors.apart(each))]
+                doubted[:] = [each for each, _ in apart]
+                return await overview(postroom, prepared, [one for _, one in apart])
+
             if watch:
                 await _watch(look, limit, watch)
                 return False, False
