@@ -9,13 +9,20 @@ from postroom.lane import Lane
 from postroom.outcome import Dead, Settled
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore, settling, sweeping
-from tests.stores.explaining import Seen, seen
+from tests.stores.explaining import Seen, buffers, seen
 from tests.stores.postgresql import ALL, Ground, Plant, exhausted, lease, message, sent
 
 __all__ = ["seen"]
 
 UNTOLD: Plant = ("note-orphaned", "lane.orphaned + 1", "lane.orphaned")
 """Leaves held rows without a head to the search that has no time."""
+FROM_THE_START: Plant = ("release", "greatest(passed.seq, head.seq - 2000)", "passed.seq")
+"""Looks through the whole past of a lane for each key."""
+PAST = """
+insert into postroom_outbox (id, lane, type, topic, payload)
+select n::text, n % 64, 't', 't', convert_to(repeat('x', 100), 'UTF8')
+from generate_series(1, 30000) as n
+"""
 KEYS = "abcdef"
 planted = pytest.mark.parametrize("plants", [(), (UNTOLD,)], ids=["as it is", "untold"])
 
@@ -113,3 +120,20 @@ async def test_without_a_reason_nothing_is_searched(ground: Ground, seen: Seen) 
     await freed(store, lanes)
 
     assert len(seen["blocked-keys"]) == 1
+
+
+@pytest.mark.parametrize("plants", [(), (FROM_THE_START,)], ids=["as it is", "from the start"])
+async def test_a_release_does_not_walk_over_what_vacuum_must_keep(
+    ground: Ground, seen: Seen, plants: Sequence[Plant]
+) -> None:
+    store = await ground.store(*plants)
+    async with ground.connected() as other, other.transaction(isolation="repeatable_read"):
+        await other.fetch("select from postroom_lane")
+        await ground.sql(PAST)
+        await ground.sql("delete from postroom_outbox")
+        lanes = await parked(ground, store)
+        await act(ground, "release")
+
+        assert await freed(store, lanes) == len(KEYS)
+
+    assert (buffers(seen["release"][-1]) > 1_500) is bool(plants)

@@ -1,10 +1,12 @@
 """Messages that are due are found, however many such rows vacuum may not take away yet."""
 
+from dataclasses import replace
+
 import pytest
 
 from postroom._clock import to_micros
 from tests.stores.explaining import Seen, buffers, seen
-from tests.stores.postgresql import Ground, exhausted, lease, unhurried
+from tests.stores.postgresql import SECOND, Ground, exhausted, lease, message, run, unhurried
 
 __all__ = ["seen"]
 
@@ -58,3 +60,16 @@ async def test_a_new_owner_finds_what_was_due_before_it_came(ground: Ground) -> 
     await ground.sql(ADD, 1, 1)
 
     assert (await store.sweep(await lease(store), limit=500, orphans=False)).scheduled == 1
+
+
+async def test_what_is_moved_into_the_past_is_found_at_once(ground: Ground) -> None:
+    store = await ground.store()
+    store._progress = exhausted()
+    lanes, now = await lease(store), ground.clock.now()
+    await ground.put(replace(message("a"), deliver_at=now + 60 * SECOND))
+    await store.sweep(lanes, limit=500, orphans=False)
+
+    async with ground.connected() as connection:
+        await run(connection, store.move(["a"], now - 60 * SECOND))
+
+    assert (await store.sweep(lanes, limit=500, orphans=False)).scheduled == 1

@@ -70,9 +70,9 @@ order by new.place;
 delete from postroom_outbox where id = any (cast(:id as text[])) and state = 'scheduled';
 
 -- name: move
--- All of them to the same moment.
+-- All of them to the same moment. Due now at the earliest: sweeps seldom look into the past.
 update postroom_outbox as entry
-set due_at = moved.moment + {woken}, deliver_at = moved.moment
+set due_at = greatest(moved.moment, {now}) + {woken}, deliver_at = moved.moment
 from (select (cast(:deliver_at as bigint[]))[1] as moment) as moved
 where entry.id = any (cast(:id as text[])) and entry.state = 'scheduled'
     and (entry.expires_at is null or entry.expires_at > moved.moment);
@@ -465,7 +465,8 @@ where {ours} and entry.key is not null;
 
 -- name: release
 -- The first held rows of each key, if only such stand first. Not while the last chunk is still on
--- its way: if its head failed, all of them would have to be held again.
+-- its way: if its head failed, all of them would have to be held again. The order does not depend on
+-- that, so only the places just before are looked at: dead rows count for no LIMIT.
 with passed as (
     select * from unnest(
         cast(:keys as text[]), cast(:lanes as smallint[]), cast(:afters as bigint[])
@@ -483,7 +484,8 @@ first as materialized (
         select from (
             select ready.key from postroom_outbox as ready
             where ready.state = 'ready' and ready.route = :route and ready.lane = passed.lane
-                and ready.seq + 0 > passed.seq and ready.seq + 0 < head.seq
+                and ready.seq + 0 > greatest(passed.seq, head.seq - 2000)
+                and ready.seq + 0 < head.seq
             order by ready.seq + 0 limit 200
         ) as flying
         where flying.key = passed.key
