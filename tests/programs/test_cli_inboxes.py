@@ -116,7 +116,7 @@ def test_a_release_of_what_waits_for_another_try_names_the_cure(shop: Shop) -> N
 
     assert done.out.startswith("0 keys were")
     assert "a head waits for its next try; `postroom retry` tries it now" in done.err
-    assert shop.cli("held", "release", "--key", "good", "--yes").err == ""
+    assert shop.cli("held", "release", "--key", "good", "--yes").err.startswith("note: no such key")
 
 
 def test_what_waits_for_another_version_says_so(shop: Shop) -> None:
