@@ -279,3 +279,36 @@ async def test_a_relay_ends_without_waiting_for_the_next_question(stage: Stage) 
         await lost.wait()
         stop.set()
         await running
+
+
+async def test_a_relay_that_ends_just_after_an_outage_settles_first(stage: Stage) -> None:
+    store, stop = Flaky(stage.store), asyncio.Event()
+    store.away = True
+
+    def observe(event: events.Event) -> None:
+        if isinstance(event, events.StoreLost):
+            store.away = False
+            stop.set()
+
+    stage.commit(note("m1"))
+    options = replace(stage.options, overlap=1)
+
+    async with asyncio.timeout(10):
+        await Relay(store, stage.broker, options=options, observers=[observe]).run(stop)
+
+    assert [row.state for row in await stage.rows()] == [State.SENT]
+
+
+async def test_sweeps_that_fail_do_not_keep_ready_messages_back(stage: Stage) -> None:
+    class Unswept(Flaky):
+        async def sweep(self, *_arguments: Any, **_named: Any) -> Any:
+            raise StoreUnavailable("statement time-out")
+
+    relay = Relay(Unswept(stage.store), stage.broker, clock=stage.clock)
+    stage.commit(note("m1"))
+    with pytest.raises(StoreUnavailable):
+        await relay.step()
+
+    await relay.step()
+
+    assert stage.arrived() == ["m1"]

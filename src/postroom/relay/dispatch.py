@@ -138,6 +138,12 @@ class Dispatch:
                 return await self._carry_out(begun)
         return await self._carry_out(begun)
 
+    async def flush(self) -> None:
+        """Settle what the store could not take before, for there will be no other round."""
+        if self._late:
+            async with self._turn:
+                await self._settle_late()
+
     async def rest(self, longest: timedelta) -> None:
         """Wait for a nudge, or until something is due; of several that rest one alone is woken."""
         async with self._lookout:
@@ -163,10 +169,7 @@ class Dispatch:
 
     async def _begin(self) -> _Round | Step:
         """Read a batch and hold what must wait; return what is to be sent, if there is any."""
-        for late in tuple(self._late):
-            await self._settle(late.batch, late.settled)
-            self._late.remove(late)
-            self._let_go(late.batch)
+        await self._settle_late()
         if self._outage.active:
             await self._hands.empty()
             if not await self._probe():
@@ -184,6 +187,12 @@ class Dispatch:
         except BaseException:
             self._let_go(batch)
             raise
+
+    async def _settle_late(self) -> None:
+        for late in tuple(self._late):
+            await self._settle(late.batch, late.settled)
+            self._late.remove(late)
+            self._let_go(late.batch)
 
     async def _probe(self) -> bool:
         if self._outage.next_in > 0:

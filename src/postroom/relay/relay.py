@@ -133,7 +133,7 @@ class Relay:
                 await stop.wait()
                 self._stopping.set()
                 self._nudge()
-                unheard = await self._give_idle()
+                unheard = await self._wind_down()
                 if loops:
                     await asyncio.wait(loops)
                 for task in background:
@@ -241,21 +241,33 @@ class Relay:
     async def _guarded(self, work: Callable[[], Awaitable[T]]) -> T | None:
         return await self._absence.guard(work, self._stopping)
 
-    async def _give_idle(self) -> bool:
-        """Give the idle lanes back; return whether that has waited for the database in vain."""
+    async def _wind_down(self) -> bool:
+        """Give idle lanes back, and settle what an outage has left.
+
+        Returns whether that has waited for the database in vain.
+        """
         began = self._clock.elapsed()
-        given = await self._guarded(self._tenure.give_idle)
-        return given is None and self._clock.elapsed() - began >= _WAITED
+        try:
+            await self._tenure.give_idle()
+            for dispatch in self._dispatches:
+                await dispatch.flush()
+        except StoreUnavailable as error:
+            self._tell_unheard(error)
+            return self._clock.elapsed() - began >= _WAITED
+        return False
 
     async def _leave(self, *, silently: bool) -> None:
         """Say goodbye, unless the first word of it has just waited for the database in vain."""
         try:
             await self._tenure.leave(silently=silently)
         except StoreUnavailable as error:
-            # Nothing is lost by it: the others take the lanes when the lease is over.
-            self._observers.emit(
-                events.StoreLost(relay=self.name, error=error.reason, delay=self._options.lease)
-            )
+            self._tell_unheard(error)
+
+    def _tell_unheard(self, error: StoreUnavailable) -> None:
+        # Nothing is lost by it: the others take the lanes when the lease is over.
+        self._observers.emit(
+            events.StoreLost(relay=self.name, error=error.reason, delay=self._options.lease)
+        )
 
 
 def _broker_of(route: Route, brokers: Mapping[str, RelayBroker | Carrier]) -> RelayBroker | Carrier:

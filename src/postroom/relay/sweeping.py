@@ -5,6 +5,7 @@ from datetime import datetime, timedelta
 
 from postroom import events
 from postroom._clock import Clock
+from postroom.errors import StoreUnavailable
 from postroom.lane import Lane
 from postroom.observers import Observers
 from postroom.relay.options import RelayOptions
@@ -57,7 +58,12 @@ class Sweeping:
             return 0
         self._at_once = False
         orphans = now >= self._orphans_at
-        swept = await self._store.sweep(lanes, limit=self._options.batch, orphans=orphans)
+        try:
+            swept = await self._store.sweep(lanes, limit=self._options.batch, orphans=orphans)
+        except StoreUnavailable:
+            # Rounds sweep first: one that fails each time must not keep them from reading.
+            self._next_at = self._clock.elapsed() + self._options.sweep.total_seconds()
+            raise
         if orphans:
             self._ahead = await self._store.now() - self._clock.now()
             self._orphans_at = now + self._options.sweep.total_seconds()

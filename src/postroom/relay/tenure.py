@@ -123,8 +123,8 @@ class Tenure:
         if given:
             self._observers.emit(LanesGiven(relay=self._relay, lanes=given))
 
-    async def give_idle(self) -> int:
-        """Give back every lane with nothing in flight, and take no more; return how many."""
+    async def give_idle(self) -> None:
+        """Give back every lane with nothing in flight, and take no more."""
         async with self._lock:
             idle = tuple(lane for lane in self._lanes.values() if lane not in self._busy)
             for lane in idle:
@@ -134,7 +134,6 @@ class Tenure:
                 await self._store.give(idle)
         if idle:
             self._observers.emit(LanesGiven(relay=self._relay, lanes=idle))
-        return len(idle)
 
     def doubt(self) -> None:
         """Act on no lane until the database has said again which are ours."""
