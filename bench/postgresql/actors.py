@@ -13,19 +13,25 @@ from postroom.relay import Relay
 
 LOOK = 0.0025
 """Seconds that a relay needs at least for a look; it takes two from a wake-up until it sleeps."""
+_NEWEST = "select pg_sequence_last_value('postroom_place')"
 
 
 async def sleep(ground: Ground) -> int:
-    """Sleep as a relay does, over and over, until SIGTERM; return how often somebody woke us.
+    """Sleep as a relay does, over and over, until SIGTERM; return how often that ended early.
 
-    Nothing is read meanwhile: what a relay costs its machine is no part of what a put costs.
+    No message is read: what a relay costs its machine is no part of what a put costs. But when a
+    relay asks to be woken depends on whether its last look found something, so that is found out.
     """
-    stop, woken = stop_on_sigterm(), 0
-    async with opened(ground.store()) as store:
+    stop, woken, seen = stop_on_sigterm(), 0, None
+    async with opened(ground.store()) as store, ground.connected() as connection:
+        listener = store._listener  # noqa: SLF001 - which a read would tell
+        assert listener is not None
         while not stop.is_set():
             began = asyncio.get_running_loop().time()
             await store.wait(timedelta(seconds=1))
             woken += asyncio.get_running_loop().time() - began < 1
+            before, seen = seen, await connection.fetchval(_NEWEST)
+            listener.looked(found=seen != before)
             await asyncio.sleep(LOOK)
     return woken
 

@@ -24,6 +24,8 @@ Begin = Callable[[], AbstractAsyncContextManager[Any]]
 Effect = Callable[[Any, stage.OrderPlaced], Awaitable[object]]
 Run = Callable[[stage.OrderPlaced, str], Awaitable[object]]
 _BATCH = 100
+_EACH = 100
+"""Transactions of a round on each connection: over longer ones the machine's own speed changes."""
 _ALL = "insert into orders select * from unnest($1::bigint[], $2::text[], $3::text[], $4::text[])"
 
 
@@ -67,11 +69,13 @@ async def _with_and_without(
         async def once(order: stage.OrderPlaced, message_id: str) -> None:
             await inbox.apply_async(begin, message_id, partial(_swapped, effect, order))
 
-        for number in range(scale.rounds + 1):
+        await ground.sql(shops.EMPTY, "truncate postroom_inbox")
+        first, count = 0, _EACH * connections
+        for number in range(scale.rounds * scale.transactions // count + 1):
             rates = {}
             for run in (once, plain) if number % 2 else (plain, once):
-                await ground.sql(shops.EMPTY, "truncate postroom_inbox")
-                rates[run] = await _rate(run, scale.transactions, connections)
+                rates[run] = await _rate(run, range(first, first + count), connections)
+                first += count
             pairs.append((rates[once], rates[plain]))
     return pairs[1:]
 
@@ -80,14 +84,14 @@ def _swapped(effect: Effect, order: stage.OrderPlaced, connection: Any) -> Await
     return effect(connection, order)
 
 
-async def _rate(run: Run, count: int, connections: int) -> float:
+async def _rate(run: Run, numbers: range, connections: int) -> float:
     async def work(first: int) -> None:
-        for number in range(first, count, connections):
+        for number in numbers[first::connections]:
             await run(stage.order(number), f"message-{number}")
 
     began = time.perf_counter()
     await asyncio.gather(*(work(first) for first in range(connections)))
-    return count / (time.perf_counter() - began)
+    return len(numbers) / (time.perf_counter() - began)
 
 
 async def _together_and_alone(
