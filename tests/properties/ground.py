@@ -19,7 +19,7 @@ from postroom.stores.postgresql.marks import Marks
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.postgresql import ground
-from tests.stores.postgresql import unhurried
+from tests.stores.postgresql import exhausted
 
 
 class Ground(Protocol):
@@ -123,7 +123,7 @@ class PostgresqlGround:
         begin = queries["begin-write"].replace("{lock}", f"'{_LOCK_PATIENCE}'")
         store._sql = store._database._sql = {**queries, "begin-write": begin}
         store._marks = Marks(clock.elapsed)
-        store._progress = unhurried(clock)
+        store._progress = exhausted()  # nothing that keeps the rules may need a backstop
         self.store: Store = store
         connection = self._left.enter_context(psycopg.connect(url, autocommit=True))
         self._caller: psycopg.Connection[Any] = connection

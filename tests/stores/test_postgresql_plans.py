@@ -153,7 +153,7 @@ async def test_read(store: PostgresqlStore, ground: Ground, seen: Seen) -> None:
     check(seen, "read", READ, "outbox_ready", "outbox_blockers")
 
 
-async def test_a_read_that_was_planned_for_no_values(
+async def test_read_and_look_that_were_planned_for_no_values(
     store: PostgresqlStore, ground: Ground
 ) -> None:
     """As the connection does on which it is prepared, from the first read on."""
@@ -164,14 +164,15 @@ async def test_a_read_that_was_planned_for_no_values(
     await until(lambda: reader.ready)
     assert len(await read(store, lanes)) == 100
 
-    plan = await generic(store, lanes)
+    plan, look = [await generic(store, lanes, query) for query in ("read", "look")]
 
     check({"read": [plan]}, "read", READ, "outbox_ready", "outbox_blockers")
+    check({"look": [look]}, "look", 500, "outbox_due", "outbox_parked")
     assert plan["Actual Rows"] >= 100
 
 
-async def generic(store: PostgresqlStore, lanes: Sequence[Lane]) -> dict[str, Any]:
-    """Return the plan of the statement that is prepared, as it runs for these lanes."""
+async def generic(store: PostgresqlStore, lanes: Sequence[Lane], query: str) -> dict[str, Any]:
+    """Return the plan of a statement that is prepared, as it runs for these lanes."""
     assert store._reader is not None
     marks = store._marks.of(lanes)
     values = {
@@ -180,17 +181,20 @@ async def generic(store: PostgresqlStore, lanes: Sequence[Lane]) -> dict[str, An
         "numbers": [lane.number for lane in lanes],
         "marks": [mark.place for mark in marks],
         "nudges": [mark.nudges for mark in marks],
+        "route": f"'{lanes[0].route}'",
+        "since": [2] * len(lanes),
+        "now": "null",
         "skip": [],
         "per_lane": 500,
         "limit": 500,
         "max_bytes": 8 << 20,
     }
-    _, names = translate(store._sql["read"], "numeric_dollar")
+    _, names = translate(store._sql[query], "numeric_dollar")
     given = ", ".join(
         f"'{{{', '.join(map(str, value))}}}'" if isinstance(value, list) else str(value)
         for value in (values[name] for name in names)
     )
-    statement = store._reader._statements["read"].get_name()
+    statement = store._reader._statements[query].get_name()
     text = await store._reader._connection.fetchval(
         f"explain (analyze, buffers, format json) execute {statement}({given})"
     )
@@ -249,12 +253,13 @@ async def test_release(store: PostgresqlStore, ground: Ground, seen: Seen) -> No
 async def test_sweep(store: PostgresqlStore, ground: Ground, seen: Seen) -> None:
     await ground.sql(rows(50, state="waiting", blocks="true", due=1, key="'due-' || n"))
     await ground.sql(rows(50, state="scheduled", due=1, key="'later-' || n"))
+    await ground.sql(rows(5, state="dead", blocks="true", settled=1, expires=1, key="'new-x' || n"))
     lanes = await lease(store)
 
     swept = await store.sweep(lanes, limit=500, orphans=True)
 
     assert (swept.due, swept.scheduled) == (50, 50)
-    check(seen, "look", 500, "outbox_due")
+    check(seen, "look", 500, "outbox_due", "outbox_parked")
     check(seen, "expired-parked", 500, "outbox_parked")
     check(seen, "blocked-keys", 20_000, "outbox_blockers")
     check(seen, "promote-waiting", 50 * WRITTEN + 500, "outbox_due", "outbox_pkey")

@@ -22,16 +22,6 @@ def test_a_search_that_took_long_waits_for_its_share_or_a_minute(took: float, pa
     assert budget.left
 
 
-def test_a_search_that_took_no_time_may_always_run() -> None:
-    clock = ManualClock()
-    budget = Progress(clock.elapsed).of("orders").times
-
-    with budget:
-        clock.advance(0.001)
-
-    assert budget.left
-
-
 @pytest.mark.parametrize("routes", ["a", "abc"])
 def test_all_routes_search_equally_within_a_hundredth_of_the_time(routes: str) -> None:
     clock = ManualClock()

@@ -20,6 +20,7 @@ _SHARED = (
     *("now", "columns", "fence", "nudge", "due", "ours", "followed", "blocking"),
     "hash-of-blocker",
     "name-of-key",
+    "position",
     "woken",
 )
 """Queries that are parts of others."""

@@ -541,11 +541,19 @@ nudged as (
 );
 
 -- name: look
+-- All that a sweep asks where there is nothing to do.
 select ours.number,
     (select entry.due_at from postroom_outbox as entry
      where entry.route = :route and entry.lane = ours.number and entry.due_at >= ours.since
      order by entry.due_at limit 1) as due_at,
-    {now} as now
+    (select entry.expires_at from postroom_outbox as entry
+     where entry.settled_at is not null and entry.blocks and entry.expires_at is not null
+        and entry.route = :route and entry.lane = ours.number
+     order by entry.expires_at limit 1) as parked_until,
+    (select cast(sum(lane.orphaned) as bigint) from postroom_lane as lane
+     where lane.route = :route and lane.number = any (cast(:numbers as smallint[]))) as orphaned,
+    ({position}) as position,
+    (select {now}) as now
 from unnest(cast(:numbers as smallint[]), cast(:since as bigint[])) as ours (number, since);
 
 -- name: expired-parked
@@ -564,10 +572,6 @@ limit :limit;
 update postroom_lane as lane set orphaned = lane.orphaned + 1
 from unnest(cast(:routes as text[]), cast(:numbers as smallint[])) as touched (route, number)
 where lane.route = touched.route and lane.number = touched.number;
-
--- name: count-orphaned
-select cast(sum(orphaned) as bigint) from postroom_lane
-where route = :route and number = any (cast(:numbers as smallint[]));
 
 -- name: blocked-keys
 -- One key after another, so that a key with many rows costs no more than one with few.

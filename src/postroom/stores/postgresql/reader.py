@@ -1,4 +1,4 @@
-"""A connection on which the read is prepared, where no pooler stands between.
+"""A connection on which the read and the look of a sweep are prepared, where no pooler is between.
 
 Parsing and planning the read, beginning and committing take half as long as running it for a full
 batch, and longer than that for the message or two that wake a relay. Here all that is left is one
@@ -19,7 +19,7 @@ from postroom.stores.postgresql.work import Work
 
 T = TypeVar("T")
 
-QUERY = "read"
+QUERIES = ("read", "look")
 PAUSE = 10.0
 """Seconds between two tries to open it."""
 _OPENING = 5.0
@@ -53,7 +53,7 @@ class Reader:
         return self._connection is not None
 
     async def read(self, doing: Doing[T]) -> T:
-        """Return what `doing` returns, which runs the one query."""
+        """Return what `doing` returns, which runs only the prepared queries."""
         connection = self._connection
         if connection is None or self._turn.locked() or not self._database.checked:
             return await self._database.read(doing)
@@ -92,7 +92,7 @@ class Reader:
                 self._closed = True
                 return
             await work.rows("own-session", timeout=str(self._database.patience // _MILLISECOND))
-            self._statements = {QUERY: await work.prepare(QUERY)}
+            self._statements = {query: await work.prepare(query) for query in QUERIES}
             self._database.watch(connection)
             self._connection, connection = connection, None
         finally:

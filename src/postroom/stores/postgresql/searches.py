@@ -5,15 +5,13 @@ from collections.abc import Callable, Sized
 from dataclasses import dataclass, field
 
 SHARE = 0.003
-"""Of the time may be spent on one kind of search, in all routes together, without a reason."""
-SMALL_SHARE = 0.002
-"""The same for a search that finds nothing unless somebody broke a rule."""
+"""Of the time may be spent on searching whole lanes for what is due, in all routes together."""
+SMALL_SHARE = 0.001
+"""The same for each search that finds nothing unless somebody broke a rule."""
 LONGEST_PAUSE = 60.0
 """Seconds. A search also takes long when the process or the database stood still meanwhile."""
 FIRST = -(2**63)
 """Before every hash and every moment."""
-_CHEAP = 0.002
-"""Seconds that a search may always take: it walked over few dead rows."""
 
 
 class Budget:
@@ -39,8 +37,8 @@ class Budget:
     def __exit__(self, *_error: object) -> None:
         """End to measure."""
         now = self._tick()
-        if (took := now - self._began) > _CHEAP:
-            self._free_at = now + min(took * len(self._routes) / self._share, LONGEST_PAUSE)
+        pause = (now - self._began) * len(self._routes) / self._share
+        self._free_at = max(self._free_at, now + min(pause, LONGEST_PAUSE))
 
 
 @dataclass(slots=True)
@@ -102,7 +100,7 @@ class Progress:
         """Return the searches of that route."""
         if route not in self._routes:
             self._routes[route] = Searches(
-                keys=KeySearch(Budget(self._tick, SHARE, self._routes)),
+                keys=KeySearch(Budget(self._tick, SMALL_SHARE, self._routes)),
                 times=Budget(self._tick, SHARE, self._routes),
                 below=Budget(self._tick, SMALL_SHARE, self._routes),
             )

@@ -1,6 +1,7 @@
 """The store on PostgreSQL."""
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
@@ -26,7 +27,6 @@ from postroom.stores.selection import RELEASE, Action, Plan, discard_of, replay_
 from postroom.stores.version import check_version
 from postroom.stores.writing import Values, Writing
 
-_UNPREPARED: Mapping[str, Any] = {}
 _REPLAYED_AT_ONCE = 1_000
 """Rows of one transaction of a replay."""
 
@@ -95,7 +95,7 @@ class PostgresqlStore(Writing):
         await self._database.open()
         if self._listener is None:
             self._listener = Listener(self._database, self._wrap)
-            self._reader = Reader(self._database, self._wrap)
+            self._reader = Reader(self._database, self._wrap_prepared)
 
     async def close(self) -> None:
         """Let running work end, and disconnect; idempotent."""
@@ -227,18 +227,23 @@ class PostgresqlStore(Writing):
             raise
 
     async def _sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
-        found = await self._database.read(
-            lambda work: sweeping.look(
-                work, self._marks, lanes, self._progress, limit=limit, orphans=orphans
+        found = await self._look(lanes, orphans=orphans)
+        if found.incomplete:
+            await self._database.read(
+                lambda work: sweeping.search(
+                    work, self._marks, lanes, self._progress, found, limit=limit
+                )
             )
-        )
         if not found.anything:
             return Swept(next_due=found.next_due)
         swept = await self._database.write(
             lambda work: sweeping.sweep(work, self._marks, lanes, found, limit=limit)
         )
-        return await self._database.read(
-            lambda work: sweeping.next_due(work, lanes, self._progress, swept)
+        return replace(swept, next_due=(await self._look(lanes, orphans=False)).next_due)
+
+    async def _look(self, lanes: Sequence[Lane], *, orphans: bool) -> sweeping.Found:
+        return await (self._reader or self._database).read(
+            lambda work: sweeping.look(work, self._marks, lanes, self._progress, orphans=orphans)
         )
 
     async def wait(self, timeout: timedelta) -> None:
@@ -354,10 +359,11 @@ class PostgresqlStore(Writing):
     def _now(self) -> int | None:
         return None if self._clock is None else to_micros(self._clock.now())
 
-    def _wrap(
-        self, connection: Any, patience: float, prepared: Mapping[str, Any] = _UNPREPARED
-    ) -> Work:
-        return Work(connection, self._sql, None, patience, prepared)
+    def _wrap(self, connection: Any, patience: float) -> Work:
+        return Work(connection, self._sql, None, patience)
+
+    def _wrap_prepared(self, connection: Any, patience: float, prepared: Mapping[str, Any]) -> Work:
+        return Work(connection, self._sql, self._now(), patience, prepared)
 
     async def _check(self, work: Work) -> None:
         await require_utf8(work, self._database.place)

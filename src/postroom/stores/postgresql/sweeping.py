@@ -29,6 +29,12 @@ class Todo:
     """When something is due, in each lane that has such rows."""
     due: dict[int, int] = field(default_factory=dict)
     """Lanes in which something is due now, and since when."""
+    expired: list[int] = field(default_factory=list)
+    """Lanes to be searched for dead heads that have expired."""
+    reason: object = None
+    """What the blocked keys are to be searched for, if they are."""
+    below: bool = False
+    """Whether a lane is to be searched below its mark."""
     parked: list[Blocked] = field(default_factory=list)
     orphans: list[Blocked] = field(default_factory=list)
 
@@ -58,6 +64,11 @@ class Found:
         )
 
     @property
+    def incomplete(self) -> bool:
+        """Whether `search` has anything to add."""
+        return any(todo.expired or todo.reason or todo.below for todo in self.routes.values())
+
+    @property
     def next_due(self) -> datetime | None:
         """When something is due next."""
         moments = [moment for todo in self.routes.values() for moment in todo.earliest]
@@ -65,33 +76,45 @@ class Found:
 
 
 async def look(
-    work: Work,
-    marks: Marks,
-    lanes: Sequence[Lane],
-    progress: Progress,
-    *,
-    limit: int,
-    orphans: bool,
+    work: Work, marks: Marks, lanes: Sequence[Lane], progress: Progress, *, orphans: bool
 ) -> Found:
-    """Look with plain reads what there is to do."""
+    """Look what is due and what is to be searched for, with one plain read for each route."""
     found = Found()
-    if orphans and marks.receded(position := await work.value("position")):
-        found.receded = position
     for route, owned in by_route(lanes).items():
-        numbers = [lane.number for lane in owned]
+        searches = progress.of(route)
         todo = found.routes[route] = Todo()
-        for number, due_at, now in await _times(work, owned, progress):
+        rows = await _look(work, owned, searches)
+        *_, orphaned, position, now = rows[0]
+        for number, due_at, parked_until, *_ in rows:
             if due_at is not None:
                 todo.earliest.append(due_at)
                 if due_at <= now:
                     todo.due[number] = due_at
-        rows = await work.rows("expired-parked", route=route, numbers=numbers, limit=limit)
-        todo.parked = [tuple(row) for row in rows]
+            if parked_until is not None and parked_until <= now:
+                todo.expired.append(number)
         if orphans:
-            searches = progress.of(route)
-            todo.orphans = await _orphans(work, owned, searches.keys)
-            found.below = found.below or await _below(work, marks, owned, searches)
+            # New lanes are a reason too: their last owner may have ended before it came to search.
+            reason = (owned, orphaned)
+            todo.reason = reason if searches.keys.is_due(reason) else None
+            todo.below = searches.below.left
+            if marks.receded(position):
+                found.receded = position
     return found
+
+
+async def search(
+    work: Work, marks: Marks, lanes: Sequence[Lane], progress: Progress, found: Found, *, limit: int
+) -> None:
+    """Add to what was found what the searches find that the look has asked for."""
+    for route, owned in by_route(lanes).items():
+        searches, todo = progress.of(route), found.routes[route]
+        if todo.expired:
+            rows = await work.rows("expired-parked", route=route, numbers=todo.expired, limit=limit)
+            todo.parked = [tuple(row) for row in rows]
+        if todo.reason:
+            todo.orphans += await _orphans(work, owned, searches.keys, todo.reason)
+        if todo.below and found.below is None:
+            found.below = await _below(work, marks, owned, searches)
 
 
 async def sweep(
@@ -115,26 +138,14 @@ async def sweep(
     return swept
 
 
-async def next_due(work: Work, lanes: Sequence[Lane], progress: Progress, swept: Swept) -> Swept:
-    """Return what was swept, with the moment when something of these lanes is due next."""
-    moments = [
-        due_at
-        for owned in by_route(lanes).values()
-        for _, due_at, _ in await _times(work, owned, progress)
-        if due_at is not None
-    ]
-    return replace(swept, next_due=nearest_moment(min(moments)) if moments else None)
-
-
-async def _times(work: Work, lanes: Sequence[Lane], progress: Progress) -> Sequence[Any]:
-    """Return for each lane of one route when something is due first, if ever, and the time."""
+async def _look(work: Work, lanes: Sequence[Lane], searches: Searches) -> Sequence[Any]:
+    """Return a row for each lane of one route."""
     route, numbers = lanes[0].route, [lane.number for lane in lanes]
-    searches = progress.of(route)
     whole = searches.times.left
     since = [FIRST if whole else searches.since.get(each, FIRST) for each in numbers]
     with searches.times if whole else nullcontext():
         rows = await work.rows("look", route=route, numbers=numbers, since=since)
-    for number, due_at, now in rows:
+    for number, due_at, *_, now in rows:
         searches.since[number] = min(now, now if due_at is None else due_at) - _LATE
     return rows
 
@@ -147,28 +158,22 @@ async def _below(
     There is none unless somebody wrote to the table past every rule (gave a place by hand, or
     set a state); a message would else never be sent.
     """
-    if not searches.below.left:
-        return None
     searches.lane = (searches.lane + 1) % len(lanes)
     lane = lanes[searches.lane]
     (mark,) = marks.of([lane])
-    if mark.place <= 0:
-        return None
     with searches.below:
         seq = await work.value("ready-below", route=lane.route, number=lane.number, mark=mark.place)
     return None if seq is None else (lane, seq)
 
 
-async def _orphans(work: Work, lanes: Sequence[Lane], search: KeySearch) -> list[Blocked]:
+async def _orphans(
+    work: Work, lanes: Sequence[Lane], keys: KeySearch, reason: object
+) -> list[Blocked]:
     """Return keys of these lanes whose first blocking row is itself a held one."""
     route, numbers = lanes[0].route, {lane.number for lane in lanes}
-    # New lanes are a reason too: their last owner may have ended before it came to search.
-    reason = (lanes, await work.value("count-orphaned", route=route, numbers=list(numbers)))
-    if not search.is_due(reason):
-        return []
-    with search.budget:
-        rows = await work.rows("blocked-keys", route=route, after=search.after, limit=KEYS)
-    search.turn(reason, rows[-1][0] if len(rows) == KEYS else None)
+    with keys.budget:
+        rows = await work.rows("blocked-keys", route=route, after=keys.after, limit=KEYS)
+    keys.turn(reason, rows[-1][0] if len(rows) == KEYS else None)
     return [
         (key, lane, 0) for _, key, lane, state in rows if state == State.HELD and lane in numbers
     ]
