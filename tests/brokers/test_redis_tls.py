@@ -1,14 +1,18 @@
 """A Redis behind TLS: who is believed, and on which side."""
 
+import asyncio
 import subprocess
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from postroom.brokers.redis import RedisBroker
 from postroom.errors import BrokerUnavailable
 from postroom.lab.servers import redis
+from postroom.lab.servers.proxy import Proxy
 from tests.brokers.streams import message, outcome
 
 Client = Callable[..., RedisBroker]
@@ -62,3 +66,31 @@ async def test_a_name_that_is_not_in_the_certificate_is_refused(
 
     assert isinstance(result, BrokerUnavailable)
     assert "CERTIFICATE_VERIFY_FAILED" in result.reason
+
+
+@pytest.mark.parametrize("before", ["nothing", "time-out", "reset"])
+async def test_no_socket_outlives_the_close(
+    secured: redis.RedisServer, client: Client, monkeypatch: pytest.MonkeyPatch, before: str
+) -> None:
+    """TLS says goodbye, and on a dead wire waits half a minute for the answer."""
+    sockets: list[Any] = []
+    connect = asyncio.open_connection
+
+    async def noting(*arguments: Any, **named: Any) -> Any:
+        reader, writer = await connect(*arguments, **named)
+        if named.get("ssl"):
+            sockets.append(writer.get_extra_info("socket"))
+        return reader, writer
+
+    monkeypatch.setattr(asyncio, "open_connection", noting)
+    with Proxy("127.0.0.1", secured.tls_port) as proxy:
+        broker = client(f"rediss://127.0.0.1:{proxy.port}", missing_stream="create", verify=False)
+        await broker.open()
+        assert await outcome(broker, message("a")) == [None]
+        (proxy.refuse if before == "reset" else proxy.silence)()
+        if before != "nothing":
+            assert await broker.publish([message("b")], timeout=timedelta(seconds=0.2)) != [None]
+
+        await broker.close()
+
+        assert {one.fileno() for one in sockets} == {-1}

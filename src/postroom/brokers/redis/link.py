@@ -6,7 +6,7 @@ and behind its successors.
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
@@ -93,6 +93,7 @@ class Link:
         self._name = name
         self._turn = asyncio.Lock()
         self._connection: Wire | None = None
+        self._abort: Callable[[], None] = lambda: None
         self._closed = False
         self.largest: int | None = None
         """The longest part of a command that the server takes, if it told."""
@@ -172,13 +173,19 @@ class Link:
         """Disconnect."""
         self._closed = True
         await self.drop()
+        await asyncio.sleep(0)  # the turn of the loop in which the socket is closed
 
     async def drop(self) -> None:
         """End the connection at once; the next command makes another."""
         connection, self._connection = self._connection, None
         if connection is not None:
-            with suppress(RedisError, OSError):
-                await connection.disconnect(nowait=True)
+            await self._abandon(connection)
+
+    async def _abandon(self, connection: Wire) -> None:
+        abort, self._abort = self._abort, lambda: None
+        abort()
+        with suppress(RedisError, OSError):
+            await connection.disconnect(nowait=True)
 
     async def _exchange(
         self, connection: Wire, data: bytes, count: int, until: float
@@ -217,17 +224,18 @@ class Link:
         try:
             async with asyncio.timeout(self._options.patience):
                 await connection.connect()
+                self._abort = _abort_of(connection)
                 await self._introduce(connection)
         except TimeoutError as error:
-            await _abandon(connection)
+            await self._abandon(connection)
             patience = self._options.patience
             raise BrokerUnavailable(f"{self.place} did not answer within {patience:g} s") from error
         except (RedisError, OSError) as error:
-            await _abandon(connection)
+            await self._abandon(connection)
             why = told(error) if isinstance(error, RedisError) else str(error)
             raise BrokerUnavailable(f"cannot use {self.place}: {why}") from error
         except BaseException:
-            await _abandon(connection)
+            await self._abandon(connection)
             raise
         return connection
 
@@ -278,9 +286,20 @@ async def _is_over(connection: Wire) -> bool:
         return True
 
 
-async def _abandon(connection: Wire) -> None:
-    with suppress(RedisError, OSError):
-        await connection.disconnect(nowait=True)
+def _abort_of(connection: Any) -> Callable[[], None]:
+    """Return what ends the connection at once, also after redis-py has let go of it.
+
+    redis-py only closes: what was not written yet goes out later, and TLS waits for an answer.
+    """
+    transport = connection._writer.transport  # noqa: SLF001 - it offers no other way
+    socket = transport.get_extra_info("socket")
+
+    def abort() -> None:
+        # Python 3.11 fails to abort a transport that has ended.
+        if socket is not None and socket.fileno() >= 0:
+            transport.abort()
+
+    return abort
 
 
 def _protected(tls: Tls) -> dict[str, Any]:
