@@ -178,8 +178,10 @@ async def test_a_frozen_server_leaves_the_outcome_unknown_in_time(
     assert results[0].timed_out
     assert results[0].error_reply is None
     assert kinds(again) == [BrokerUnavailable]
-    await broker.ping()
-    assert await outcome(broker, message("b", topic=topic)) == [None]
+    # It was frozen for longer than its session: the cluster may take it for dead for a moment.
+    async with asyncio.timeout(30):
+        while (results := await outcome(broker, message("b", topic=topic))) != [None]:
+            assert kinds(results) in ([BrokerUnavailable], [OutcomeUnknown])
 
 
 @pytest.fixture
