@@ -24,6 +24,7 @@ from postroom.errors import (
 )
 from postroom.message import Message
 from postroom.testing.conformance.broker_stage import drain, receive
+from tests.brokers.timing import NEVER, advance_loop_clock
 
 SECOND = timedelta(seconds=1)
 PATIENCE = timedelta(seconds=10)
@@ -305,7 +306,10 @@ async def test_a_publish_that_is_late_has_an_unknown_outcome(
         await broker.ping()
         gate = Gate(monkeypatch)
 
-        [result] = await broker.publish([message("a")], timeout=timedelta(seconds=0.2))
+        late = asyncio.create_task(broker.publish([message("a")], timeout=NEVER))
+        assert await asyncio.to_thread(gate.reached.wait, 60)
+        advance_loop_clock(NEVER)
+        [result] = await late
         gate.opened.set()
 
         assert isinstance(result, OutcomeUnknown)

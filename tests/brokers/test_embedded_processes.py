@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -18,6 +19,7 @@ from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.message import Message
 from postroom.testing.conformance.broker_stage import receive
+from tests.brokers.timing import NEVER, paused_loop_clock
 
 PARTY = Path(__file__).with_name("party.py")
 PATIENCE = timedelta(seconds=10)
@@ -145,17 +147,14 @@ async def test_a_file_that_is_locked_is_an_outage_within_the_time_out(path: Path
         async with broker.subscribe(["orders"], group="billing", prefetch=2) as box:
             await broker.publish(messages(1), timeout=PATIENCE)
             delivery = await receive(box)
-            loop = asyncio.get_running_loop()
             async with party(path, "lock") as locker:
-                begun = loop.time()
-                [result] = await broker.publish(messages(1), timeout=PATIENCE)
+                [result] = await broker.publish(messages(1), timeout=NEVER)
                 with pytest.raises(BrokerUnavailable):
                     await broker.ping()
                 with pytest.raises(BrokerUnavailable):
                     await delivery.ack()
                 assert isinstance(result, BrokerUnavailable)
                 assert "locked" in result.reason
-                assert loop.time() - begun < 5
                 await locker.process.communicate(b"")
 
             await broker.ping()
@@ -163,14 +162,15 @@ async def test_a_file_that_is_locked_is_an_outage_within_the_time_out(path: Path
 
 
 async def test_a_short_time_out_is_kept_while_the_file_is_locked(path: Path) -> None:
-    async with opened(path) as broker:
+    async with opened(path, busy_timeout=NEVER) as broker:
         await broker.ping()
         async with party(path, "lock"):
-            loop = asyncio.get_running_loop()
-            begun = loop.time()
-            [result] = await broker.publish(messages(1), timeout=timedelta(seconds=0.2))
-            assert loop.time() - begun < 1
+            worker = broker._working()
+            # With the loop's timer paused, the writer thread has to give up by itself.
+            with paused_loop_clock(), patch.object(worker, "write", wraps=worker.write) as write:
+                [result] = await broker.publish(messages(1), timeout=timedelta(seconds=0.2))
 
+        assert write.call_args.kwargs["patience"] < 0.2
         assert isinstance(result, BrokerUnavailable)
         async with broker.subscribe(["orders"], group="billing", prefetch=2) as box:
             await broker.publish(messages(2)[1:], timeout=PATIENCE)

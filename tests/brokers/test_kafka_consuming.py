@@ -158,10 +158,10 @@ async def test_a_retry_holds_its_key_and_no_other(broker: KafkaBroker, topic: st
     await outcome(broker, *(message(str(n), topic=topic, key=k) for n, k in enumerate(keys)))
     async with broker.subscribe([topic], group="billing", prefetch=10) as box:
         out = [await _next(box) for _ in range(5)]
+        begun = time.monotonic()
         await out[0].retry(timedelta(seconds=1), "not yet")
         for number in (2, 4):
             await out[number].release()
-        begun = time.monotonic()
 
         again = [(await _next(box)) for _ in range(3)]
 

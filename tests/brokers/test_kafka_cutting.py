@@ -3,7 +3,6 @@
 import asyncio
 import signal
 import sys
-import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from datetime import timedelta
@@ -28,9 +27,10 @@ from tests.brokers.log import (
     outcome,
     until,
 )
+from tests.brokers.timing import publish_in_time
 from tests.kafka import OwnKafka
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.crash, pytest.mark.timeout(300)]
 
 SHORT = timedelta(seconds=2)
 PATIENT = dict.fromkeys(("session_timeout", "connect_timeout"), timedelta(seconds=15))
@@ -66,19 +66,13 @@ async def test_a_silent_wire_is_no_answer_in_time_and_is_used_again(
     batch = [message(f"{n:03}", topic=topic, key="k") for n in range(50)]
     assert await outcome(broker, message("warm", topic=topic)) == [None]
     wire()
-    took = []
 
     for _ in range(2):
-        begun = time.monotonic()
-        results = await outcome(broker, *batch, timeout=SHORT)
-        took.append(time.monotonic() - begun)
+        results = await publish_in_time(broker, *batch, timeout=SHORT)
         assert set(kinds(results)) <= {OutcomeUnknown, BrokerUnavailable}
     own_kafka.proxy.restore()
-    begun = time.monotonic()
     await _reached(broker)
 
-    assert max(took) < SHORT.total_seconds()
-    assert time.monotonic() - begun < 10
     assert await outcome(broker, *batch) == [None] * 50
     firsts = list(dict.fromkeys(ids(own_kafka.servers, topic)))
     assert firsts == ["warm", *(one.id for one in batch)]
@@ -93,14 +87,11 @@ async def test_a_consumer_whose_wire_goes_dead_is_told_in_time(
     try:
         async with broker.subscribe([topic], group="silent", prefetch=1) as box:
             wire()
-            begun = time.monotonic()
-            with pytest.raises(BrokerUnavailable):
+            # The reason shows that the probe noticed, not a later timeout of librdkafka.
+            with pytest.raises(BrokerUnavailable, match="did not answer in time"):
                 await _next(box)
-            took = time.monotonic() - begun
     finally:
         await broker.close()
-
-    assert took < 10
 
 
 async def test_who_is_cut_off_commits_nothing_over_the_new_owner(
@@ -205,18 +196,17 @@ async def test_a_frozen_server_delays_no_answer_and_no_close(
     await outcome(broker, message("warm", topic=topic))
     own_kafka.server.signal(signal.SIGSTOP)
     try:
-        begun = time.monotonic()
         results = await asyncio.gather(
-            *(outcome(broker, message(str(n), topic=topic), timeout=SHORT) for n in range(40))
+            *(
+                publish_in_time(broker, message(str(n), topic=topic), timeout=SHORT)
+                for n in range(40)
+            )
         )
-        took = time.monotonic() - begun
-        await broker.close()
+        await asyncio.wait_for(broker.close(), 30)  # while the server is still frozen
     finally:
         own_kafka.server.signal(signal.SIGCONT)
 
-    assert took < SHORT.total_seconds()
     assert {type(one) for [one] in results} == {OutcomeUnknown}
-    assert time.monotonic() - begun - took < 5
 
 
 async def _next(box: AsyncIterator[Delivery]) -> Delivery:

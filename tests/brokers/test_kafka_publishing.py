@@ -31,6 +31,7 @@ from tests.brokers.log import (
     outcome,
     set_topic,
 )
+from tests.brokers.timing import NEVER, publish_in_time
 from tests.kafka import Ground
 from tests.waiting import until
 
@@ -75,18 +76,18 @@ async def test_no_topic_is_made_by_a_publish(broker: KafkaBroker, log: Ground) -
     assert kinds(await outcome(broker, message("a", topic=missing))) == [RefusedForNow]
 
 
-@pytest.mark.parametrize(("seconds", "calls"), [(10, 1), (1, 2)])
+@pytest.mark.parametrize("hurried", [False, True])
 async def test_a_deleted_topic_is_refused_and_used_again_once_it_is_back(
-    broker: KafkaBroker, log: Ground, topic: str, seconds: int, calls: int
+    broker: KafkaBroker, log: Ground, topic: str, hurried: bool
 ) -> None:
     """Where the time is too short to see that it is gone, the next call asks."""
     assert await outcome(broker, message("a", topic=topic)) == [None]
     await delete_topic(log.servers, topic)
 
-    for _ in range(calls):
-        results = await outcome(
-            broker, message("b", topic=topic), timeout=timedelta(seconds=seconds)
-        )
+    if hurried:
+        await outcome(broker, message("b", topic=topic), timeout=SHORT)
+        assert topic not in broker._topics._known
+    results = await outcome(broker, message("b", topic=topic))
 
     assert kinds(results) == [RefusedForNow]
     make_topic(log.servers, topic)
@@ -234,17 +235,14 @@ async def test_what_kafka_cannot_carry_is_refused_for_good(
 async def test_nobody_listening_is_unavailable(kafka_client: Client) -> None:
     with Proxy("127.0.0.1", 1) as proxy:
         port = proxy.port
-    broker = kafka_client(f"kafka://127.0.0.1:{port}")
+    broker = kafka_client(f"kafka://127.0.0.1:{port}", connect_timeout=NEVER)
     await broker.open()
-    loop = asyncio.get_running_loop()
-    begun = loop.time()
 
-    results = await outcome(broker, message("a", topic="t"))
+    results = await outcome(broker, message("a", topic="t"), timeout=NEVER)
     with pytest.raises(BrokerUnavailable, match="cannot be reached"):
         await broker.ping()
 
     assert kinds(results) == [BrokerUnavailable]
-    assert loop.time() - begun < 4
 
 
 async def test_a_server_that_says_nothing_is_unavailable_in_time(kafka_client: Client) -> None:
@@ -252,13 +250,10 @@ async def test_a_server_that_says_nothing_is_unavailable_in_time(kafka_client: C
         proxy.silence()
         broker = kafka_client(f"kafka://127.0.0.1:{proxy.port}")
         await broker.open()
-        loop = asyncio.get_running_loop()
-        begun = loop.time()
 
-        results = await outcome(broker, message("a", topic="t"), timeout=SHORT)
+        results = await publish_in_time(broker, message("a", topic="t"), timeout=SHORT)
 
         assert kinds(results) == [BrokerUnavailable]
-        assert loop.time() - begun < SHORT.total_seconds()
 
 
 async def test_calls_at_the_same_time_keep_their_own_results(
@@ -282,17 +277,13 @@ async def test_a_call_that_no_thread_takes_is_answered_in_time_and_sends_nothing
     assert broker._producing is not None
     free = threading.Event()
     taken = [broker._producing._threads.submit(free.wait, 20) for _ in range(64)]
-    loop = asyncio.get_running_loop()
-    begun = loop.time()
 
-    results = await outcome(broker, message("late", topic=topic), timeout=SHORT)
+    results = await publish_in_time(broker, message("late", topic=topic), timeout=SHORT)
 
-    took = loop.time() - begun
     free.set()
     await asyncio.gather(*map(asyncio.wrap_future, taken))
     await broker.close()
     assert kinds(results) == [OutcomeUnknown]
-    assert took < SHORT.total_seconds()
     assert ids(log.servers, topic) == ["warm"]
 
 

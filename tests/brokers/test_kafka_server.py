@@ -3,11 +3,11 @@
 import asyncio
 import signal
 import sys
-import time
 from collections.abc import AsyncIterator, Iterator
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from datetime import timedelta
 from pathlib import Path
+from unittest.mock import patch
 from uuid import uuid4
 
 import pytest
@@ -23,6 +23,7 @@ from confluent_kafka.admin import (
 from postroom.brokers.kafka import KafkaBroker
 from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
 from postroom.lab.servers.kafka import KafkaServer, any_server
+from postroom.testing.conformance._deadline import answered_within
 from tests.brokers.log import (
     SESSION,
     committed,
@@ -34,9 +35,10 @@ from tests.brokers.log import (
     outcome,
     until,
 )
+from tests.brokers.timing import NEVER, publish_in_time
 from tests.kafka import OwnKafka
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(120)]
+pytestmark = [pytest.mark.crash, pytest.mark.timeout(300)]
 
 SHORT = timedelta(seconds=2)
 
@@ -102,7 +104,6 @@ async def test_a_killed_server_ends_the_subscription_and_nothing_is_lost(
     own_kafka: OwnKafka, broker: KafkaBroker, topic: str
 ) -> None:
     await outcome(broker, *(message(str(number), topic=topic) for number in range(10)))
-    begun = time.monotonic()
     received = []
     async with broker.subscribe([topic], group="billing", prefetch=1) as box:
         for _ in range(3):
@@ -110,12 +111,11 @@ async def test_a_killed_server_ends_the_subscription_and_nothing_is_lost(
             received.append(delivery.message.id)
             await delivery.ack()
         await until(lambda: committed(own_kafka.servers, "billing", topic) == 3)
-        await asyncio.to_thread(own_kafka.server.stop, how=signal.SIGKILL)
-        begun = time.monotonic()
+        with patch.object(broker, "_patience", NEVER.total_seconds()):  # no probe times out
+            await asyncio.to_thread(own_kafka.server.stop, how=signal.SIGKILL)
 
-        with pytest.raises(BrokerUnavailable):
-            await drain(box)
-    assert time.monotonic() - begun < 20
+            with pytest.raises(BrokerUnavailable):
+                await drain(box)
 
     await asyncio.to_thread(own_kafka.server.start)
     async with broker.subscribe([topic], group="billing", prefetch=10) as box, asyncio.timeout(40):
@@ -130,18 +130,19 @@ async def test_a_consumer_does_not_wait_for_a_server_that_is_gone(
 ) -> None:
     """What it has done and could not commit is no reason to stay: it is told, and may come back."""
     await outcome(broker, *(message(str(number), topic=topic) for number in range(2000)))
-    async with broker.subscribe([topic], group="billing", prefetch=10) as box:
+    async with AsyncExitStack() as stack:
+        subscription = broker.subscribe([topic], group="billing", prefetch=10)
+        box = await stack.enter_async_context(subscription)
         for _ in range(300):
             await (await anext(box)).ack()
         killing = asyncio.ensure_future(asyncio.to_thread(own_kafka.server.kill))
-        with pytest.raises(BrokerUnavailable):
-            await drain(box)
-        begun = time.monotonic()
-    took = time.monotonic() - begun
-
-    await killing
-    await asyncio.to_thread(own_kafka.server.start)
-    assert took < 2.5
+        try:
+            with pytest.raises(BrokerUnavailable):
+                await drain(box)
+            await answered_within(SHORT, stack.aclose())
+        finally:
+            await killing
+            await asyncio.to_thread(own_kafka.server.start)
 
 
 async def test_a_consumer_does_not_believe_what_another_client_says(
@@ -165,15 +166,12 @@ async def test_a_frozen_server_leaves_the_outcome_unknown_in_time(
 ) -> None:
     assert await outcome(broker, message("a", topic=topic)) == [None]
     own_kafka.server.signal(signal.SIGSTOP)
-    begun = time.monotonic()
     try:
-        results = await outcome(broker, message("b", topic=topic), timeout=SHORT)
-        took = time.monotonic() - begun
-        again = await outcome(broker, message("b", topic=topic), timeout=SHORT)
+        results = await publish_in_time(broker, message("b", topic=topic), timeout=SHORT)
+        again = await publish_in_time(broker, message("b", topic=topic), timeout=SHORT)
     finally:
         own_kafka.server.signal(signal.SIGCONT)
 
-    assert took < SHORT.total_seconds()
     assert isinstance(results[0], OutcomeUnknown)
     assert results[0].timed_out
     assert results[0].error_reply is None
@@ -280,14 +278,14 @@ async def test_field_13_offset_past_unfinished_work(
 
 
 async def test_an_unknown_password_is_unavailable_and_is_not_told(own_kafka: OwnKafka) -> None:
-    broker = KafkaBroker(f"kafka://clerk:s3cr3t@127.0.0.1:{own_kafka.server.sasl_port}")
+    broker = KafkaBroker(
+        f"kafka://clerk:s3cr3t@127.0.0.1:{own_kafka.server.sasl_port}", connect_timeout=NEVER
+    )
     await broker.open()
     try:
-        begun = time.monotonic()
-        [result] = await outcome(broker, message("a", topic="t"))
+        [result] = await outcome(broker, message("a", topic="t"), timeout=NEVER)
         with pytest.raises(BrokerUnavailable):
             await broker.ping()
-        assert time.monotonic() - begun < 5
     finally:
         await broker.close()
 

@@ -15,8 +15,10 @@ class TestNats(BrokerSuite):
     """With a stream of its own for every test."""
 
     @pytest.fixture(autouse=True)
-    def _ground(self, jetstream: Ground) -> None:
+    def _ground(self, jetstream: Ground, request) -> None:
         self.ground = jetstream
+        # A short ack_wait expires under load, so only the test that needs an expiry gets one.
+        self.ack_wait = timedelta(seconds=2 if "frozen" in request.node.name else 30)
 
     def make_broker(self, directory: Path) -> Broker:
         """Return another client of the same server."""
@@ -25,7 +27,7 @@ class TestNats(BrokerSuite):
             self.ground.url,
             stream=self.ground.stream,
             declare=True,
-            ack_wait=timedelta(seconds=1),
+            ack_wait=self.ack_wait,
             max_message_bytes=100_000,
         )
 

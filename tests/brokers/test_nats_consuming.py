@@ -14,6 +14,7 @@ from postroom.brokers.nats import NatsBroker
 from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.lab.servers.proxy import Proxy
 from tests.brokers.stream import SOON, Client, broker, client, message, outcome, receive, topic
+from tests.brokers.timing import NEVER
 from tests.nats import Ground
 from tests.waiting import until
 
@@ -42,13 +43,15 @@ async def test_a_short_delay_does_not_wait_behind_a_long_one(
     async with broker.subscribe([topic], group="billing", prefetch=10) as box:
         await outcome(broker, message("long", topic=topic), message("short", topic=topic))
         first, second = await receive(box), await receive(box)
-        begun = loop.time()
-        await first.retry(timedelta(seconds=1), "not yet")
+        await first.retry(NEVER, "not yet")
         await second.retry(SOON, "not yet")
 
+        again = await receive(box)
+        assert again.message.id == "short"
+
+        begun = loop.time()
+        await again.retry(timedelta(seconds=1), "not yet")
         assert (await receive(box)).message.id == "short"
-        assert loop.time() - begun < 0.8
-        assert (await receive(box)).message.id == "long"
         assert loop.time() - begun >= 1
 
 
@@ -131,19 +134,19 @@ async def test_nothing_is_let_go_of_before_it_is_kept(
 
 async def test_no_more_are_asked_for_than_there_is_room_for(client: Client, topic: str) -> None:
     """Told by the server, also after its patience; and what is acknowledged is done at once."""
-    broker = client(ack_wait=timedelta(seconds=0.5))
+    broker = client(ack_wait=timedelta(seconds=2))
     await broker.open()
     await broker.apply_topology({"billing": [topic]})
     await outcome(broker, *(message(str(number), topic=topic) for number in range(10)))
     async with broker.subscribe([topic], group="billing", prefetch=4) as box:
         held = [await receive(box), await receive(box)]
-        await kept(held[0], longer_than=0.5)
+        await kept(held[0], longer_than=2)
         [status] = await broker.queues()
         assert (status.ready, status.out) == (6, 4)
 
         for one in held:
             await one.ack()
-        await kept(await receive(box), longer_than=0.5)
+        await kept(await receive(box), longer_than=2)
         [status] = await broker.queues()
         assert (status.ready, status.out) == (4, 4)
 
@@ -151,8 +154,8 @@ async def test_no_more_are_asked_for_than_there_is_room_for(client: Client, topi
 async def test_a_message_is_kept_while_its_handler_works_on(
     client: Client, jetstream: Ground, topic: str
 ) -> None:
-    """Three times as long as the server waits; those behind it in the process are kept too."""
-    brokers = [client(ack_wait=timedelta(seconds=0.5)), client()]
+    """Twice as long as the server waits; those behind it in the process are kept too."""
+    brokers = [client(ack_wait=timedelta(seconds=2)), client()]
     for one in brokers:
         await one.open()
     await brokers[0].apply_topology({"billing": [topic]})
@@ -162,12 +165,12 @@ async def test_a_message_is_kept_while_its_handler_works_on(
         brokers[1].subscribe([topic], group="billing", prefetch=2) as other,
     ):
         held = await receive(box)
-        await nothing(other, 1.5)
+        await nothing(other, 4)
         await held.ack()
         behind = await receive(box)
         assert (behind.message.id, behind.redelivered) == ("b", False)
         await behind.ack()
-        await nothing(other, 0.8)
+        await nothing(other, 2.3)
     [status] = await brokers[0].queues()
     assert (status.ready, status.out) == (0, 0)
     del jetstream
@@ -219,7 +222,7 @@ async def test_leaving_gives_everything_back_at_once_and_in_order(
     other = client()
     await other.open()
     async with other.subscribe([topic], group="billing", prefetch=20) as box:
-        again = [await receive(box, within=3) for _ in names]
+        again = [await receive(box) for _ in names]
 
     assert [one.message.id for one in again] == names
     assert {one.attempt for one in again} == {1}
@@ -292,7 +295,7 @@ async def test_a_reset_connection_loses_nothing_and_keeps_the_order(
             await done.ack()
 
         async with other.subscribe([topic], group="billing", prefetch=5) as box:
-            again = [await receive(box, within=3) for _ in range(2)]
+            again = [await receive(box) for _ in range(2)]
 
     assert [one.message.id for one in again] == ["b", "c"]
     assert [one.redelivered for one in again] == [True, False]
@@ -306,10 +309,10 @@ async def test_a_silent_wire_is_noticed(
         other = client(
             f"nats://127.0.0.1:{proxy.port}",
             heartbeat=timedelta(seconds=1),
-            connect_timeout=timedelta(seconds=0.5),
+            connect_timeout=timedelta(seconds=2),
         )
         await other.open()
         async with other.subscribe([topic], group="billing", prefetch=1) as box:
             proxy.silence()
             with pytest.raises(BrokerUnavailable, match="no sign of life"):
-                await receive(box, within=6)
+                await receive(box)

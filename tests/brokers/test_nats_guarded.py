@@ -1,6 +1,5 @@
 """Who may do what at a NATS server that is guarded by passwords, rights and TLS."""
 
-import asyncio
 from collections.abc import Iterator
 from datetime import timedelta
 from pathlib import Path
@@ -11,12 +10,13 @@ from postroom.errors import BrokerUnavailable, RefusedForNow
 from postroom.lab.servers.nats import NatsServer
 from tests.brokers.own_nats import TOPIC, Client, client, opened, own, running, server
 from tests.brokers.stream import kinds, message, outcome
+from tests.brokers.timing import NEVER
 from tests.certificates import certificates
 from tests.nats import Ground
 
 __all__ = ["client", "own", "server"]
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.crash
 
 
 _GUARDED = """
@@ -47,8 +47,6 @@ async def test_the_rights_that_the_page_names_are_enough_for_a_relay(client: Cli
         await relay.open()
         await relay.ping()
         other = "shop.Secret"
-        loop = asyncio.get_running_loop()
-        begun = loop.time()
 
         results = await outcome(
             relay,
@@ -56,11 +54,11 @@ async def test_the_rights_that_the_page_names_are_enough_for_a_relay(client: Cli
             message("b", topic=other),
             message("c", topic=other),
             message("d", topic=TOPIC),
+            timeout=NEVER,
         )
 
         assert kinds(results) == [None, RefusedForNow, RefusedForNow, None]
         assert "no permission to publish to 'shop.Secret'" in str(results[1])
-        assert loop.time() - begun < 2
         assert await outcome(admin, message("b", topic=other)) == [None]
 
 

@@ -6,6 +6,7 @@ from urllib.parse import urlsplit
 from postroom.errors import BrokerUnavailable, NotAttempted, OutcomeUnknown
 from postroom.lab.servers.proxy import Proxy
 from tests.brokers.stream import SHORT, Client, client, kinds, message, outcome, topic
+from tests.brokers.timing import publish_in_time
 from tests.nats import Ground
 from tests.waiting import until
 
@@ -45,13 +46,10 @@ async def test_a_server_that_says_nothing_is_unavailable_in_time(
         proxy.silence()
         broker = client(f"nats://127.0.0.1:{proxy.port}")
         await broker.open()
-        loop = asyncio.get_running_loop()
-        begun = loop.time()
 
-        results = await outcome(broker, message("a", topic=topic), timeout=SHORT)
+        results = await publish_in_time(broker, message("a", topic=topic), timeout=SHORT)
 
         assert kinds(results) == [BrokerUnavailable]
-        assert loop.time() - begun < SHORT.total_seconds()
 
 
 async def test_a_wire_that_goes_silent_leaves_the_outcome_unknown_in_time(
@@ -64,17 +62,14 @@ async def test_a_wire_that_goes_silent_leaves_the_outcome_unknown_in_time(
         await broker.open()
         assert await outcome(broker, message("a", topic=topic)) == [None]
         proxy.silence()
-        loop = asyncio.get_running_loop()
-        begun = loop.time()
 
-        results = await outcome(
+        results = await publish_in_time(
             broker,
             message("b", topic=topic, key="k"),
             message("c", topic=topic, key="k"),
             timeout=SHORT,
         )
 
-        assert loop.time() - begun < SHORT.total_seconds()
         assert kinds(results) == [OutcomeUnknown, NotAttempted]
         unknown = results[0]
         assert isinstance(unknown, OutcomeUnknown)

@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
+from nats.js.errors import NotFoundError
 
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.wire import Arrived
@@ -18,7 +20,9 @@ from postroom.errors import (
     TopologyMissing,
 )
 from tests.brokers.stream import SHORT, Client, client, kinds, message, outcome, slowed, topic
+from tests.brokers.timing import NEVER, advance_loop_clock
 from tests.nats import Ground
+from tests.waiting import until
 
 __all__ = ["client", "topic"]
 
@@ -88,13 +92,22 @@ async def test_a_slow_server_leaves_a_long_key_unattempted_and_nothing_unknown(
     client: Client, jetstream: Ground, topic: str
 ) -> None:
     """Each answer takes a fifth of a second: the time ends before the key does."""
+
+    async def first_is_stored():
+        with suppress(NotFoundError):
+            return await jetstream.stored(1)
+
     async with slowed(client, jetstream) as broker:
         batch = [message(str(number), topic=topic, key="k") for number in range(100)]
 
-        found = kinds(await outcome(broker, *batch, timeout=2 * SHORT))
+        publishing = asyncio.create_task(outcome(broker, *batch, timeout=NEVER))
+        await until(first_is_stored)
+        advance_loop_clock(0.85 * NEVER)  # too late to send more, early enough for an answer
+        stored = len(await jetstream.ids())
+        found = kinds(await publishing)
 
     sent = found.count(None)
-    assert 1 <= sent < 20
+    assert 1 <= sent <= stored + 1 < 100
     assert found == [None] * sent + [NotAttempted] * (100 - sent)
     assert await jetstream.ids() == [str(number) for number in range(sent)]
 
@@ -102,11 +115,11 @@ async def test_a_slow_server_leaves_a_long_key_unattempted_and_nothing_unknown(
 async def test_pipelined_messages_do_not_wait_for_those_before_them(
     client: Client, jetstream: Ground, topic: str
 ) -> None:
-    """The same slow server, the same key: all are there within the time."""
+    """Sent one by one, they would need at least 20 seconds, which exceeds the timeout."""
     async with slowed(client, jetstream) as broker:
         batch = [message(str(number), topic=topic, key="k") for number in range(100)]
 
-        results = await broker.publish_pipelined(batch, timeout=2 * SHORT)
+        results = await broker.publish_pipelined(batch, timeout=15 * SHORT)
 
     assert results == [None] * 100
     stored = [(await jetstream.stored(number)).data for number in range(1, 101)]

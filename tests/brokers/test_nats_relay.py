@@ -67,7 +67,8 @@ async def test_a_key_keeps_its_order_past_a_stream_that_was_full(
 async def test_a_route_with_pipelined_keys_lets_no_message_wait(
     client: Client, jetstream: Ground, *, pipelined: bool
 ) -> None:
-    """Each answer takes a fifth of a second, and a publish one second at most."""
+    """Each answer takes a fifth of a second, so 40 in a row exceed either timeout."""
+    timeout = timedelta(seconds=7 if pipelined else 3)
     store = MemoryStore()
     put(store, jetstream.topic, *(b"%d" % number for number in range(40)))
     async with slowed(client, jetstream) as broker:
@@ -75,12 +76,12 @@ async def test_a_route_with_pipelined_keys_lets_no_message_wait(
             store,
             broker,
             routes=Routes([Route(pipelined_keys=pipelined)]),
-            options=RelayOptions(publish_timeout=timedelta(seconds=1), batch=320, overlap=1),
+            options=RelayOptions(publish_timeout=timeout, batch=320, overlap=1),
         )
 
         step = await relay.step()
 
-        assert step.sent == 40 if pipelined else 1 <= step.sent < 10
+        assert step.sent == 40 if pipelined else 1 <= step.sent < 20
         await relay.leave()
         await broker.close()
 

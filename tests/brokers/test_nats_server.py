@@ -14,12 +14,13 @@ from postroom.errors import BrokerError, BrokerUnavailable, NotAttempted, Outcom
 from postroom.lab.servers.nats import NatsServer
 from tests.brokers.own_nats import TOPIC, Client, client, opened, server
 from tests.brokers.stream import SHORT, message, outcome
+from tests.brokers.timing import publish_in_time
 from tests.nats import Ground
 from tests.waiting import until
 
 __all__ = ["client", "server"]
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(60)]
+pytestmark = pytest.mark.crash
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM])
@@ -82,13 +83,10 @@ async def test_a_frozen_server_is_answered_for_in_time(server: NatsServer, clien
     broker = await opened(client(server.url))
     assert await outcome(broker, message("a", topic=TOPIC)) == [None]
     server.signal(signal.SIGSTOP)
-    loop = asyncio.get_running_loop()
-    begun = loop.time()
 
-    [first] = await outcome(broker, message("b", topic=TOPIC), timeout=SHORT)
-    [second] = await outcome(broker, message("b", topic=TOPIC), timeout=SHORT)
+    [first] = await publish_in_time(broker, message("b", topic=TOPIC), timeout=SHORT)
+    [second] = await publish_in_time(broker, message("b", topic=TOPIC), timeout=SHORT)
 
-    assert loop.time() - begun < 2 * SHORT.total_seconds()
     assert isinstance(first, OutcomeUnknown)
     assert first.timed_out
     assert isinstance(second, BrokerUnavailable)
@@ -102,7 +100,7 @@ async def test_what_a_killed_consumer_had_comes_to_another_uncounted(
     server: NatsServer, client: Client
 ) -> None:
     """Also what it held without having handed it out; only after the server's patience."""
-    broker = client(server.url, ack_wait=timedelta(seconds=1))
+    broker = client(server.url, ack_wait=timedelta(seconds=2))
     await opened(broker)
     names = ["a", "b", "c", "d"]
     await outcome(broker, *(message(name, topic=TOPIC) for name in names))
@@ -111,12 +109,12 @@ async def test_what_a_killed_consumer_had_comes_to_another_uncounted(
         stdout=asyncio.subprocess.PIPE,
     )
     assert member.stdout is not None
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(50):
         assert await member.stdout.readline() == b"a\n"
         # Alive, it keeps them for longer than that.
         async with broker.subscribe([TOPIC], group="billing", prefetch=5) as box:
             with pytest.raises(TimeoutError):
-                async with asyncio.timeout(1.5):
+                async with asyncio.timeout(3):
                     await anext(box)
         member.kill()
         await member.wait()

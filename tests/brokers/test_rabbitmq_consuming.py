@@ -29,6 +29,7 @@ from tests.brokers.rabbit import (
     queue_type,
     receive,
 )
+from tests.brokers.timing import NEVER
 from tests.rabbitmq import Ground
 
 __all__ = ["broker", "client", "exchange", "queue_type"]
@@ -42,14 +43,16 @@ async def test_a_short_delay_does_not_wait_behind_a_long_one(broker: RabbitmqBro
     async with broker.subscribe([TOPIC], group="billing", prefetch=10) as box:
         await outcome(broker, message("long"), message("short"))
         first, second = await receive(box), await receive(box)
-        begun = loop.time()
-        await first.retry(timedelta(seconds=2), "not yet")
+        await first.retry(NEVER, "not yet")
         await second.retry(SOON, "not yet")
 
+        again = await receive(box)
+        assert again.message.id == "short"
+
+        begun = loop.time()
+        await again.retry(timedelta(seconds=1), "not yet")
         assert (await receive(box)).message.id == "short"
-        assert loop.time() - begun < 1.5
-        assert (await receive(box)).message.id == "long"
-        assert loop.time() - begun >= 2
+        assert loop.time() - begun >= 1
 
 
 @pytest.mark.parametrize("seconds", [0, 0.05, 0.1, 1, 37.3, 300, 6553.5])
@@ -173,7 +176,7 @@ async def test_a_silent_wire_is_noticed_by_the_heartbeat(
         await other.open()
         async with other.subscribe([TOPIC], group="billing", prefetch=1) as box:
             proxy.silence()
-            async with asyncio.timeout(6):
+            async with asyncio.timeout(15):
                 with pytest.raises(BrokerUnavailable, match="no sign of life"):
                     await anext(box)
 

@@ -26,6 +26,7 @@ from tests.brokers.rabbit import (
     message,
     outcome,
 )
+from tests.brokers.timing import publish_in_time
 from tests.rabbitmq import Ground
 from tests.waiting import until
 
@@ -240,13 +241,10 @@ async def test_a_server_that_says_nothing_is_unavailable_in_time(
         proxy.silence()
         broker = client(at_port(rabbit.url, proxy.port))
         await broker.open()
-        loop = asyncio.get_running_loop()
-        begun = loop.time()
 
-        results = await outcome(broker, message("a"), timeout=SHORT)
+        results = await publish_in_time(broker, message("a"), timeout=SHORT)
 
         assert kinds(results) == [BrokerUnavailable]
-        assert loop.time() - begun < SHORT.total_seconds()
 
 
 async def test_a_wire_that_goes_silent_leaves_the_outcome_unknown_in_time(
@@ -258,12 +256,9 @@ async def test_a_wire_that_goes_silent_leaves_the_outcome_unknown_in_time(
         await broker.open()
         assert await outcome(broker, message("a")) == [None]
         proxy.silence()
-        loop = asyncio.get_running_loop()
-        begun = loop.time()
 
-        [result] = await outcome(broker, message("b"), timeout=SHORT)
+        [result] = await publish_in_time(broker, message("b"), timeout=SHORT)
 
-        assert loop.time() - begun < SHORT.total_seconds()
         assert isinstance(result, OutcomeUnknown)
         assert result.timed_out
         assert result.error_reply is None

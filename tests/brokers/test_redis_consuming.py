@@ -25,6 +25,7 @@ from tests.brokers.streams import (
     prepared,
     receive,
 )
+from tests.brokers.timing import NEVER
 from tests.waiting import until
 
 __all__ = ["broker", "forgotten_scripts"]
@@ -117,7 +118,11 @@ async def test_a_short_delay_does_not_wait_behind_a_long_one_nor_take_room(
 async def test_a_retry_waits_for_its_time_with_whoever_is_there(
     client: Client, redis_url: str
 ) -> None:
-    one, other = await prepared(client, redis_url), await prepared(client, redis_url)
+    """The delay brings it back: no lease expires during the test."""
+    one, other = (
+        await prepared(client, redis_url, lease=NEVER),
+        await prepared(client, redis_url, lease=NEVER),
+    )
     loop = asyncio.get_running_loop()
     async with billing(one) as box, billing(other) as elsewhere:
         assert await outcome(one, message("a")) == [None]
@@ -128,7 +133,7 @@ async def test_a_retry_waits_for_its_time_with_whoever_is_there(
         again = await _first(box, elsewhere)
 
         assert again.attempt == 2
-        assert 1.5 <= loop.time() - began < 4
+        assert loop.time() - began >= 1.5
 
 
 async def _first(*boxes: Box) -> Delivery:

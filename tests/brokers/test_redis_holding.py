@@ -144,7 +144,7 @@ async def test_what_is_given_back_at_a_stop_comes_to_others_at_once(
             await asyncio.sleep(0)
             await one.close()
 
-            assert await asyncio.wait_for(waiting, 5) == ["a", "b", "c"]
+            assert await waiting == ["a", "b", "c"]
 
 
 async def test_names_of_consumers_do_not_pile_up_and_take_nothing_with_them(

@@ -1,6 +1,5 @@
 """What a consumer is told when entries, its group, its wire or its Redis are gone."""
 
-import asyncio
 import signal
 from collections.abc import Callable
 from datetime import timedelta
@@ -205,7 +204,7 @@ async def test_a_lost_connection_is_told_and_what_was_out_comes_again_at_once(
                 await receive_all(box)
 
         async with billing(broker) as box:
-            first = await asyncio.wait_for(anext(box), 5)
+            first = await receive(box)
             assert (first.message.id, first.redelivered, first.attempt) == ("a", True, 1)
             assert (await receive(box)).message.id == "b"
 
@@ -214,12 +213,12 @@ async def test_a_cut_wire_is_told_in_time(client: Client, serve: Serve) -> None:
     server = serve()
     with Proxy("127.0.0.1", server.port) as proxy:
         url = f"redis://127.0.0.1:{proxy.port}"
-        broker = await prepared(client, url, connect_timeout=timedelta(seconds=0.5))
+        broker = await prepared(client, url, connect_timeout=timedelta(seconds=2))
         async with billing(broker) as box:
             proxy.silence()
 
             with pytest.raises(BrokerUnavailable, match=r"no answer in time|did not answer"):
-                await asyncio.wait_for(anext(box), 5)
+                await receive(box)
 
 
 async def test_a_killed_server_comes_back_with_everything(client: Client, serve: Serve) -> None:

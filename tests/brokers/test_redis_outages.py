@@ -21,6 +21,7 @@ from tests.brokers.streams import (
     outcome,
     pings,
 )
+from tests.brokers.timing import publish_in_time
 from tests.waiting import until
 
 
@@ -145,11 +146,8 @@ async def test_a_cut_wire_is_unknown_in_time_and_over_when_it_is_whole(
         await until(lambda: pings(broker))
         assert await outcome(broker, message("a")) == [None]
         proxy.silence()
-        loop = asyncio.get_running_loop()
-        began = loop.time()
 
-        results = await outcome(broker, message("b"), message("c"), timeout=SHORT)
-        assert loop.time() - began < 1
+        results = await publish_in_time(broker, message("b"), message("c"), timeout=SHORT)
         assert not await pings(broker)
 
         assert kinds(results) == [OutcomeUnknown] * 2

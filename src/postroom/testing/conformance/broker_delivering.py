@@ -66,10 +66,15 @@ class AnswerTests(BrokerHooks):
             pytest.skip("features.delays_retry or retry_holds_key is False")
         async with stage.subscribe() as box:
             await stage.publish(stage.message("k1", key="k"), stage.message("k2", key="k"))
-            await (await receive(box)).retry(timedelta(seconds=1), "not yet")
+            await (await receive(box)).retry(timedelta(minutes=1), "not yet")
             await stage.publish(stage.message("l1", key="l"), stage.message("free"))
 
-            assert await drain(box, 4) == ["l1", "free", "k1", "k2"]
+            assert await drain(box, 2) == ["l1", "free"]
+
+            # Once its delay is over, a key continues in order.
+            await stage.publish(stage.message("m1", key="m"), stage.message("m2", key="m"))
+            await (await receive(box)).retry(timedelta(seconds=0.3), "not yet")
+            assert await drain(box, 2) == ["m1", "m2"]
 
     async def test_a_release_comes_again_at_once_and_does_not_count(self, stage: Stage) -> None:
         async with stage.subscribe() as box:

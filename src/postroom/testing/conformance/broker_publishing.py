@@ -11,6 +11,7 @@ from postroom.broker import Broker
 from postroom.cloudevents import event_of
 from postroom.errors import BrokerUnavailable, NotAttempted, RefusedForGood, RefusedForNow
 from postroom.message import Message
+from postroom.testing.conformance._deadline import answered_within
 from postroom.testing.conformance.broker_stage import TIMEOUT, BrokerHooks, Stage, drain, receive
 
 _UNICODE = "Grüße, 世界 🚚 \x7f \u2028 e\u0301"
@@ -226,13 +227,11 @@ class ConnectingTests(BrokerHooks):
 
     async def test_a_publish_is_answered_within_its_time_out(self, stage: Stage) -> None:
         batch: list[Message] = [stage.message(str(number)) for number in range(50)]
-        loop = asyncio.get_running_loop()
-        begun = loop.time()
 
-        results = await stage.broker.publish(batch, timeout=timedelta(milliseconds=1))
+        publishing = stage.broker.publish(batch, timeout=timedelta(milliseconds=1))
+        results = await answered_within(timedelta(seconds=1), publishing)
 
         assert len(results) == 50
-        assert loop.time() - begun < 1
 
     async def test_names_and_features_are_there(self, stage: Stage) -> None:
         assert stage.broker.name
