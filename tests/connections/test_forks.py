@@ -179,10 +179,9 @@ def test_a_fork_within_a_transaction_is_told(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The child could only fail, or lose what it commits; the parent goes on."""
-    monkeypatch.setattr("postroom._forks._PATIENCE", 60)
+    monkeypatch.setattr("postroom._forks._PATIENCE", 3600)  # waiting for it would hang
     begin, other = (sqlite3_transactions(tmp_path / name) for name in ("shop.db", "other.db"))
     insert(begin)
-    began = time.monotonic()
 
     with begin() as connection:
         connection.execute("insert into orders values (null)")
@@ -191,7 +190,6 @@ def test_a_fork_within_a_transaction_is_told(
 
     assert "was in a transaction when this process was forked" in here
     assert there == "done"
-    assert time.monotonic() - began < 30
     with begin() as connection:
         assert connection.execute("select count(*) from orders").fetchone() == (2,)
     begin.close()

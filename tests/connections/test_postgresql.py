@@ -1,7 +1,7 @@
 """What is particular about PostgreSQL's clients: refusals, failed transactions, round trips."""
 
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any
@@ -25,6 +25,7 @@ from postroom.connections import (
 )
 from postroom.errors import NoTransaction, PutRefused, StoreUnavailable
 from postroom.statement import Statement
+from tests.brokers.timing import paused_loop_clock
 from tests.connections.conftest import SERVERS, TABLE
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind
 from tests.connections.turns import counting
@@ -288,7 +289,9 @@ async def test_asyncpg_transactions(place: Ground) -> None:
 async def test_asyncpg_transactions_do_not_wait_for_ever(place: Ground) -> None:
     async with asyncpg.create_pool(place.url, min_size=1, max_size=1) as pool:
         begin = asyncpg_transactions(pool, patience=timedelta(milliseconds=10))
-        async with begin():
+        async with AsyncExitStack() as stack:
+            with paused_loop_clock():
+                await stack.enter_async_context(begin())
             with pytest.raises(StoreUnavailable, match="no connection"):
                 async with begin():
                     pytest.fail("two have the one connection")

@@ -26,6 +26,7 @@ from postroom.connections import (
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.lab.servers.postgresql import free_port
 from postroom.lab.servers.proxy import Proxy
+from tests.brokers.timing import paused_loop_clock
 from tests.connections.conftest import SERVERS, TABLE
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind
 from tests.postgresql import Ground, ground
@@ -217,8 +218,10 @@ async def test_asyncpg_whose_statement_is_never_answered(one_place: Ground) -> N
         async with asyncpg.create_pool(behind, min_size=1, max_size=1, command_timeout=0.2) as pool:
 
             async def work() -> None:
-                async with asyncpg_transactions(pool)() as connection:
-                    await connection.execute("select 1")
+                async with AsyncExitStack() as stack:
+                    with paused_loop_clock():
+                        connection = await stack.enter_async_context(asyncpg_transactions(pool)())
+                        await connection.execute("select 1")
                     proxy.silence()
                     await connection.execute("select 1")
 

@@ -40,7 +40,7 @@ def test_sqlite3_rolls_back_on_an_error(path: Path, watcher: Any) -> None:
 
 
 def test_sqlite3_threads_wait_for_a_lock_together(path: Path) -> None:
-    """One after the other they would need eight time-outs to learn that somebody holds it."""
+    """If each waited for its own timeout in turn, they would need 100 seconds."""
     begin = sqlite3_transactions(path, timeout=0.5)
 
     def attempt(_number: int) -> None:
@@ -50,14 +50,14 @@ def test_sqlite3_threads_wait_for_a_lock_together(path: Path) -> None:
     with closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("begin immediate")
         began = time.monotonic()
-        with ThreadPoolExecutor(8) as threads:
-            list(threads.map(attempt, range(8)))
+        with ThreadPoolExecutor(200) as threads:
+            list(threads.map(attempt, range(200), timeout=60))
         took = time.monotonic() - began
     with begin() as connection:
         connection.execute(WRITE, ["a"])
     begin.close()
 
-    assert 0.5 <= took < 2
+    assert took >= 0.5
 
 
 def test_sqlite3_keeps_its_connection(path: Path) -> None:

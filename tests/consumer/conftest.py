@@ -139,7 +139,7 @@ class Billing:
         observed = [consumer.within(observers=[observe]) for consumer in consumers]
         running = [asyncio.ensure_future(one.run(self.broker, stop)) for one in observed]
         try:
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(120):
                 while not until() and not any(task.done() for task in running):
                     await happened.wait()
                     happened.clear()

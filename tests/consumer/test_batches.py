@@ -29,7 +29,7 @@ from tests.consumer.conftest import (
     numbers,
 )
 from tests.consumer.postgresql import BEGUN_ANEW, KINDS, SERVERS, postgresql_billing
-from tests.consumer.test_stored import QUICK, failing
+from tests.consumer.test_stored import QUICK
 from tests.servers import Server
 
 CUSTOMERS = 20
@@ -288,7 +288,12 @@ def test_handlers_run_in_the_order_of_each_key(made: list[tuple[str | None, str]
 
 async def test_none_overtakes_a_stored_one_of_its_key(billing: Billing) -> None:
     """It waits in the inbox for longer than the rest of the queue takes."""
-    billing.invoke = failing(2, "c3", 3)  # in its batch, and alone
+
+    def fail_until_the_rest_is_stored(order, _context):
+        if order.number == 3 and billing.count(events.Stored) < 4:
+            raise ValueError("not yet")
+
+    billing.invoke = fail_until_the_rest_is_stored
     patient = RetryPolicy(backoff=Backoff(initial=timedelta(milliseconds=200)))
     await billing.publish(*(OrderPlaced(f"c{n % 10}", n) for n in range(50)))
 

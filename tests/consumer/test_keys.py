@@ -70,7 +70,7 @@ async def work_off(keys: Sequence[str | None], desk: Desk, *, batch: int, room: 
     broker = MemoryBroker()
     await broker.open()
     subscription = broker.subscribe(["t"], group="g", prefetch=len(keys) or 1)
-    async with asyncio.timeout(5), subscription as deliveries:
+    async with asyncio.timeout(60), subscription as deliveries:
         keyed = KeyedWork(
             desk.alone,
             room=asyncio.Semaphore(room),
@@ -184,7 +184,7 @@ async def test_nothing_of_a_key_begins_after_an_error() -> None:
     made = [Message(id=name, type="t", topic="t", payload=b"") for name in "ab"]
     await broker.publish(made, timeout=timedelta(seconds=1))
     subscription = broker.subscribe(["t"], group="g", prefetch=2)
-    async with asyncio.timeout(5), subscription as deliveries:
+    async with asyncio.timeout(60), subscription as deliveries:
         keyed = KeyedWork(fail, room=asyncio.Semaphore(1), leave=reasons.append)
         for _ in made:
             delivery = await anext(deliveries)

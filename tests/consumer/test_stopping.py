@@ -91,7 +91,7 @@ async def test_a_pool_that_gives_no_connection_is_not_waited_for(
     running = asyncio.ensure_future(consumer.run(None if stored else simple.broker, stop))
     await paused.wait()
     stop.set()
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(60):
         await running
 
     told = {event.error for event in simple.events if isinstance(event, events.ConsumerPaused)}

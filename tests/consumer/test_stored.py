@@ -98,11 +98,12 @@ async def test_a_parked_message_keeps_its_key_until_a_person_decides(simple: Bil
 
 
 async def test_what_another_mode_has_stored_is_worked_off(simple: Billing) -> None:
-    simple.invoke = failing(1)
+    simple.invoke = failing(1000)
     await simple.publish(OrderPlaced("ann", 1), OrderPlaced("ann", 2))
     later = RetryPolicy(backoff=Backoff(initial=timedelta(milliseconds=300)))
     before = simple.consumer(mode="direct", **QUICK | {"retry": later})
     await simple.consume(before, until=lambda: simple.stored() == 2)
+    simple.invoke = failing(0)
 
     await simple.consume(
         simple.consumer(mode="broker", **QUICK), until=lambda: len(simple.effects()) == 2

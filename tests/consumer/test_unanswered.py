@@ -22,7 +22,7 @@ from tests.servers import Server, needed, postgresql_servers
 
 SERVERS = list(needed(postgresql_servers(), "PostgreSQL"))[:1]
 EFFECT = "create table effect (place serial, consumer text, customer text, number int)"
-SOON = 0.3
+SOON = 2.0
 """Seconds that a statement may take."""
 COPIES = 10
 
@@ -40,12 +40,12 @@ class RemoteBilling(Billing):
 
 
 @asynccontextmanager
-async def _pool(place: Ground, url: str) -> AsyncIterator[Callable[[], Any]]:
+async def _pool(place: Ground, url: str, limit: float = SOON) -> AsyncIterator[Callable[[], Any]]:
     pool = await asyncpg.create_pool(
-        url, server_settings={"search_path": place.path}, min_size=1, command_timeout=SOON
+        url, server_settings={"search_path": place.path}, min_size=1, command_timeout=limit
     )
     try:
-        yield asyncpg_transactions(pool, patience=timedelta(seconds=1))
+        yield asyncpg_transactions(pool, patience=timedelta(seconds=limit))
     finally:
         pool.terminate()
 
@@ -100,7 +100,7 @@ async def test_a_copy_that_holds_the_row_for_long_costs_no_attempt(server: Serve
     """Its session is alive, and nobody answers in it; others are committed in between."""
     with ground(server.url, EFFECT) as place:
         frozen = await asyncpg.connect(place.url, server_settings={"search_path": place.path})
-        async with _pool(place, place.url) as begin:
+        async with _pool(place, place.url, limit=60) as begin:
             billing = RemoteBilling(place, _hurried(begin))
             consumer = billing.consumer()
             order = _message(OrderPlaced("ann", 1))

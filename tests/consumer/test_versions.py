@@ -180,6 +180,11 @@ async def test_a_key_goes_on_when_patience_is_over(
     brief = ParkGaps(patience=timedelta(milliseconds=300))
     consumer = simple.consumer(mode=mode, versions=brief, **QUICK)
     await simple.publish(*versions("ann", arriving))
+    # All four have to arrive before the first one runs out of patience.
+    await simple.consume(
+        simple.consumer(mode=mode, versions=ParkGaps(), **QUICK),
+        until=lambda: simple.count(events.Acknowledged) == 4 and simple.count(events.Committed) > 0,
+    )
 
     await simple.consume(consumer, until=lambda: simple.count(events.Committed) == 4)
     await simple.publish(*versions("ann", (2, 8)))

@@ -13,6 +13,7 @@ from postroom.lane import Lane
 from postroom.message import Entry, Message, State
 from postroom.observers import Observers
 from postroom.relay import Answer
+from tests.brokers.timing import paused_loop_clock
 
 ENTRY = Entry(
     seq=7,
@@ -70,7 +71,8 @@ async def test_a_slow_handler_answers_the_next_call_for_its_message() -> None:
     await workbench.end()
 
     assert isinstance(first, NotAttempted)
-    assert await carried(workbench, epoch=1) == [None]
+    with paused_loop_clock():
+        assert await carried(workbench, epoch=1) == [None]
     assert trying.begun == 1
 
 
@@ -83,7 +85,8 @@ async def test_what_was_begun_before_a_lane_was_lost_answers_for_nobody() -> Non
     trying.may_end.set()
     await workbench.end()
 
-    assert await carried(workbench, epoch=3) == [None]
+    with paused_loop_clock():
+        assert await carried(workbench, epoch=3) == [None]
     assert trying.begun == 2
     assert not workbench._running
 

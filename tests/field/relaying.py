@@ -21,9 +21,11 @@ class Noting(PostgresqlStore):
     """Notes how often a relay has waited for commits."""
 
     waits = 0
+    longest_wait = timedelta(0)
 
     async def wait(self, timeout: timedelta) -> None:
         """Wait, and count it."""
+        self.longest_wait = max(self.longest_wait, timeout)
         await super().wait(timeout)
         self.waits += 1
 
@@ -82,9 +84,9 @@ class Running:
         enough = self._store.waits + times
         await until(lambda: self._store.waits >= enough)
 
-    async def sent(self, *, within: float) -> str:
-        """Return what is sent next; raises TimeoutError if that takes longer."""
-        async with asyncio.timeout(within):
+    async def sent(self) -> str:
+        """Return what is sent next; raises TimeoutError if nothing comes."""
+        async with asyncio.timeout(60):
             return await self._sent.get()
 
 
@@ -106,8 +108,9 @@ async def relaying(place: Ground, url: str, *, poll: float) -> AsyncIterator[Run
     working = asyncio.ensure_future(relay.run(stop))
     try:
         running.commit("first")
-        assert await running.sent(within=20) == "first"
+        assert await running.sent() == "first"
         yield running
+        assert store.longest_wait <= timedelta(seconds=poll)
     finally:
         stop.set()
         await working

@@ -25,7 +25,7 @@ async def test_field_06_behind_pgbouncer(server: Server, caplog: pytest.LogCaptu
         async with relaying(place, url, poll=POLL) as relay:
             for number in range(20):
                 relay.commit(f"{number}")
-            arrived = [await relay.sent(within=10) for _ in range(20)]
+            arrived = [await relay.sent() for _ in range(20)]
             async with asyncio.timeout(20):
                 while not warned(caplog):
                     await asyncio.sleep(0.01)

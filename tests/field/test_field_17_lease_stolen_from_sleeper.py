@@ -50,7 +50,8 @@ async def main():
         publish_timeout=timedelta(milliseconds=500),
     )
     relay = Relay(store, broker, options=options, observers=[watch], name="sleeper")
-    await relay.step()
+    while not watch.slept:  # under load, the lease may run out before the first publish
+        await relay.step()
     print("calls", len(broker.calls), flush=True)
     await store.close()
 

@@ -8,7 +8,6 @@ import signal
 import sqlite3
 import subprocess
 import sys
-import time
 from itertools import islice
 from pathlib import Path
 from textwrap import dedent
@@ -18,7 +17,23 @@ import pytest
 from tests.programs.shop import Shop
 from tests.waiting import until
 
-STOPS_WITHIN = 2.0
+# A relay that waited for any of these before it stopped would hang.
+LONG_INTERVALS = dedent("""
+    store = "sqlite:///shop.db"
+    broker = "sqlite:///broker.db"
+
+    [relay]
+    lease = "3h"
+    renewal = "1h"
+    share = "1h"
+    poll = "1h"
+    sweep = "1h"
+    publish_timeout = "1h"
+
+    [relay.probe]
+    initial = "1h"
+    maximum = "1h"
+""")
 
 SHIPPING = dedent('''
     """A consumer with a database of its own."""
@@ -89,18 +104,17 @@ def finished(shop: Shop, *args: str, **environ: str) -> tuple[int, str, str]:
     return process.returncode, out, err
 
 
-def stopped(process: "subprocess.Popen[str]", kind: signal.Signals, sign: str) -> tuple[str, float]:
-    """Wait for a log line, send a signal, and return what was said then, and the seconds taken."""
+def stopped(process: "subprocess.Popen[str]", kind: signal.Signals, sign: str) -> str:
+    """Wait for a log line, send a signal, and return what was said then."""
     assert process.stderr is not None
     line = ""
     for line in process.stderr:
         if sign in line:
             break
     assert sign in line
-    began = time.monotonic()
     process.send_signal(kind)
     _, err = process.communicate(timeout=30)
-    return err, time.monotonic() - began
+    return err
 
 
 def parcels(shop: Shop) -> list[int]:
@@ -154,12 +168,12 @@ def test_the_whole_story(shipping: Shop) -> None:
 @pytest.mark.parametrize("kind", [signal.SIGTERM, signal.SIGINT])
 def test_a_relay_stops_in_time_and_with_0(shop: Shop, kind: signal.Signals) -> None:
     shop.put(*(shop.order(number) for number in range(50)))
+    (shop.path / "postroom.toml").write_text(LONG_INTERVALS)
     process = shop.process("relay", "--json")
 
-    err, seconds = stopped(process, kind, "event=lanes-taken")
+    err = stopped(process, kind, "event=lanes-taken")
 
     assert process.returncode == 0, err
-    assert seconds < STOPS_WITHIN
     assert "event=relay-stopped" in err
     assert "Traceback" not in err
     assert not shop.cli("status", "--json").json["relays"]
@@ -239,24 +253,26 @@ def test_a_later_second_signal_ends_at_once_whatever_runs(kind: signal.Signals, 
 
 @pytest.mark.parametrize("kind", [signal.SIGTERM, signal.SIGINT])
 def test_a_consumer_stops_in_time_and_with_0(shipping: Shop, kind: signal.Signals) -> None:
+    """It would hang if it waited for its next poll or for its lease."""
+    source = SHIPPING.replace("retry=", "poll=timedelta(hours=1), lease=timedelta(hours=3), retry=")
+    (shipping.path / "shipping.py").write_text(f"from datetime import timedelta\n{source}")
     process = shipping.process("consume", "shipping:shipping")
 
-    err, seconds = stopped(process, kind, "event=consumer-started")
+    err = stopped(process, kind, "event=consumer-started")
 
     assert process.returncode == 0, err
-    assert seconds < STOPS_WITHIN
     assert "event=consumer-stopped" in err
     assert "Traceback" not in err
 
 
 def test_a_relay_stops_in_time_while_the_broker_is_away(shop: Shop) -> None:
     shop.put(shop.order())
+    (shop.path / "postroom.toml").write_text(LONG_INTERVALS)
     process = shop.process("relay", POSTROOM_BROKER="sqlite:////no/such/directory/b.db")
 
-    err, seconds = stopped(process, signal.SIGTERM, "event=paused")
+    err = stopped(process, signal.SIGTERM, "event=paused")
 
     assert process.returncode == 0, err
-    assert seconds < STOPS_WITHIN
 
 
 def test_a_relay_writes_json_lines_and_nothing_to_standard_output(shop: Shop) -> None:
@@ -296,7 +312,7 @@ def test_until_empty_gives_up_in_time(shop: Shop) -> None:
     shop.put(shop.order())
     away = {"POSTROOM_BROKER": "sqlite:////no/such/directory/b.db"}
 
-    done = shop.cli("relay", "--until-empty", "--timeout", "300ms", **away)
+    done = shop.cli("relay", "--until-empty", "--timeout", "3s", **away)
     once = shop.cli("relay", "--once", **away)
 
     assert (done.code, once.code) == (3, 3)

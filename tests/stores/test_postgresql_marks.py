@@ -151,7 +151,7 @@ async def test_an_insert_is_a_transaction_before_it_has_a_place(
         writing = asyncio.ensure_future(put(writer, store, message("paused")))
         await waiting(ground, gate)
         await store.settle(lanes, sent(*await ground.look(store, lanes)), keep=False)
-        await ground.raised(store, lanes, within=5 if wrong else 0.2)
+        await ground.raised(store, lanes, within=None if wrong else 0.2)
 
         await gate.execute("select pg_advisory_unlock_all()")
         await writing
@@ -180,7 +180,7 @@ async def test_the_position_is_read_before_a_transaction_is_taken(
         entries = await ground.look(store, lanes)
         await store.settle(lanes, sent(*entries), keep=False)
         store._marks.propose(await store._database.write(position))
-        assert await ground.ripened(store, lanes, within=20 if wrong else 0.2) is wrong
+        assert await ground.ripened(store, lanes, within=None if wrong else 0.2) is wrong
 
     assert await lost(ground, store, lanes) == (["between"] if wrong else [])
 

@@ -2,12 +2,13 @@
 
 import asyncio
 from collections.abc import Sequence
+from unittest.mock import patch
 
 import pytest
 
 from postroom.errors import StoreUnavailable
 from postroom.lane import Lane
-from postroom.stores.postgresql import PostgresqlStore, reader
+from postroom.stores.postgresql import PostgresqlStore, reader, reading
 from postroom.stores.postgresql.reader import Reader
 from tests.stores.postgresql import Ground, ids, lease, message, sent
 from tests.waiting import until
@@ -101,10 +102,13 @@ async def test_a_read_that_takes_too_long_is_an_outage_and_not_run_twice(ground:
     async with ground.connected() as other, other.transaction():
         await other.execute("lock table postroom_outbox")
 
-        async with asyncio.timeout(5):
-            with pytest.raises(StoreUnavailable, match="57014"):
-                await ground.look(store, lanes)
+        with (
+            patch.object(reading, "read", wraps=reading.read) as read,
+            pytest.raises(StoreUnavailable, match="57014"),
+        ):
+            await ground.look(store, lanes)
 
+    assert read.call_count == 1
     assert not own(store).ready
     assert await ground.look(store, lanes) == []
 

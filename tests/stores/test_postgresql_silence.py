@@ -12,8 +12,8 @@ from postroom.stores.postgresql.database import Patience
 from tests.stores.postgresql import Ground, lease, message, sent
 
 PATIENCE = timedelta(seconds=0.3)
-LIMIT = 12.0
-"""Seconds; what is waited for is a connection, its first statements and a rollback."""
+LIMIT = 45.0
+"""Seconds until the store counts as hung; below the 60 of its timeout for slow statements."""
 PACKETS = range(1, 201)
 """Enough to open, to take lanes, and to open the connections that listen and that read."""
 AT_A_TIME = 10

@@ -146,7 +146,7 @@ async def test_nobody_is_told_while_each_look_finds_something(
     ground: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In a busy time the relay asks by itself, so that no writer pays for telling it."""
-    monkeypatch.setattr(waiting, "BUSY", 20.0)
+    monkeypatch.setattr(waiting, "BUSY", 3600.0)
     store = await asleep(ground)
     assert store._listener is not None
     await ground.sql(PLAIN, "wakes")
@@ -157,8 +157,7 @@ async def test_nobody_is_told_while_each_look_finds_something(
         for found in (True, False):
             store._listener.looked(found=found)
         told += await notifications(ground, store, f"busy-{number}")
-        async with asyncio.timeout(5):
-            await store.wait(LONG)
+        await soon(store)
     assert told == 0
 
     await soon(store)

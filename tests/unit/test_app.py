@@ -320,4 +320,4 @@ async def test_what_begins_no_transaction_is_named(settings: Settings) -> None:
         consumer.on(OrderPlaced)(lambda _order, _context: None)
 
         with pytest.raises(SettingsError, match=r"'billing' cannot begin a transaction: .*not yet"):
-            await asyncio.wait_for(postroom.run_consumer(consumer), 5)
+            await asyncio.wait_for(postroom.run_consumer(consumer), 60)

@@ -241,13 +241,14 @@ async def test_other_requests_are_refused(request_line: str, status: int) -> Non
         assert (await ask(url, f"{request_line}\n\n"))[0] == status
 
 
-async def test_a_client_that_says_nothing_holds_nobody_up() -> None:
+async def test_a_client_that_says_nothing_holds_nobody_up(monkeypatch) -> None:
+    monkeypatch.setattr("postroom.observe.pages._PATIENCE", 3600)
     async with Health().served("127.0.0.1:0") as url:
         port = int(url.rpartition(":")[2])
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         assert (await ask(url, "GET /live HTTP/1.1\n\n"))[0] == 200
 
-    async with asyncio.timeout(2):
+    async with asyncio.timeout(60):
         assert await reader.read() == b""
     writer.close()
 

@@ -1,11 +1,12 @@
 """When a SQLite file is asked for commits: after a write, or often where writes are not told."""
 
+import select
 import sqlite3
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,6 +14,36 @@ from postroom import _notice
 from postroom._notice import Notice
 
 needs_inotify = pytest.mark.skipif(sys.platform != "linux", reason="inotify is Linux's own")
+
+
+class SimulatedTime:
+    """A clock that moves only by the time that the code asks to sleep or poll."""
+
+    now = 0.0
+
+    def monotonic(self):
+        return self.now
+
+    def sleep(self, seconds):
+        self.now += seconds
+
+    def poller(self):
+        real = select.poll()
+
+        def poll(milliseconds):
+            ready = real.poll(0)
+            if not ready:
+                self.sleep(milliseconds / 1000)
+            return ready
+
+        return SimpleNamespace(register=real.register, poll=poll)
+
+
+@pytest.fixture(autouse=True)
+def _simulated_time(monkeypatch):
+    clock = SimulatedTime()
+    monkeypatch.setattr(_notice, "time", clock)
+    monkeypatch.setattr(_notice, "select", SimpleNamespace(poll=clock.poller, POLLIN=select.POLLIN))
 
 
 @pytest.fixture
@@ -33,8 +64,8 @@ def database(tmp_path: Path) -> Iterator[sqlite3.Connection]:
 
 def _waits(notice: Notice, seconds: float) -> int:
     """Return how often it was time to ask."""
-    count, until = 0, time.monotonic() + seconds
-    while time.monotonic() < until:
+    count, until = 0, _notice.time.monotonic() + seconds
+    while _notice.time.monotonic() < until:
         notice.wait()
         count += 1
     return count
@@ -69,12 +100,13 @@ def test_a_wait_is_ended(
     by: str,
 ) -> None:
     _learn(notice, database, tmp_path / "shop.db")
-    monkeypatch.setattr(_notice, "_SELDOM", 30.0)
+    monkeypatch.setattr(_notice, "_SELDOM", 3600.0)
+    monkeypatch.setattr(_notice, "select", select)
     path = tmp_path / "shop.db"
-    threading.Timer(0.1, notice.ring if by == "a ring" else lambda: _insert(path)).start()
-    began = time.monotonic()
-    notice.wait()
-    assert time.monotonic() - began < 15
+    timer = threading.Timer(0.1, notice.ring if by == "a ring" else lambda: _insert(path))
+    timer.start()
+    notice.wait()  # hangs unless it is woken
+    timer.join()
 
 
 @needs_inotify

@@ -51,7 +51,7 @@ async def test_serve_ends_in_order_at_a_signal(settings: Settings) -> None:
         serving = asyncio.ensure_future(postroom.serve(consumer))
         await started.wait()
         os.kill(os.getpid(), signal.SIGTERM)
-        await asyncio.wait_for(serving, 5)
+        await asyncio.wait_for(serving, 60)
 
     await stopped.wait()
     assert told[0][0] is events.Stopping

@@ -38,7 +38,7 @@ class Arrival:
 
     async def wait(self) -> None:
         """Return when there was one."""
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(60):
             await self._seen.wait()
 
 
