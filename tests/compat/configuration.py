@@ -1,0 +1,76 @@
+"""List CLI flags, settings keys and URL options."""
+
+import inspect
+import re
+
+import typer
+
+from postroom.cli.main import app
+from postroom.drivers import open_broker, open_store
+from postroom.errors import SettingsError
+
+# Drivers are only constructed from these URLs. Nothing connects.
+URLS = [
+    *(f"{kind} {url}" for kind in ("store", "broker") for url in ("sqlite:///x.db", "memory:")),
+    *(f"store {scheme}://localhost" for scheme in ("postgresql", "postgres")),
+    *(f"broker {scheme}://localhost" for scheme in ("amqp", "amqps", "kafka", "nats", "tls")),
+    *(f"broker {scheme}://localhost" for scheme in ("redis", "rediss")),
+]
+
+
+def commands(command=None, name="postroom"):
+    """Return {command: {flag or argument: how it is used}}."""
+    command = command or typer.main.get_command(app)
+    found = {name: {}}
+    arguments = [one for one in command.params if one.param_type_name == "argument"]
+    for one in command.params:
+        usage = ["switch" if getattr(one, "is_flag", False) else "value"]
+        usage += ["repeatable"] * (one.multiple or one.nargs < 0)
+        usage += ["optional"] * (not one.required)
+        flags = [*one.opts, *one.secondary_opts]
+        for flag in [f"argument {arguments.index(one) + 1}"] if one in arguments else flags:
+            found[name][flag] = " ".join(usage)
+    for word, child in getattr(command, "commands", {}).items():
+        found |= commands(child, f"{name} {word}")
+    return found
+
+
+def settings_file(tree):
+    """Return a postroom.toml that sets every key of the settings reference."""
+    no_default = {"topic": '"orders"', "cloudevents": '"urn:shop"'}
+    headings = {"Addresses": "", "routes": "[[routes]]"}
+    lines = []
+    for section in (tree / "docs/reference/settings.md").read_text("utf-8").split("\n## "):
+        title = section.partition("\n")[0]
+        if rows := re.findall(r"^\| `([\w.]+)` \| (?:`(.+?)`)?", section, re.MULTILINE):
+            lines += ["", headings.get(title, f"[{title}]")]
+            lines += [
+                f"{key} = {value or no_default[key]}" for key, value in rows if key != "consumers"
+            ]
+    # A route with `consumers` has no broker, so it cannot share a table with the other keys.
+    lines += ["", "[[routes]]", 'name = "local"', 'types = ["local.*"]', 'consumers = ["billing"]']
+    return "\n".join([*lines, "", "[brokers]", 'audit = "memory:"', ""]).lstrip()
+
+
+def driver(subject):
+    kind, url = subject.split()
+    return {"store": open_store, "broker": open_broker}[kind](url)
+
+
+def has_option(subject, name):
+    try:
+        made = driver(f"{subject}?{name}=x")
+    except SettingsError as error:
+        return "unknown option" not in str(error)
+    # The PostgreSQL store passes unknown options on to its client.
+    return f"{name}=" not in getattr(made, "dsn", "")
+
+
+def url_options():
+    found = {}
+    for subject in URLS:
+        assert not has_option(subject, "nonsense"), "has_option() no longer detects unknown options"
+        parameters = inspect.signature(type(driver(subject))).parameters
+        candidates = {*parameters, "cacertfile", "certfile", "keyfile", "verify"}
+        found[subject] = " ".join(sorted(name for name in candidates if has_option(subject, name)))
+    return found

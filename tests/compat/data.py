@@ -1,0 +1,189 @@
+"""Fill a store and an embedded broker with rows in every state, and read them back.
+
+The tests of old recordings rely on these ids and states: add rows, but keep the existing ones.
+"""
+
+import hashlib
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from pathlib import Path
+from uuid import UUID
+
+import psycopg
+
+import postroom
+from postroom import Consumer, Context, Desk, Message, ParkGaps, Query, SyncOutbox
+from postroom.codecs import encode
+from postroom.connections import run
+from postroom.outcome import Dead, Retry, Sent, Settled
+from postroom.store import Kept
+from postroom.stores.memory import MemoryStore
+from postroom.testing.delivering import deliver
+from tests.compat.recordings import plain
+
+START = datetime(2025, 1, 1, 12, 0, 0, 123456, tzinfo=UTC)
+HOUR = timedelta(hours=1)
+TYPE, TOPIC = "shop.order-placed", "orders"
+SCHEMA = "compat_schema"
+# Each message's name and key, in the order of writing.
+ROWS = {
+    "sent": "Köln",
+    "ready-1": "注文-📦",
+    "ready-2": "注文-📦",
+    "ready-3": "注文-📦",
+    "keyless": None,
+    "waiting": "it's",
+    "held-by-waiting": "it's",
+    "parked": "ключ",
+    "held-by-parked": "ключ",
+    "dead": "Köln",
+    "discarded": None,
+}
+OUTCOMES = {
+    "sent": Sent(),
+    "waiting": Retry(HOUR, "später"),
+    "parked": Dead("zu groß", blocks=True),
+    "dead": Dead("ungültig", blocks=False),
+    "discarded": Dead("obsolete", blocks=False),
+}
+
+
+def message(name, **changes):
+    """Return a message with a fixed id, a binary payload and its name in a header."""
+    made = Message(
+        id="019421bc-aa7b-7000-8000-" + hashlib.sha256(name.encode()).hexdigest()[:12],
+        type=TYPE,
+        topic=TOPIC,
+        key=ROWS.get(name),
+        payload=b"\x00\xff\x80" + name.encode(),
+        content_type="application/x-order",
+        headers={"name": name, "note": 'grüß "dich"'},
+    )
+    return replace(made, **changes)
+
+
+def name_of(message):
+    return message.headers["name"]
+
+
+def versioned(version):
+    return message(f"version-{version}", key="Zürich", version=version)
+
+
+def consumer(name, store, begin, handled, **options):
+    """Return a consumer that appends what it handles to `handled`."""
+    made = Consumer(name, begin=begin, store=store, **options)
+    made.on(TYPE, topic=TOPIC)(lambda message, _context: handled.append(message))
+    return made
+
+
+@asynccontextmanager
+async def opened(driver):
+    await driver.open()
+    try:
+        yield driver
+    finally:
+        await driver.close()
+
+
+@contextmanager
+def postgresql_transaction(url):
+    with psycopg.connect(url) as connection, connection.transaction():
+        yield connection
+
+
+async def fill_store(store, begin, clock):
+    await store.migrate()
+    messages = [message(name) for name in ROWS]
+    times = {"deliver_at": clock.now() + HOUR, "expires_at": clock.now() + 1000 * HOUR}
+    with begin() as connection:
+        SyncOutbox(store).put(connection, *messages, message("scheduled", version=2**40, **times))
+        run(connection, store.keep([Kept("billing", one) for one in messages]))
+        run(connection, store.mark("billing", message("sent").id))
+        run(connection, store.start("billing", "crashing", 1, most=1))
+    clock.advance(1)
+    # The outbox relay never leaves, as if killed: it still owns its lanes in the recording.
+    for route, relay in [("default", "killed"), ("inbox:billing", "stopped")]:
+        lanes = await store.lease(relay, routes={route: True}, lease=HOUR / 60, renewal=HOUR / 600)
+        read = await store.read(lanes, limit=100, per_lane=100, max_bytes=10_000)
+        entries = {name_of(entry.message): entry for entry in read}
+        await store.settle(lanes, [Settled(entries[n], o) for n, o in OUTCOMES.items()], keep=True)
+        await store.hold(lanes, [entries["held-by-waiting"], entries["held-by-parked"]])
+    await store.leave("stopped")
+    await Desk(store, actor="Zoë").discard(Query(ids=[message("discarded").id]))
+    await deliver(consumer("billing", store, begin, []), message("handled", id="fremd-ü"))
+    ledger = consumer("ledger", store, begin, [], versions=ParkGaps(), clock=clock)
+    await deliver(ledger, versioned(1), versioned(3))
+
+
+async def read_store(store):
+    desk = Desk(store)
+    stats = plain(await desk.stats())
+    del stats["schema_version"]
+    return {
+        "entries": plain(await desk.find(Query())),
+        "audit": plain(await desk.audit()),
+        "inboxes": plain(await desk.inboxes(window=HOUR)),
+        "stats": stats,
+    }
+
+
+def broker_messages():
+    times = {"deliver_at": START, "expires_at": datetime(2200, 1, 1, tzinfo=UTC)}
+    names = ["sent", "dead", "waiting", "held-by-waiting", "ready-1", "ready-2", "keyless"]
+    return [message(name, version=2**40, **times) for name in names]
+
+
+@asynccontextmanager
+async def filled_broker(broker):
+    """Within the block, deliveries are done, dead, delayed, out, behind, ready and unclaimed."""
+    messages = [*broker_messages(), message("unclaimed", topic="unclaimed")]
+    async with broker.subscribe([TOPIC], group="billing", prefetch=1) as deliveries:
+        assert not any(await broker.publish(messages, timeout=HOUR))
+        await (await anext(deliveries)).ack()
+        await (await anext(deliveries)).reject("ungültig")
+        await (await anext(deliveries)).retry(HOUR, "später")
+        await anext(deliveries)
+        yield
+
+
+async def read_broker(broker):
+    return plain({"queues": await broker.queues(), "dead_letters": await broker.dead_letters()})
+
+
+@postroom.message(TYPE, key="city", version="version", revision=2)
+@dataclass
+class Order:
+    city: str
+    version: int
+    customer: UUID
+    total: Decimal
+    placed_at: datetime
+    signature: bytes
+
+
+ORDER = Order("Köln", 7, UUID(int=1), Decimal("9.90"), START, b"\x00\xff")
+
+
+def encoding():
+    """Return an encoded event, and an idempotency key, which outside services store."""
+    encoded = replace(encode(ORDER), id=message("order").id)
+    outbox = SyncOutbox(MemoryStore())
+    context = Context(
+        consumer="billing", message=encoded, attempt=1, connection=None, outbox=outbox
+    )
+    return {
+        "message": plain(encoded) | {"payload": encoded.payload.decode()},
+        "idempotency_key": context.idempotency_key("charge"),
+    }
+
+
+def migration_checksums():
+    return {
+        f"{path.parts[-3]}/{path.name}": hashlib.sha256(
+            path.read_text("utf-8").encode()
+        ).hexdigest()
+        for path in sorted(Path(postroom.__file__).parent.glob("**/migrations/*.sql"))
+    }

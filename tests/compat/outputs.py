@@ -1,0 +1,200 @@
+"""Produce every JSON output and list its keys as `path:type`."""
+
+import asyncio
+import dataclasses
+import io
+import json
+import logging
+import os
+import subprocess
+import sys
+from contextlib import chdir, closing, redirect_stdout
+from datetime import UTC, datetime
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import get_args, get_origin, get_type_hints
+from unittest.mock import patch
+from urllib.parse import urlsplit
+
+import typer
+
+from postroom import Entry, Postroom, Settings, State, SyncOutbox, events
+from postroom.brokers.sqlite import EmbeddedBroker
+from postroom.cli.main import app
+from postroom.connections import sqlite3_transactions
+from postroom.lane import Lane
+from postroom.observe.logs import LogObserver, handler
+from postroom.stores.sqlite import SqliteStore
+from postroom.testing.clock import ManualClock
+from tests.compat import data
+
+# Run in this order, on one database. `@name` is the id of that message.
+COMMANDS = """\
+schema
+status
+doctor
+audit
+show @scheduled
+show @json
+show @waiting --route inbox:billing
+dead list
+dead list --from billing
+dead show @dead
+dead show @dead --from billing
+dead show 2 --from billing
+held list
+held release --yes
+dead discard --dry-run
+dead replay --force --yes
+replay @sent --dry-run
+retry --yes
+discard @scheduled --yes
+prune --dry-run
+topology --config kafka.toml --group billing=orders"""
+
+
+def paths(value, path=""):
+    if isinstance(value, dict):
+        yield f"{path}:object"
+        for key, item in value.items():
+            yield from paths(item, f"{path}.{key.replace(' ', '_')}")
+    elif isinstance(value, list):
+        yield f"{path}:array"
+        for item in value:
+            yield from paths(item, f"{path}[]")
+    else:
+        yield path + {str: ":string", bool: ":boolean", type(None): ""}.get(type(value), ":number")
+
+
+def keys(document):
+    """Return the keys with their types. A null has no type."""
+    return " ".join(sorted(set(paths(document)) - {":object"}))
+
+
+def with_untyped(found):
+    """Add each key without its type, so that a key that was null may have any value now."""
+    return {
+        subject: " ".join(f"{key} {key.rpartition(':')[0]}" for key in listed.split())
+        for subject, listed in found.items()
+    }
+
+
+def environment():
+    return {name: value for name, value in os.environ.items() if not name.startswith("POSTROOM_")}
+
+
+async def fill():
+    clock = ManualClock(datetime.now(UTC) - data.HOUR / 2)
+    with closing(sqlite3_transactions("postroom.db")) as begin:
+        async with data.opened(SqliteStore("postroom.db", clock=clock)) as store:
+            await data.fill_store(store, begin, clock)
+        with begin() as connection:
+            readable = data.message("json", payload=b"{}", content_type="application/json")
+            SyncOutbox(store).put(connection, readable)
+    broker = EmbeddedBroker("postroom-broker.db", clock=clock)
+    async with data.opened(broker), data.filled_broker(broker):
+        pass
+
+
+def operator_commands(folder):
+    """Run in this process, because starting Python for each command would take too long."""
+    command = typer.main.get_command(app)
+
+    def run(line):
+        words = [data.message(word[1:]).id if word[0] == "@" else word for word in line.split()]
+        with redirect_stdout(io.StringIO()) as output:
+            command.main([*words, "--json"], standalone_mode=False)
+        assert output.getvalue(), f"postroom {line} --json failed"
+        return keys(json.loads(output.getvalue()))
+
+    variables = environment() | {"POSTROOM_BROKERS__AUDIT": "sqlite:///audit.db"}
+    with chdir(folder), patch.dict(os.environ, variables, clear=True):
+        # Without --apply, `topology` does not connect.
+        Path("kafka.toml").write_text('broker = "kafka://localhost"')
+        found = {"init": run("init")}
+        asyncio.run(fill())
+        return found | {line: run(line) for line in COMMANDS.splitlines()}
+
+
+SHOP = """
+from postroom import Consumer, Postroom
+from postroom.connections import sqlite3_transactions
+
+billing = Consumer("billing", begin=sqlite3_transactions("postroom.db"), store=Postroom().store)
+billing.on("order")(lambda message, context: None)
+"""
+
+
+def process_commands(folder):
+    """Run the commands that install signal handlers or start processes."""
+    (folder / "shop.py").write_text(SHOP)
+    found = {}
+    for line in (
+        "init --json",
+        "relay --until-empty --json",
+        "consume shop:billing --until-empty --json",
+        "lab --only crash-before-publish --seed 1 --json -",
+    ):
+        words = [sys.executable, "-m", "postroom", *line.split()]
+        done = subprocess.run(
+            words, cwd=folder, env=environment(), capture_output=True, text=True, check=False
+        )
+        assert done.stdout, f"postroom {line} failed: {done.stderr}"
+        found[line] = keys(json.loads(done.stdout))
+    return found
+
+
+def example(kind):
+    """Return a value for an event field of this type; None for an unknown type."""
+    if arguments := get_args(kind):
+        return (example(arguments[0]),) if get_origin(kind) is tuple else example(arguments[0])
+    message = data.message("sent")
+    entry = Entry(seq=1, route="default", lane=0, state=State.READY, message=message)
+    values = ["x", 1, 0.5, True, data.HOUR, message, entry, Lane("default", 0, 1)]
+    return ({type(one): one for one in values} | {BaseException: ValueError("x")}).get(kind)
+
+
+def logs(_folder):
+    """Log every event twice, so that the summary and rate limit lines appear too."""
+    stream = io.StringIO()
+    logger = logging.Logger("compat", logging.DEBUG)  # noqa: LOG001 - leaves global logging alone
+    logger.addHandler(handler(stream, style="json"))
+    observer = LogObserver(logger, burst=1, elapsed=lambda: 0.0)
+    for kind in vars(events).values():
+        if dataclasses.is_dataclass(kind) and events.Event in kind.__mro__[1:]:
+            hints = get_type_hints(kind)
+            event = kind(**{one.name: example(hints[one.name]) for one in dataclasses.fields(kind)})
+            observer(event)
+            observer(event)
+    observer.flush()
+    logger.info("not an event")
+    lines = {}
+    for line in map(json.loads, stream.getvalue().splitlines()):
+        lines.setdefault(line.get("event", "(other loggers)"), {}).update(line)
+    return {name: keys(line) for name, line in sorted(lines.items())}
+
+
+def health(_folder):
+    def get(url, route):
+        with closing(HTTPConnection(urlsplit(url).netloc)) as connection:
+            connection.request("GET", route)
+            response = connection.getresponse()
+            body = response.read()
+        document = json.loads(body) if "json" in response.getheader("Content-Type", "") else {}
+        return f"status={response.status} {keys(document)}"
+
+    async def probe():
+        health = Postroom(Settings(store="memory:", broker="memory:")).health
+        found = {}
+        async with health.served("127.0.0.1:0") as url:
+            for kind in (events.ConsumerStarted, events.Subscribed):
+                health(kind(**{name: example(hint) for name, hint in get_type_hints(kind).items()}))
+                for route in ("/ready", "/live"):
+                    answer = await asyncio.to_thread(get, url, route)
+                    found[f"GET {route} after {kind.__name__}"] = answer
+        return found
+
+    return asyncio.run(probe())
+
+
+SOURCES = {one.__name__: one for one in (operator_commands, process_commands, logs, health)}

@@ -1,0 +1,137 @@
+"""Record a release for the compatibility tests by running its code.
+
+    python tests/servers.py python -m tests.compat.record COMMIT NAME [PART ...]
+
+Writes tests/compat/releases/NAME. Needs git, pg_dump and all test servers.
+"""
+
+import argparse
+import asyncio
+import json
+import os
+import re
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory, mkdtemp
+
+import postroom
+from postroom.brokers.sqlite import EmbeddedBroker
+from postroom.connections import sqlite3_transactions
+from postroom.stores.postgresql import PostgresqlStore
+from postroom.stores.sqlite import SqliteStore
+from postroom.testing.clock import ManualClock
+from tests.compat import api, configuration, data, outputs, wire
+from tests.compat.recordings import RELEASES
+from tests.postgresql import database
+
+
+def output_of(*command, **options):
+    return subprocess.run(command, check=True, stdout=subprocess.PIPE, **options).stdout
+
+
+def server(kind):
+    return os.environ[f"POSTROOM_TEST_{kind.upper()}"].split()[0]
+
+
+def dump_sqlite(path):
+    with closing(sqlite3.connect(path)) as connection:
+        pragmas = [
+            f"PRAGMA {name} = {connection.execute(f'PRAGMA {name}').fetchone()[0]};"
+            for name in ("journal_mode", "application_id", "user_version")
+        ]
+        return "\n".join([*pragmas, *connection.iterdump(), ""])
+
+
+def dump_postgresql(url):
+    dump = output_of("pg_dump", "--inserts", "--no-owner", "-n", data.SCHEMA, url).decode()
+    # Comments, psql commands and session settings depend on the version of pg_dump.
+    return re.sub(r"(?m)^(--.*|\\.*|SET .*|)\n", "", dump)
+
+
+def interface(tree):
+    return {
+        "api.json": api.record(tree),
+        "cli.json": configuration.commands(),
+        "settings.toml": configuration.settings_file(tree),
+        "urls.json": configuration.url_options(),
+        "outputs.json": {n: run(Path(mkdtemp(dir=tree))) for n, run in outputs.SOURCES.items()},
+        "encoding.json": data.encoding(),
+        "migrations.json": data.migration_checksums(),
+    }
+
+
+async def sqlite(tree):
+    path, clock = tree / "store.db", ManualClock(data.START)
+    with closing(sqlite3_transactions(path)) as begin:
+        async with data.opened(SqliteStore(path, clock=clock)) as store:
+            await data.fill_store(store, begin, clock)
+            return {"sqlite.json": await data.read_store(store), "sqlite.sql": dump_sqlite(path)}
+
+
+async def postgresql(_tree):
+    clock = ManualClock(data.START)
+    with database(server("postgresql")) as url:
+        async with data.opened(PostgresqlStore(url, schema=data.SCHEMA, clock=clock)) as store:
+            await data.fill_store(store, partial(data.postgresql_transaction, url), clock)
+            rows = await data.read_store(store)
+        return {"postgresql.json": rows, "postgresql.sql": dump_postgresql(url)}
+
+
+async def embedded(tree):
+    path = tree / "broker.db"
+    broker = EmbeddedBroker(path, clock=ManualClock(data.START))
+    async with data.opened(broker), data.filled_broker(broker):
+        return {"embedded.json": await data.read_broker(broker), "embedded.sql": dump_sqlite(path)}
+
+
+async def brokers(_tree):
+    return {
+        "topology.json": {kind: wire.topology(kind) for kind in wire.SITES},
+        "wire.json": {kind: await wire.record(kind, server(kind)) for kind in wire.SITES},
+    }
+
+
+PARTS = {part.__name__: part for part in (interface, sqlite, postgresql, embedded, brokers)}
+
+
+def to_json(value, depth, indent=""):
+    """Indent only the first levels, so that a row takes one line."""
+    if not (depth and value and isinstance(value, dict | list)):
+        return json.dumps(value, ensure_ascii=False)
+    inner = indent + "  "
+    if isinstance(value, list):
+        return "[\n" + ",\n".join(inner + to_json(one, 0) for one in value) + f"\n{indent}]"
+    lines = [f"{inner}{to_json(k, 0)}: {to_json(v, depth - 1, inner)}" for k, v in value.items()]
+    return "{\n" + ",\n".join(lines) + f"\n{indent}}}"
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("commit")
+    parser.add_argument("name")
+    parser.add_argument("parts", nargs="*", default=PARTS, help=f"of {', '.join(PARTS)}")
+    parser.add_argument("--tree", type=Path, help=argparse.SUPPRESS)
+    args = parser.parse_args()
+    if args.tree is None:
+        with TemporaryDirectory() as tree:
+            output_of("tar", "-xC", tree, input=output_of("git", "archive", args.commit))
+            again = [sys.executable, "-m", __spec__.name, *sys.argv[1:], "--tree", tree]
+            sys.exit(subprocess.call(again, env=os.environ | {"PYTHONPATH": f"{tree}/src"}))
+    assert Path(postroom.__file__).is_relative_to(args.tree), "not running the released code"
+    files = {"COMMIT": output_of("git", "rev-parse", f"{args.commit}^{{commit}}").decode()}
+    for part in args.parts:
+        result = PARTS[part](args.tree)
+        files |= asyncio.run(result) if asyncio.iscoroutine(result) else result
+    folder = RELEASES / args.name
+    folder.mkdir(parents=True, exist_ok=True)
+    for name, content in files.items():
+        text = content if isinstance(content, str) else to_json(content, 4) + "\n"
+        (folder / name).write_text(text, "utf-8")
+
+
+if __name__ == "__main__":
+    main()

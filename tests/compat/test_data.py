@@ -1,0 +1,228 @@
+"""Data that a release stored opens whole, and its unfinished work can be finished."""
+
+import asyncio
+import sqlite3
+from contextlib import closing
+from datetime import timedelta
+from functools import partial
+from types import SimpleNamespace
+from uuid import uuid4
+
+import pytest
+
+from postroom import Desk, Message, ParkGaps, Query, Relay, State, SyncOutbox
+from postroom.brokers.memory import MemoryBroker
+from postroom.brokers.sqlite import EmbeddedBroker
+from postroom.codecs import decode
+from postroom.connections import run, sqlite3_transactions
+from postroom.consumer import Result
+from postroom.stores.postgresql import PostgresqlStore
+from postroom.stores.sqlite import SqliteStore
+from postroom.testing.clock import ManualClock
+from postroom.testing.delivering import deliver
+from tests.compat import data
+from tests.compat.data import HOUR, START, TOPIC, message, name_of, opened
+from tests.compat.recordings import assert_compatible, differences, each_release, load, plain
+from tests.servers import needed, postgresql_servers
+
+HANG = 60
+
+
+@each_release("migrations.json")
+def test_released_migrations_are_unchanged(release):
+    assert_compatible(differences(load(release / "migrations.json"), data.migration_checksums()))
+
+
+@each_release("encoding.json")
+def test_payload_encoding_and_idempotency_keys(release):
+    recorded = load(release / "encoding.json")
+    stored = recorded["message"] | {"payload": recorded["message"]["payload"].encode()}
+    assert decode(Message(**stored), data.Order) == data.ORDER
+    assert_compatible(differences(recorded, data.encoding()))
+
+
+def restore_sqlite(dump, folder):
+    with closing(sqlite3.connect(folder / "restored.db")) as connection:
+        connection.executescript(load(dump))
+    return folder / "restored.db"
+
+
+@each_release("sqlite.sql")
+async def test_sqlite_store(release, tmp_path):
+    path, clock = restore_sqlite(release / "sqlite.sql", tmp_path), ManualClock(START)
+    with closing(sqlite3_transactions(path)) as begin:
+        store = SqliteStore(path, clock=clock)
+        await check_store(
+            load(release / "sqlite.json"), store, MemoryBroker(clock=clock), begin, clock
+        )
+
+
+@each_release("postgresql.sql")
+@pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
+async def test_postgresql_store(release, server):
+    schema, clock = f"compat_{uuid4().hex}", ManualClock(START)
+    begin = partial(data.postgresql_transaction, server.url)
+    with begin() as connection:
+        connection.execute(load(release / "postgresql.sql").replace(data.SCHEMA, schema))
+    try:
+        store, broker = (
+            PostgresqlStore(server.url, schema=schema, clock=clock),
+            MemoryBroker(clock=clock),
+        )
+        await check_store(load(release / "postgresql.json"), store, broker, begin, clock)
+    finally:
+        with begin() as connection:
+            connection.execute(f"drop schema {schema} cascade")
+
+
+@each_release("api.json")
+async def test_drivers_that_have_only_the_released_members(release, tmp_path):
+    def restricted(driver, contract):
+        names = filter(str.isidentifier, load(release / "api.json")[contract])
+        return SimpleNamespace(**{name: getattr(driver, name) for name in names})
+
+    path, clock = restore_sqlite(release / "sqlite.sql", tmp_path), ManualClock(START)
+    store = restricted(SqliteStore(path, clock=clock), "postroom.store:Store")
+    broker = restricted(MemoryBroker(clock=clock), "postroom.broker:Broker")
+    with closing(sqlite3_transactions(path)) as begin:
+        await check_store(load(release / "sqlite.json"), store, broker, begin, clock)
+
+
+async def check_store(recorded, store, broker, begin, clock):
+    assert {entry["state"] for entry in recorded["entries"]} >= {
+        *("scheduled", "ready", "waiting", "held", "sent", "dead")
+    }
+    clock.advance(1)  # the time at which the release read these rows
+    async with opened(store), opened(broker):
+        await store.migrate()
+        assert not await store.migrate()
+        assert_compatible(differences(recorded, await data.read_store(store)))
+        await finish_outbox(recorded, store, broker, begin, clock)
+        await finish_inbox(recorded, store, begin)
+        await finish_versions(store, begin)
+        audit = plain(await Desk(store).audit())
+        assert [one["action"] for one in audit[:4]] == ["replay", "release"] * 2
+        assert_compatible(differences(recorded["audit"], audit[4:]))
+
+
+def unfinished(recorded, route):
+    """Return the messages in the order expected per key: replayed ones come last."""
+    entries = [
+        one for one in recorded["entries"] if one["route"] == route and one["state"] != "sent"
+    ]
+    return [one["message"] for one in sorted(entries, key=lambda one: one["state"] == "dead")]
+
+
+def assert_whole_and_in_order(expected, received):
+    def by_key(messages):
+        return sorted(plain(messages), key=lambda one: one["key"] or one["id"])
+
+    expected, received = by_key(expected), by_key(received)
+    assert [one["headers"]["name"] for one in received] == [
+        one["headers"]["name"] for one in expected
+    ]
+    assert_compatible(differences(expected, received))
+
+
+async def receive(broker, count, topic=TOPIC):
+    received = []
+    subscription = broker.subscribe([topic], group="billing", prefetch=1)
+    async with asyncio.timeout(HANG), subscription as deliveries:
+        for _ in range(count):
+            received.append(await anext(deliveries))
+            await received[-1].ack()
+    return received
+
+
+async def finish_outbox(recorded, store, broker, begin, clock):
+    desk, relay = Desk(store), Relay(store, broker, clock=clock)
+
+    async def relay_until(*unsent):
+        # Several rounds: the lease of the killed relay has to expire first.
+        for _ in range(20):
+            clock.advance(30)
+            await relay.step()
+            entries = await desk.find(Query(route="default"))
+            left = {name_of(one.message) for one in entries if one.state != State.SENT}
+            if left == set(unsent):
+                break
+        assert left == set(unsent)
+
+    await receive(broker, 0)  # creates the group
+    new = message("new", key=data.ROWS["ready-1"])
+    with begin() as connection:
+        SyncOutbox(store).put(connection, new)
+    entries = await desk.find(Query(route="default", key=new.key))
+    assert len({one.lane for one in entries}) == 1, "a key maps to another lane now"
+    await relay_until("dead", "parked", "held-by-parked", "waiting", "held-by-waiting", "scheduled")
+    clock.advance(HOUR)
+    await relay_until("dead", "parked", "held-by-parked")
+    assert await desk.release(Query(route="default")) == 1
+    await relay_until("dead", "parked")
+    assert await desk.replay(Query(route="default")) == 2
+    await relay_until()
+    await relay.leave()
+    expected = [*unfinished(recorded, "default"), new]
+    received = [one.message for one in await receive(broker, len(expected))]
+    assert_whole_and_in_order(expected, received)
+    assert {"postroom-seq", "postroom-epoch"} <= received[0].headers.keys()
+
+
+async def consume_until(consumer, *left):
+    """Work off the consumer's stored messages until only these are left."""
+    desk, query, stop = Desk(consumer.store), Query(route=f"inbox:{consumer.name}"), asyncio.Event()
+    running = asyncio.create_task(consumer.run(None, stop))
+    try:
+        async with asyncio.timeout(HANG):
+            while not running.done() and any(
+                one.state != State.SENT and name_of(one.message) not in left
+                for one in await desk.find(query)
+            ):
+                await asyncio.sleep(0.02)
+    finally:
+        stop.set()
+        await running
+
+
+async def finish_inbox(recorded, store, begin):
+    handled, desk, stored = [], Desk(store), Query(route="inbox:billing")
+    billing = partial(data.consumer, "billing", store, begin, handled)
+    duplicates = [message("handled", id="fremd-ü"), message("sent"), message("discarded")]
+    assert await deliver(billing(), *duplicates) == [Result.DUPLICATE] * 3
+    with begin() as connection:
+        started = run(connection, store.start("billing", "crashing", 1, most=1))
+    assert not started, "the count of handler starts was lost"
+    assert await desk.release(stored) == 1
+    await consume_until(billing(broker=None), "dead", "parked")
+    assert await desk.replay(stored) == 2
+    await consume_until(billing(broker=None))
+    assert_whole_and_in_order(unfinished(recorded, "inbox:billing"), handled)
+
+
+async def finish_versions(store, begin):
+    """Version 1 was handled, and version 3 waits for version 2."""
+    handled = []
+    ledger = partial(data.consumer, "ledger", store, begin, handled, versions=ParkGaps())
+    stale = message("stale", key=data.versioned(1).key, version=1)
+    assert await deliver(ledger(), stale, data.versioned(2)) == [Result.STALE, Result.DONE]
+    await consume_until(ledger(broker=None))
+    assert handled == [data.versioned(2), data.versioned(3)]
+
+
+@each_release("embedded.sql")
+async def test_embedded_broker(release, tmp_path):
+    path, clock = restore_sqlite(release / "embedded.sql", tmp_path), ManualClock(START)
+    # With a short lease, the broker soon notices that the recorded consumer is dead.
+    async with opened(EmbeddedBroker(path, clock=clock, lease=timedelta(seconds=1))) as broker:
+        assert_compatible(
+            differences(load(release / "embedded.json"), await data.read_broker(broker))
+        )
+        assert await broker.replay_dead("billing") == 1
+        clock.advance(HOUR)
+        expected = [one for one in data.broker_messages() if name_of(one) != "sent"]
+        received = await receive(broker, len(expected))
+        assert_whole_and_in_order(expected, [one.message for one in received])
+        assert {name_of(one.message): one.attempt for one in received}["waiting"] == 2
+        (unclaimed,) = await receive(broker, 1, "unclaimed")
+        assert unclaimed.message == message("unclaimed", topic="unclaimed")
+        assert not any(q.ready or q.out or q.delayed or q.dead for q in await broker.queues())

@@ -1,0 +1,108 @@
+"""Programs, drivers, scripts and settings written for a release keep working."""
+
+import tomllib
+from typing import Protocol
+
+import pytest
+
+from postroom import Settings
+from tests.compat import api, configuration, outputs
+from tests.compat.recordings import assert_compatible, each_release, load, missing
+
+
+@each_release("api.json")
+def test_python_api_and_driver_contracts(release):
+    assert_compatible(
+        problem
+        for name, entry in load(release / "api.json").items()
+        for problem in api.breaks(name, entry, api.find(name))
+    )
+
+
+@each_release("cli.json")
+def test_commands_and_flags(release):
+    current, problems = configuration.commands(), []
+    for command, flags in load(release / "cli.json").items():
+        if command not in current:
+            problems.append(f"{command} is gone")
+            continue
+        problems += [f"{command} {problem}" for problem in missing(flags, current[command])]
+        problems += [
+            f"{command} {flag} is new and required"
+            for flag, usage in current[command].items()
+            if flag not in flags and "optional" not in usage
+        ]
+    assert_compatible(problems)
+
+
+def variables(table, prefix="POSTROOM_"):
+    for key, value in table.items():
+        if isinstance(value, dict):
+            yield from variables(value, f"{prefix}{key.upper()}__")
+        elif key != "routes":
+            yield prefix + key.upper(), value if isinstance(value, str) else str(value).lower()
+
+
+@each_release("settings.toml")
+def test_settings_keys_and_environment_variables(release, tmp_path, monkeypatch):
+    """Loading raises an error that names any unknown key."""
+    monkeypatch.chdir(tmp_path)
+    from_file = Settings.load(release / "settings.toml", environ={})
+    environ = dict(variables(tomllib.loads(load(release / "settings.toml"))))
+    environ |= {"POSTROOM_STORE": "memory:", "POSTROOM_BROKER": "memory:"}
+    from_environ = Settings.load(environ=environ)
+    assert from_environ.store == from_environ.broker == "memory:"
+    for section in ("brokers", "relay", "retention", "limits", "log"):
+        assert getattr(from_environ, section) == getattr(from_file, section)
+
+
+@each_release("urls.json")
+def test_url_schemes_and_options(release):
+    assert_compatible(missing(load(release / "urls.json"), configuration.url_options()))
+
+
+@each_release("outputs.json")
+@pytest.mark.parametrize("source", outputs.SOURCES)
+def test_json_keys(release, source, tmp_path):
+    current = outputs.with_untyped(outputs.SOURCES[source](tmp_path))
+    assert_compatible(missing(load(release / "outputs.json").get(source, {}), current))
+
+
+@each_release("outputs.json")
+def test_every_json_command_was_recorded(release):
+    recorded = load(release / "outputs.json")
+    lines = [*recorded["operator_commands"], *recorded["process_commands"]]
+    for command, flags in load(release / "cli.json").items():
+        if "--json" in flags:
+            assert any(f"postroom {line} ".startswith(f"{command} ") for line in lines), command
+
+
+@pytest.mark.parametrize(
+    ("now", "problem"),
+    [
+        ("def(a, b=..., new=..., *, c=..., newer=...)", None),
+        ("def(a=..., b=..., c=...)", None),
+        ("def(a, b=...)", "parameter c is gone"),
+        ("def(a, b, *, c=...)", "parameter b is now required"),
+        ("def(a, b=..., *, c=..., new)", "parameter new is now required"),
+        ("def(a, new=..., b=..., *, c=...)", "positional parameters"),
+        ("def(a, *, b=..., c=...)", "positional parameters"),
+        ("async def(a, b=..., *, c=...)", "is now `async def"),
+    ],
+)
+def test_signature_check_allows_only_additions(now, problem):
+    found = list(api.changes("f", "def(a, b=..., *, c=...)", now))
+    assert [problem in one for one in found] == ([True] if problem else [])
+
+
+def test_contract_check_allows_no_additions():
+    class Store(Protocol):
+        __module__ = "postroom.store"
+
+        def read(self, new=None): ...
+        def extra(self): ...
+
+    assert list(api.breaks("Store", {"": "protocol", "read": "def()"}, Store)) == [
+        "Store.read: parameter new is new, and existing implementations lack it",
+        "Store.extra is new, and existing implementations lack it",
+    ]

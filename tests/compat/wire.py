@@ -1,0 +1,223 @@
+"""Read and write raw broker messages with clients that know nothing of Postroom.
+
+Each class spells out the released names of queues, topics and streams. A raw message is a dict of
+JSON values, with the payload in hex.
+"""
+
+import base64
+import json
+from contextlib import ExitStack, asynccontextmanager, closing
+from datetime import UTC, datetime, timedelta
+from uuid import uuid4
+
+import confluent_kafka
+import redis
+
+from postroom import Message
+from postroom.drivers import open_broker
+from tests import kafka, nats, rabbitmq
+from tests.compat import data
+from tests.compat.recordings import plain
+
+GROUP = "billing"
+HANG = 60
+PLACEHOLDER = "NAMESPACE"
+
+
+class Site:
+    """A namespace of its own on a server. Subclasses add `broker`, `read` and `write`."""
+
+    lists_dead_letters = True
+
+    def __init__(self, url, stack):
+        self.url, self.stack = url, stack
+        self.name = f"compat-{uuid4().hex[:12]}"
+        self.topic = f"{self.name}.orders"
+
+    async def remove(self):
+        """Delete what the test created."""
+
+    def portable(self, value):
+        """Replace this namespace with the placeholder."""
+        return json.loads(json.dumps(plain(value)).replace(self.name, PLACEHOLDER))
+
+    def local(self, value):
+        """Replace the placeholder with this namespace."""
+        return json.loads(json.dumps(value).replace(PLACEHOLDER, self.name))
+
+
+class _Rabbitmq(Site):
+    scheme = "amqp"
+
+    def broker(self):
+        self.vhost = self.stack.enter_context(rabbitmq.ground(self.url))
+        return open_broker(self.vhost.url, queue_type="classic")
+
+    async def read(self, count, *, dead):
+        queue = f"postroom.{GROUP}" + ".dead" * dead
+        request = {"count": count, "ackmode": "ack_requeue_true", "encoding": "base64"}
+        return [
+            {
+                "exchange": one["exchange"],
+                "routing_key": one["routing_key"],
+                "properties": one["properties"],
+                "payload": base64.b64decode(one["payload"]).hex(),
+            }
+            for one in self.vhost.api("POST", f"/queues/{{vhost}}/{queue}/get", request)
+        ]
+
+    async def write(self, raw):
+        payload = base64.b64encode(bytes.fromhex(raw["payload"])).decode()
+        path = f"/exchanges/{{vhost}}/{raw['exchange'] or 'amq.default'}/publish"
+        request = raw | {"payload": payload, "payload_encoding": "base64"}
+        assert self.vhost.api("POST", path, request)["routed"], f"no queue for {raw['routing_key']}"
+
+
+class _Kafka(Site):
+    scheme = "kafka"
+    lists_dead_letters = False
+
+    def broker(self):
+        kafka.wait(self.url)
+        self.config = {"bootstrap.servers": kafka.ground(self.url).servers}
+        return open_broker(self.url, group_prefix=f"{self.name}-", partitions=1)
+
+    async def read(self, count, *, dead):
+        topic = f"{self.name}-{GROUP}.dead" if dead else self.topic
+        config = self.config | {"group.id": self.name, "enable.auto.commit": False}
+        with closing(confluent_kafka.Consumer(config)) as client:
+            client.assign([confluent_kafka.TopicPartition(topic, 0, 0)])
+            return [
+                {
+                    "topic": topic,
+                    "key": one.key() and one.key().decode(),
+                    "headers": {name: value.decode() for name, value in one.headers()},
+                    "payload": one.value().hex(),
+                }
+                for one in client.consume(count, HANG)
+            ]
+
+    async def write(self, raw):
+        client = confluent_kafka.Producer(self.config)
+        payload = bytes.fromhex(raw["payload"])
+        client.produce(raw["topic"], payload, raw["key"], headers=raw["headers"])
+        client.list_topics(raw["topic"], HANG)
+        assert client.flush(HANG) == 0
+
+
+class _Nats(Site):
+    scheme = "nats"
+
+    def broker(self):
+        self.streams = nats.Ground(self.url, self.name, self.topic)
+        return open_broker(self.url, stream=self.name)
+
+    async def read(self, count, *, dead):
+        found = [await self.streams.stored(n + 1, self.name + "-dead" * dead) for n in range(count)]
+        return [
+            {
+                "subject": one.subject,
+                "headers": dict(
+                    line.split(": ", 1)
+                    for line in base64.b64decode(one.hdrs).decode().split("\r\n")[1:-2]
+                ),
+                "payload": (one.data or b"").hex(),
+            }
+            for one in found
+        ]
+
+    async def write(self, raw):
+        payload = bytes.fromhex(raw["payload"])
+        await self.streams.put(payload, subject=raw["subject"], headers=raw["headers"])
+
+    async def remove(self):
+        await self.streams.remove()
+
+
+class _Redis(Site):
+    scheme = "redis"
+
+    def broker(self):
+        self.client = self.stack.enter_context(redis.Redis.from_url(self.url))
+        return open_broker(self.url, prefix=self.name)
+
+    async def read(self, count, *, dead):
+        stream = f"{self.name}.dead:{GROUP}" if dead else f"{self.name}:{self.topic}"
+        return [
+            {
+                "stream": stream,
+                "payload": fields.pop(b"payload").hex(),
+                "fields": {name.decode(): value.decode() for name, value in fields.items()},
+            }
+            for _, fields in self.client.xrange(stream, count=count)
+        ]
+
+    async def write(self, raw):
+        self.client.xadd(raw["stream"], raw["fields"] | {"payload": bytes.fromhex(raw["payload"])})
+
+    async def remove(self):
+        for key in self.client.scan_iter(f"{self.name}*"):
+            self.client.delete(key)
+
+
+SITES = {"rabbitmq": _Rabbitmq, "kafka": _Kafka, "nats": _Nats, "redis": _Redis}
+
+
+@asynccontextmanager
+async def connected(kind, url):
+    with ExitStack() as stack:
+        site = SITES[kind](url, stack)
+        broker = site.broker()
+        try:
+            async with data.opened(broker):
+                await broker.apply_topology({GROUP: [site.topic]})
+                yield site, broker
+        finally:
+            await site.remove()
+
+
+def topology(kind):
+    """Return the default names, without connecting.
+
+    RabbitMQ refuses to redeclare a queue with other arguments, so there the details count too.
+    """
+    parts = open_broker(f"{SITES[kind].scheme}://localhost").topology({GROUP: [data.TOPIC]})
+    return [f"{one.kind} {one.name}" + f" ({one.detail})" * (kind == "rabbitmq") for one in parts]
+
+
+def messages(topic):
+    times = {"deliver_at": data.START, "expires_at": datetime(2200, 1, 1, tzinfo=UTC)}
+    escaped = {"CC": "a", "Nats-Rollup": "b", "postroom-version": "c", "größe": " 5%\n"}
+    event = {"ce-specversion": "1.0", "ce-id": "3", "ce-source": "urn:shop", "ce-type": data.TYPE}
+    return [
+        data.message("ready-1", topic=topic, version=2**40, **times),
+        data.message("escaped", topic=topic, id="ü 100%", key=" 5%\n", headers=escaped),
+        data.message("cloudevent", topic=topic, id="3", headers=event),
+        data.message("relayed", topic=topic, headers={"postroom-seq": "7", "postroom-epoch": "2"}),
+        Message(id="minimal", type=data.TYPE, topic=topic, payload=b""),
+    ]
+
+
+async def record(kind, url):
+    """Publish the messages and reject the first; return them as stored and as received."""
+    async with connected(kind, url) as (site, broker):
+        sent = messages(site.topic)
+        for one in sent:
+            assert not any(await broker.publish([one], timeout=timedelta(seconds=HANG)))
+        raw = await site.read(len(sent), dead=False)
+        received = await receive(site, broker, len(sent), reject=sent[0].id)
+        raw += await site.read(1, dead=True)
+        return site.portable({"raw": raw, "received": received})
+
+
+async def receive(site, broker, count, *, reject=None):
+    received = {}
+    async with broker.subscribe([site.topic], group=GROUP, prefetch=count) as deliveries:
+        for _ in range(count):
+            delivery = await anext(deliveries)
+            received[delivery.message.id] = delivery.message
+            await (delivery.reject("ungültig") if delivery.message.id == reject else delivery.ack())
+    letters = plain(await broker.dead_letters(GROUP)) if site.lists_dead_letters else []
+    for letter in letters:
+        del letter["position"]  # assigned by the server
+    return {"messages": received, "dead_letters": letters}
