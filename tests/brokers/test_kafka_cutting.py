@@ -8,6 +8,7 @@ from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 from uuid import uuid4
 
 import pytest
@@ -15,6 +16,7 @@ import pytest
 from postroom.broker import Delivery
 from postroom.brokers.kafka import KafkaBroker
 from postroom.errors import BrokerUnavailable, DeliveryLost, OutcomeUnknown
+from postroom.testing.conformance._deadline import answered_within
 from tests.brokers.log import (
     SESSION,
     committed,
@@ -83,15 +85,29 @@ async def test_a_consumer_whose_wire_goes_dead_is_told_in_time(
 ) -> None:
     """Nothing comes, and no reset either; that is what an idle topic looks like, too."""
     broker = KafkaBroker(own_kafka.proxied, session_timeout=SESSION, connect_timeout=SHORT)
+    probe_errors = []
+    ping = broker.ping
+
+    async def probe():
+        try:
+            await answered_within(2 * SHORT, ping())
+        except BrokerUnavailable as error:
+            probe_errors.append(error.reason)
+            raise
+
+    broker.ping = probe
     await broker.open()
     try:
         async with broker.subscribe([topic], group="silent", prefetch=1) as box:
+            [subscription] = broker._subscriptions
+            subscription.listener._wire.noted = lambda _error: None  # only silence starts a probe
             wire()
-            # The reason shows that the probe noticed, not a later timeout of librdkafka.
-            with pytest.raises(BrokerUnavailable, match="did not answer in time"):
+            with pytest.raises(BrokerUnavailable) as raised:
                 await _next(box)
     finally:
         await broker.close()
+
+    assert raised.value.reason in probe_errors, "the probe noticed, not librdkafka"
 
 
 async def test_who_is_cut_off_commits_nothing_over_the_new_owner(
@@ -142,6 +158,10 @@ async def test_who_was_cut_off_while_its_topic_was_made_again_begins_anew(
         for _ in range(3):
             await (await _next(box)).ack()
         await until(lambda: committed(own_kafka.servers, "anew", topic) == 3)
+        # A liveness probe during the cut would end the subscription for another reason.
+        [subscription] = broker._subscriptions
+        subscription._probe = AsyncMock()
+        await until(lambda: subscription._probing is None or subscription._probing.done())
         wire()
         values = [b"%d" % number for number in range(6)]
         await make_again(own_kafka.servers, topic, *values)
