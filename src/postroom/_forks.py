@@ -12,7 +12,7 @@ import sqlite3
 import threading
 import warnings
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from os import PathLike
 from pathlib import Path
 from weakref import WeakSet
@@ -51,6 +51,11 @@ def check(path: str | PathLike[str]) -> None:
     """Raise InheritedTransaction where to open the file would not be safe in this process."""
     if _gate.lost and place_of(path) in _gate.lost:
         raise InheritedTransaction(path)
+
+
+def paused() -> AbstractContextManager[None]:
+    """Wait for the SQLite transactions of other threads, and let none start inside the block."""
+    return _gate.paused()
 
 
 class Forkable:
@@ -114,6 +119,18 @@ class _Gate:
             with suppress(ValueError):  # begun before the fork, by the parent
                 self.uses.remove(use)
             self.changed.notify_all()
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Block other threads as a fork does, but keep their connections open."""
+        me = threading.get_ident()
+        self.changed.acquire()
+        self._forks += 1
+        try:
+            self.changed.wait_for(lambda: all(thread == me for _, thread in self.uses))
+            yield
+        finally:
+            self.open()
 
     def close(self) -> None:
         """Wait for what is running and close what is idle; nobody passes until `open`."""

@@ -13,12 +13,13 @@ from postroom.lab.brief import Brief
 from postroom.lab.database import Unusable
 from postroom.lab.faults import FaultyBroker
 from postroom.lab.journal import Journal
-from postroom.lab.kill import Trap
+from postroom.lab.kill import WRITE_LOCKED, Trap, TrappedSqliteStore
 from postroom.lab.naive import naive_consumer, naive_orders
 from postroom.lab.orders import OrderService
 from postroom.relay import Relay, RelayOptions
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import Route, Routes
+from postroom.store import Store
 
 
 def _orders(brief: Brief, journal: Journal, trap: Trap) -> None:
@@ -36,7 +37,7 @@ def _relay(brief: Brief, journal: Journal, trap: Trap) -> None:
 
 async def _run_relay(brief: Brief, journal: Journal, trap: Trap) -> None:
     stop = stop_on_sigterm()
-    store = plants.relay_store(brief)
+    store = _relay_store(brief, trap)
     broker = open_broker(brief)
     if not await opened(store, stop):
         return
@@ -54,6 +55,12 @@ async def _run_relay(brief: Brief, journal: Journal, trap: Trap) -> None:
     finally:
         await broker.close()
         await store.close()
+
+
+def _relay_store(brief: Brief, trap: Trap) -> Store:
+    if brief.point is not None and brief.point.event == WRITE_LOCKED:
+        return TrappedSqliteStore(brief.places.file("shop"), trap)
+    return plants.relay_store(brief)
 
 
 def _locker(brief: Brief, journal: Journal, trap: Trap) -> None:

@@ -1,10 +1,20 @@
 """How a process of the lab ends by its own hand, at an exact point."""
 
-import os
 import signal
+from collections.abc import Iterable
+from contextlib import nullcontext
 from dataclasses import dataclass
+from pathlib import Path
 
+from postroom import _forks
 from postroom.events import Event
+from postroom.lane import Lane
+from postroom.stores.sharing import Place
+from postroom.stores.sqlite import SqliteStore
+from postroom.stores.sqlite.work import Work
+
+WRITE_LOCKED = "write-locked"
+"""The point inside a relay's settle transaction, while it holds SQLite's write lock."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -12,7 +22,7 @@ class Point:
     """A point on a message's way, at which a process is hit by a signal."""
 
     event: str
-    """The event's class name, or a point that an order service names itself."""
+    """The event's class name, WRITE_LOCKED, or a point that an order service names itself."""
     nth: int = 1
     signal: int = signal.SIGKILL
     message: str = ""
@@ -44,7 +54,22 @@ class Trap:
             return
         self._left -= 1
         if self._left == 0:
-            os.kill(os.getpid(), point.signal)
+            # Another thread frozen with SQLite's write lock would block every other process.
+            with _forks.paused() if point.signal == signal.SIGSTOP else nullcontext():
+                signal.raise_signal(point.signal)
+
+
+class TrappedSqliteStore(SqliteStore):
+    """Reports WRITE_LOCKED to a trap, since no event is emitted inside a transaction."""
+
+    def __init__(self, path: Path, trap: Trap) -> None:
+        super().__init__(path)
+        self._trap = trap
+
+    def _owned(self, work: Work, lanes: Iterable[Lane]) -> set[Place]:
+        owned = super()._owned(work, lanes)
+        self._trap.reach(WRITE_LOCKED)
+        return owned
 
 
 def _messages(event: Event) -> tuple[str, ...]:

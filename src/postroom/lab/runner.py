@@ -14,7 +14,7 @@ from postroom.lab.nursery import Nursery
 from postroom.lab.report import Report, Result
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios import SCENARIOS
-from postroom.lab.stage import Stage, Unmet
+from postroom.lab.stage import Stage
 from postroom.lab.storm import Storm
 from postroom.lab.will import Will
 
@@ -208,10 +208,8 @@ class _Run:
         """Play it; return how long it took to recover, and what the books say."""
         try:
             await stage.open()
-            try:
+            with stage.recording_timeouts():
                 await scenario.play(stage)
-            except Unmet as unmet:
-                stage.check(f"waited in vain: {unmet}", held=False)
             recovery = await _recover(scenario, stage)
             stage.look_for_accidents()
             await stage.rest()
@@ -249,9 +247,8 @@ async def _recover(scenario: Scenario, stage: Stage) -> float:
     if stage.healed_at is None:
         stage.healed()
     if scenario.name != NAIVE:
-        try:
+        with stage.recording_timeouts():
             await stage.settle_down()
-        except Unmet as unmet:
-            stage.check(f"waited in vain: {unmet}", held=False)
-    await stage.still(scenario.patience)
+    with stage.recording_timeouts():
+        await stage.still(scenario.patience)
     return stage.recovery

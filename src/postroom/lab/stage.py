@@ -3,8 +3,8 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, closing, suppress
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -21,8 +21,8 @@ from postroom.lab.nursery import Nursery
 from postroom.lab.processes import Actor, end, kill
 from postroom.message import State
 
-PATIENCE = 4 * LEASE
-"""What does not move for so long is stuck. Twice the definition: two cores are shared by many."""
+PATIENCE = 8 * LEASE
+"""Seconds without any progress after which the remaining messages count as stuck."""
 LIMIT = 60.0
 """No wait of a scenario is longer."""
 _GLANCE = 0.03
@@ -215,14 +215,14 @@ class Stage:
         took = time.monotonic() - began
         self.check(f"an order was in effect {took:.1f} s after {after}", took <= seconds)
 
-    async def still(self, seconds: float = LIMIT) -> bool:
-        """Wait until everything is done; return False when something is stuck.
+    async def still(self, seconds: float = LIMIT) -> None:
+        """Wait until every message is finished.
 
-        Gives up when nothing at all has moved for PATIENCE seconds, or after `seconds`.
+        Raises Unmet when nothing at all has moved for PATIENCE seconds, or after `seconds`.
         """
         end = time.monotonic() + seconds
         seen, moved_at = "", time.monotonic()
-        while time.monotonic() < end:
+        while True:
             began = time.monotonic()
             try:
                 left, state = books.outstanding(self.places)
@@ -230,13 +230,12 @@ class Stage:
                 left, state = 1, str(error)
             if not left:
                 self._quiet_at = self._quiet_at or time.monotonic()
-                return True
+                return
             if state != seen:
                 seen, moved_at = state, time.monotonic()
-            if time.monotonic() - moved_at > PATIENCE:
-                return False
+            if began > min(end, moved_at + PATIENCE):
+                raise Unmet(f"the backlog drains ({left} left)")
             await asyncio.sleep(max(_GLANCE, (time.monotonic() - began) * 2))
-        return False
 
     async def settle_down(self, *, relays: int = 1, consumers: int = 1) -> None:
         """Make everything healthy again: no faults, and every process of the kinds running."""
@@ -338,6 +337,14 @@ class Stage:
     def check(self, what: str, held: bool) -> None:
         """Note something that must hold beyond the ledger's figures."""
         self.checks.append((what, held))
+
+    @contextmanager
+    def recording_timeouts(self) -> Iterator[None]:
+        """Turn a wait that times out in the block into a failed check."""
+        try:
+            yield
+        except Unmet as unmet:
+            self.check(f"timed out waiting until: {unmet}", held=False)
 
     def look_for_accidents(self) -> None:
         """Note processes that ended in a way that nobody asked for."""

@@ -9,6 +9,7 @@ from postroom.lab import books, shop
 from postroom.lab.kill import Point
 from postroom.lab.plants import INBOX_MARK_FIRST, INBOX_NO_HOLD, INBOX_OUTSIDE
 from postroom.lab.scenario import Scenario
+from postroom.lab.scenarios.crew import LONG_LEASE, said_more
 from postroom.lab.stage import Stage
 from postroom.message import State
 from postroom.store import Query
@@ -59,8 +60,7 @@ async def twice_in_parallel(stage: Stage) -> None:
         await asyncio.sleep(_APART)
     await broker.close()
     stage.check("the copies were taken", results == [None] * 3 * len(ids))
-    # Patient, for what it sends again on a busy machine would be one copy more.
-    stage.start("relay", lease=30, publish_timeout=15)
+    stage.start("relay", **LONG_LEASE)
     consumers = stage.start_consumers(2)
     await stage.ready()
     stage.healed()
@@ -79,7 +79,8 @@ async def poison(stage: Stage) -> None:
     poisoned = {stage.place(number, note=shop.POISON) for number in range(3)}
     for number in range(30):
         stage.place(number % 10)
-    stage.start_consumers(attempts=5)
+    for consumer in stage.start_consumers(attempts=5):
+        await said_more(stage, consumer, "Subscribed", 0, 30)
     stage.start("relay")
     await stage.still()
     reasons = books.reasons(stage.places)

@@ -18,6 +18,7 @@ _EVERY = 0.4
 """Seconds between two things that happen to relays."""
 _TURNS = 7
 """So many things happen at least: two relays join, and two each end, die and freeze."""
+_MOST_TURNS = 30
 _LONGEST = 1800.0
 
 
@@ -47,7 +48,10 @@ async def _trouble(
 ) -> None:
     """Let relays join, freeze, die and leave in turn, as long as orders are written."""
     for turn in itertools.count():
-        if not any(service.running for service in services) and turn > _TURNS:
+        # A relay that froze with SQLite's write lock, or with no lanes, has lost none.
+        lost = any(relay.said("LanesLost") for relay in relays)
+        enough = turn > (_TURNS if lost else _MOST_TURNS)
+        if enough and not any(service.running for service in services):
             break
         if turn * 2 > _RELAYS and books.order_count(stage.places) > wanted / 2:
             stage.fault()

@@ -1,6 +1,7 @@
 """A shop with everybody in it, for what happens to the databases below them."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from postroom.lab import books
 from postroom.lab.processes import Actor
@@ -8,6 +9,8 @@ from postroom.lab.stage import Stage
 
 SOON = 10
 """Seconds within which everything goes on again."""
+LONG_LEASE: Mapping[str, Any] = {"lease": 60, "publish_timeout": 15}
+"""For a relay whose duplicates or attempts are counted: load must not cause a timeout."""
 _PER_SECOND = 8
 _WORDS = {"relay": "StoreLost", "consumer": "ConsumerPaused", "orders": "refused"}
 """What each part says when its database is away."""

@@ -6,6 +6,7 @@ from postroom.lab import books
 from postroom.lab.plants import NO_HOLD
 from postroom.lab.processes import Actor
 from postroom.lab.scenario import Scenario
+from postroom.lab.scenarios.crew import LONG_LEASE
 from postroom.lab.stage import Stage
 from postroom.message import State
 from postroom.store import Query
@@ -21,7 +22,7 @@ async def refused_for_now(stage: Stage) -> None:
     stage.place(0)
     stage.fault("refuses one message", refuse={refused: 3})
     stage.start_consumers()
-    relay = stage.start("relay")
+    relay = stage.start("relay", **LONG_LEASE)
     service = stage.start("orders", orders=60)
     await stage.ended(service)
     await stage.still()
@@ -34,7 +35,7 @@ async def refused_for_good(stage: Stage) -> None:
     large = stage.place(0, note=_LARGE)
     stage.place(0)
     stage.start_consumers()
-    relay = stage.start("relay")
+    relay = stage.start("relay", **LONG_LEASE)
     service = stage.start("orders", orders=40)
     await stage.ended(service)
     await stage.still()
@@ -83,7 +84,7 @@ async def ends_connection(stage: Stage) -> None:
         stage.place(number)
     stage.fault("ends the connection on one message", closes_on=(killer,), closes=4)
     stage.start_consumers()
-    relay = stage.start("relay")
+    relay = stage.start("relay", **LONG_LEASE)
     service = stage.start("orders", orders=40)
     await stage.ended(service)
     await stage.still()
@@ -98,7 +99,7 @@ async def _park(stage: Stage) -> tuple[str, Actor]:
     stage.place(0)
     stage.place(0)
     stage.start_consumers()
-    relay = stage.start("relay", on_dead="park")
+    relay = stage.start("relay", on_dead="park", **LONG_LEASE)
     service = stage.start("orders", orders=40)
     await stage.ended(service)
     await stage.still()

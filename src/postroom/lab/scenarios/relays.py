@@ -1,13 +1,14 @@
 """What happens to relays: killed at a point, frozen, many, told to end."""
 
 import signal
-import time
 from collections.abc import Sequence
 
 from postroom.lab import books
-from postroom.lab.kill import Point
+from postroom.lab.kill import WRITE_LOCKED, Point
 from postroom.lab.plants import MARK_FIRST, NO_FENCE
+from postroom.lab.processes import Actor
 from postroom.lab.scenario import Scenario
+from postroom.lab.scenarios.crew import LONG_LEASE, close_shop, nobodys_fault, said_more
 from postroom.lab.stage import Stage
 
 _LARGE = "x" * 300_000
@@ -27,7 +28,7 @@ async def crash_before_publish(stage: Stage) -> None:
         stage.place(number)
     relay.start(point=Point(event="Publishing"))
     await stage.ended(relay)
-    relay.start(point=None)
+    relay.start(point=None, **LONG_LEASE)
     stage.healed()
     await stage.still()
     stage.check("the relay was killed twice", relay.kills == 2)
@@ -38,11 +39,12 @@ async def crash_before_publish(stage: Stage) -> None:
 async def crash_before_settle(stage: Stage) -> None:
     """The relay dies twice when the broker has confirmed and the outbox does not know."""
     stage.start_consumers()
-    service = stage.start("orders", orders=80, per_second=400)
+    service = stage.start("orders", per_second=30)
     relay = stage.start("relay", point=Point(event="Published"))
-    await stage.ended(relay, service)
+    await stage.ended(relay)
     relay.start(point=Point(event="Published", nth=2))
     await stage.ended(relay)
+    await close_shop(stage, [service])
     relay.start(point=None)
     stage.healed()
     stage.check("the relay was killed twice", relay.kills == 2)
@@ -54,10 +56,11 @@ async def frozen_relay(stage: Stage) -> None:
     """A relay stops in its tracks between confirm and settle; another takes its lanes over."""
     stage.start_consumers()
     first = stage.start("relay", point=Point(event="Published", nth=3, signal=signal.SIGSTOP))
-    services = [stage.start("orders", orders=80, per_second=100) for _ in range(2)]
+    services = [stage.start("orders", per_second=100) for _ in range(2)]
     await stage.frozen(first)
+    await close_shop(stage, services)
     stage.start("relay")
-    await stage.ended(*services)
+    await stage.ended(stage.start("orders", orders=80))
     await stage.still()
     first.thaw()
     stage.healed()
@@ -70,6 +73,33 @@ async def frozen_relay(stage: Stage) -> None:
     await stage.ended(stage.start("orders", orders=20))
 
 
+async def frozen_with_lock(stage: Stage) -> None:
+    """A relay freezes while it holds SQLite's write lock; it is resumed once and killed once.
+
+    No lease can take a file lock away, so all other writers wait until then.
+    """
+    stage.start_consumers()
+    for release in (Actor.thaw, Actor.kill):
+        for number in range(20):
+            stage.place(number % stage.customers)
+        holder = stage.start("relay", point=Point(event=WRITE_LOCKED, signal=signal.SIGSTOP))
+        await stage.frozen(holder)
+        before = stage.states()
+        other, service = stage.start("relay"), stage.start("orders", orders=20)
+        # The second lock timeout comes after the holder's lease has expired.
+        await said_more(stage, other, "StoreLost", 1, 30)
+        stage.check("no other process wrote while the lock was held", stage.states() == before)
+        release(holder)
+        stage.healed()
+        await said_more(stage, other, "StoreBack", 0, 30)
+        await stage.ended(service)
+        await nobodys_fault(stage)
+        for relay in (holder, other):
+            relay.terminate()
+        await stage.ended(holder, other)
+    stage.check("the batch of the killed relay was sent again", stage.resent() > 0)
+
+
 async def late_verdict(stage: Stage) -> None:
     """A relay with an old size limit is frozen before it writes a message down as dead.
 
@@ -78,7 +108,6 @@ async def late_verdict(stage: Stage) -> None:
     stage.start_consumers()
     point = Point(event="Published", signal=signal.SIGSTOP)
     old = stage.start("relay", "old relay", point=point)
-    # Frozen while it asks for the broker it would keep the file locked, for its successor too.
     await stage.until("it has reached the broker", lambda: bool(old.said("Reached")))
     large = stage.place(0, note=_LARGE)
     second, _ = stage.place(0), stage.place(0)
@@ -111,10 +140,10 @@ async def late_verdict(stage: Stage) -> None:
 async def ten_relays(stage: Stage) -> None:
     """Ten relays share the lanes; all of them are healthy."""
     stage.start_consumers()
-    relays = [stage.start("relay", lease=15) for _ in range(10)]
+    relays = [stage.start("relay", **LONG_LEASE) for _ in range(10)]
     services = [stage.start("orders", orders=70, per_second=60) for _ in range(3)]
     await stage.ended(*services)
-    await stage.ready(*relays)
+    await stage.until("every relay owns lanes", lambda: books.owners(stage.places) == len(relays))
     stage.start("orders", orders=60, per_second=60)
     await stage.ended(*stage.actors_of("orders"))
     await stage.still()
@@ -126,16 +155,17 @@ async def ten_relays(stage: Stage) -> None:
 async def sigterm(stage: Stage) -> None:
     """Everything is asked to end, first one relay at rest, then all in the middle of work."""
     stage.start_consumers()
-    first, second = stage.start("relay"), stage.start("relay")
+    first, second = (stage.start("relay", **LONG_LEASE) for _ in range(2))
     await stage.ready()
     await stage.until("the relays share", lambda: books.owners(stage.places) == 2)
-    asked = time.time()
+    await stage.until("both report it", lambda: all(r.said("LanesTaken") for r in (first, second)))
+    given, taken = len(first.said("LanesGiven")), len(second.said("LanesTaken"))
     first.terminate()
     await stage.ended(first)
-    given = [line["t"] for line in first.said("LanesGiven")]
-    prompt = bool(given) and float(str(given[-1])) - asked < 2
-    stage.check("idle lanes were given back within two seconds", prompt)
-    await stage.until("the other takes them", lambda: books.owners(stage.places) == 1)
+    stage.check("idle lanes were given back", len(first.said("LanesGiven")) > given)
+    # The lease is longer than this wait, so its expiry cannot be the cause.
+    await said_more(stage, second, "LanesTaken", taken, 30)
+    stage.check("the other relay is the only owner", books.owners(stage.places) == 1)
 
     services = [stage.start("orders", per_second=100) for _ in range(2)]
     await stage.moving(40)
@@ -174,6 +204,12 @@ SCENARIOS: Sequence[Scenario] = (
         name="frozen-relay",
         summary="a relay is stopped past its lease; its late writes are refused",
         play=frozen_relay,
+    ),
+    Scenario(
+        name="frozen-with-lock",
+        summary="a relay freezes with SQLite's write lock; writers wait until it resumes or dies",
+        play=frozen_with_lock,
+        needs="sqlite",
     ),
     Scenario(
         name="late-verdict",

@@ -198,15 +198,20 @@ async def _work_through_pooler(stage: Stage) -> None:
     relay = stage.start("relay", point=Point(event="Published", nth=5))
     other = stage.start("relay")
     consumers = stage.start_consumers(2)
-    services = [stage.start("orders", orders=60, per_second=60) for _ in range(3)]
+    services = [stage.start("orders", per_second=30) for _ in range(3)]
     await stage.moving(20)
     consumers[0].kill()
-    await stage.ended(relay, consumers[0], *services)
+    await stage.ended(relay, consumers[0])
+    await close_shop(stage, services)
     consumers[0].start()
     relay.start(point=None)
     stage.healed()
     await stage.still()
     stage.check("the relay was killed", relay.kills == 1)
+    # Detection starts when the relay first idles, and may wait seconds for a test notification.
+    await stage.until(
+        "the relay detects the pooler", lambda: "transaction pooler" in other.complaints()
+    )
     told = other.complaints().count("transaction pooler")
     stage.check(f"a relay says once that it only polls ({told})", told == 1)
     await nobodys_fault(stage)
@@ -265,6 +270,7 @@ SCENARIOS: Sequence[Scenario] = (
         name="held-snapshot",
         summary="another session holds a REPEATABLE READ snapshot all the time",
         play=held_snapshot,
+        customers=40,
         needs="postgresql",
     ),
     Scenario(
@@ -279,6 +285,7 @@ SCENARIOS: Sequence[Scenario] = (
         name="pooled",
         summary="everybody works through pgbouncer in transaction mode",
         play=pooled,
+        customers=40,
         needs="server",
         lacks=_no_pgbouncer,
     ),
