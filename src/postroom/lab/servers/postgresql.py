@@ -237,10 +237,14 @@ def new_home(what: str) -> Path:
 
 
 def free_port() -> int:
-    """Return a port of loopback that nobody uses now."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
+    """Return an unused loopback port, for a server that sets SO_REUSEADDR.
+
+    The port is left in TIME_WAIT, so that the kernel gives it to nobody else while a server starts.
+    """
+    with socket.create_server(("127.0.0.1", 0)) as probe:
         port: int = probe.getsockname()[1]
+        with socket.create_connection(("127.0.0.1", port)):
+            probe.accept()[0].close()
         return port
 
 

@@ -257,12 +257,11 @@ class RabbitmqServer:
 
 
 def installed() -> Path | None:
-    """Return the server's own start script, past the wrapper that only root may run."""
-    found = Path("/usr/lib/rabbitmq/bin/rabbitmq-server")
-    if found.exists():
-        return found
-    program = shutil.which("rabbitmq-server")
-    return Path(program).resolve() if program else None
+    """Return the start script on the PATH, or Debian's; None if there is none."""
+    found = Path(shutil.which("rabbitmq-server") or "/usr/lib/rabbitmq/bin/rabbitmq-server")
+    # Packages link to a wrapper beside the script; Debian's wrapper runs only as root.
+    program = found.resolve().with_name("rabbitmq-server")
+    return program if program.exists() else None
 
 
 def any_server(
