@@ -16,11 +16,20 @@ DEV  := $(VENV)/.installed-dev
 # Many images set it. The tests start hundreds of processes, and each would compile the package anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-# What `make test` runs, in this order.
-STEPS := lint types imports unit crash
+# Most tests wait for a server, so there are more workers than cores.
+WORKERS ?= 4
+SERVERS  = $(BIN)/python tests/servers.py
+PYTEST   = $(SERVERS) $(BIN)/pytest
+PARALLEL = -n $(WORKERS) --dist worksteal
+
+# `make soak ONLY=word` runs the parts whose name starts with the word. Any other word, and the
+# name of a server, selects soak tests by name (pytest -k).
+PARTS := tests python3.12 python3.13 python3.14 lowest rabbitmq4
+NAMED := $(filter $(ONLY)%,$(PARTS))
+MATCH := $(if $(NAMED),$(filter rabbitmq,$(ONLY)),$(ONLY))
 
 .DEFAULT_GOAL := help
-.PHONY: help demo setup fmt lint types imports servers unit crash docs test check bench clean
+.PHONY: help demo setup fmt lint types imports servers unit crash docs test check soak bench clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z]+:.*## / {printf "  make %-9s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -38,41 +47,45 @@ lint: $(DEV) ## Check style and format
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-types: $(DEV) ## Check types: mypy on everything, pyright on the public API
+types: $(DEV) ## Check types: mypy on the source, pyright on the public API
 	$(BIN)/mypy
 	$(BIN)/pyright
 
 imports: $(DEV) ## Check who imports whom
 	$(BIN)/lint-imports --no-cache
 
-servers: ## Install the database servers that the tests start (Debian, as root)
+servers: ## Install the servers that the tests start (Debian, as root)
 	@.ci/servers
 
-unit: $(DEV) servers ## Run the tests that kill no processes, on two cores
-	$(BIN)/python tests/servers.py $(BIN)/pytest -n 2 --dist worksteal -rs -m "not crash"
+unit: $(DEV) servers ## Run the tests of `make test` that kill no processes
+	$(PYTEST) $(PARALLEL) -m "not soak and not crash"
 
-crash: $(DEV) servers ## Run the tests that start and kill real processes
-	$(BIN)/python tests/servers.py $(BIN)/pytest -rs -m crash
+crash: $(DEV) servers ## Run the tests of `make test` that kill processes at exact points
+	$(PYTEST) -n 3 --dist loadgroup -m "not soak and crash"
 
 docs: $(DEV) ## Check the pages: links, code blocks, completeness
 	$(BIN)/pytest tests/programs/test_house.py tests/programs/test_docs.py tests/programs/test_examples.py
 
-test: $(DEV) ## Run every check and every test, then sum up
-	@failed=; \
-	for step in $(STEPS); do \
-	  printf '\n==> make %s\n' "$$step"; \
-	  $(MAKE) --no-print-directory "$$step" || failed="$$failed $$step"; \
-	done; \
-	printf '\n'; \
-	for step in $(STEPS); do \
-	  case " $$failed " in \
-	    *" $$step "*) printf '  %-8s FAILED   (again: make %s)\n' "$$step" "$$step" ;; \
-	    *) printf '  %-8s ok\n' "$$step" ;; \
-	  esac; \
-	done; \
-	test -z "$$failed"
+test: ## Run the checks and the deterministic tests: what CI runs
+	@$(MAKE) --no-print-directory --jobs 2 setup servers
+	@$(SERVERS) .ci/steps lint types imports unit crash
 
-check: test ## The same as test: what CI runs
+check: test ## The same as test
+
+soak: $(DEV) servers ## Run the long and random tests, and other versions; ONLY=kafka selects a part
+	@.ci/steps $(addprefix soak-,$(if $(MATCH),tests) $(NAMED))
+
+soak-tests: $(DEV) servers
+	$(PYTEST) -n 3 --dist loadgroup -m soak -k "$(MATCH)"
+
+soak-python3.12 soak-python3.13: soak-%: servers
+	.ci/variant $* $(PARALLEL) -m "not soak and not crash and not slow and not server"
+
+soak-python3.14 soak-lowest: soak-%: servers
+	.ci/variant $* $(PARALLEL) -m "not soak and not crash and not slow"
+
+soak-rabbitmq4: $(DEV) servers
+	.ci/variant rabbitmq4 -n 3 --dist loadgroup -k "rabbitmq and not test_lab_"
 
 bench: $(DEV) ## Run the benchmarks; `make bench STORE=postgresql` those of that store
 	$(BIN)/python -m bench --store $(STORE)
@@ -87,7 +100,7 @@ $(DEMO): requirements/demo.txt pyproject.toml | $(BIN)/python
 	@touch $@
 
 $(DEV): requirements/dev.txt requirements/demo.txt pyproject.toml | $(BIN)/python
-	$(PIP) install --requirement requirements/dev.txt
+	$(PIP) install --no-compile --requirement requirements/dev.txt
 	$(PIP) install --no-deps --no-build-isolation --editable .
 	@touch $@
 

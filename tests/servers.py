@@ -4,7 +4,7 @@
 
 For each server an environment variable comes first, then the default port, then what is
 installed is started on a free port. Under plain pytest nothing is started: a test whose server is
-missing is skipped with a loud word, and fails where CI is true.
+missing is skipped and listed in the summary, or fails if CI is true.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import pytest
 
@@ -24,6 +24,7 @@ from postroom._redact import redacted
 from postroom.lab.servers import kafka, nats, rabbitmq, redis
 from postroom.lab.servers.postgresql import PostgresqlServer, installed
 
+MISSING = "is not installed or not running: see Servers in CONTRIBUTING.md"
 _VARIABLE = "POSTROOM_TEST_POSTGRESQL"
 _DEFAULT = "postgresql://postgres@127.0.0.1:5432/postgres"
 _RABBITMQ = "POSTROOM_TEST_RABBITMQ"
@@ -60,6 +61,8 @@ def rabbitmq_servers() -> list[Server]:
     Its management plugin is needed, for virtual hosts of the tests' own.
     """
     given = os.environ.get(_RABBITMQ)
+    if given == "start":  # a server on the default port may be of another version
+        return []
     if given:
         return [Server("rabbitmq", given)]
     return [Server("rabbitmq", _RABBITMQ_DEFAULT)] if _answers(_RABBITMQ_DEFAULT) else []
@@ -90,18 +93,33 @@ def redis_servers() -> list[Server]:
     return [Server(name, found[name]) for name in sorted(found)]
 
 
-def needed(
-    servers: list[Server], what: str, variable: str = _VARIABLE, *, cure: str = ""
-) -> list[object]:
-    """Return the servers as parameters of a fixture; a skip that says what to do if none."""
-    if servers:
-        return [pytest.param(server, id=server.name) for server in servers]
-    cure = cure or f"run `make test`, or set {variable} to an address"
-    why = f"no {what} server answers: {cure}"
+def needed(servers: list[Server], what: str, *, all_versions: bool = False) -> list[object]:
+    """Return the servers as test parameters, or one skipped parameter if there are none.
+
+    Only the first server is used in `make test`, unless `all_versions`; the rest in `make soak`.
+    """
+    marks = [pytest.mark.server]
+    if not servers:
+        if os.environ.get("CI") == "true":
+            raise pytest.UsageError(_reason(what))
+        skip = pytest.mark.skip(reason=_reason(what))
+        return [pytest.param(None, id=f"no-{what}", marks=[*marks, skip])]
+    later = marks if all_versions else [*marks, pytest.mark.soak]
+    return [
+        pytest.param(server, id=server.name, marks=later if number else marks)
+        for number, server in enumerate(servers)
+    ]
+
+
+def missing(what: str) -> NoReturn:
+    """Skip the running test for lack of a server or program; fail it if CI is true."""
     if os.environ.get("CI") == "true":
-        raise pytest.UsageError(why)
-    sys.stderr.write(f"\nSKIPPED, LOUDLY: {why}\n")
-    return [pytest.param(None, id=f"no-{what}", marks=pytest.mark.skip(reason=why))]
+        pytest.fail(_reason(what))
+    pytest.skip(_reason(what))
+
+
+def _reason(what: str) -> str:
+    return f"{what} {MISSING}"
 
 
 async def _version(url: str) -> str | None:

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 
-async def until(holds: Callable[[], Any | Awaitable[Any]], *, within: float = 20) -> Any:
+async def until(holds: Callable[[], Any | Awaitable[Any]], *, within: float = 60) -> Any:
     """Ask again and again until the answer is true, and return it.
 
     Raises TimeoutError where that takes longer than so many seconds. What blocks is asked in a

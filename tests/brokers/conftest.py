@@ -25,7 +25,6 @@ from tests.servers import (
     redis_servers,
 )
 
-_CURE = "these tests kill one of their own, which `make servers` fetches (with Java and Maven)"
 _OWN = [Server("kafka", "")] if installed() else []
 
 
@@ -37,7 +36,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture(
     scope="session",
-    params=needed(rabbitmq_servers(), "RabbitMQ", "POSTROOM_TEST_RABBITMQ"),
+    params=needed(rabbitmq_servers(), "RabbitMQ"),
 )
 def rabbit(request: pytest.FixtureRequest) -> Iterator[Ground]:
     """A virtual host of this run's own."""
@@ -46,7 +45,7 @@ def rabbit(request: pytest.FixtureRequest) -> Iterator[Ground]:
         yield made
 
 
-@pytest.fixture(scope="session", params=needed(kafka_servers(), "Kafka", "POSTROOM_TEST_KAFKA"))
+@pytest.fixture(scope="session", params=needed(kafka_servers(), "Kafka"))
 def kafka_url(request: pytest.FixtureRequest) -> str:
     """The address of a Kafka that answers."""
     server: Server = request.param
@@ -54,14 +53,14 @@ def kafka_url(request: pytest.FixtureRequest) -> str:
     return server.url
 
 
-@pytest.fixture(scope="session", params=needed(nats_servers(), "NATS", "POSTROOM_TEST_NATS"))
+@pytest.fixture(scope="session", params=needed(nats_servers(), "NATS"))
 def nats_url(request: pytest.FixtureRequest) -> str:
     """The address of a NATS server."""
     server: Server = request.param
     return server.url
 
 
-@pytest.fixture(scope="session", params=needed(redis_servers(), "Redis", "POSTROOM_TEST_REDIS"))
+@pytest.fixture(scope="session", params=needed(redis_servers(), "Redis"))
 def redis_url(request: pytest.FixtureRequest) -> str:
     """The address of a Redis or a Valkey."""
     server: Server = request.param
@@ -89,7 +88,7 @@ async def kafka_client(log: kafka.Ground) -> AsyncIterator[KafkaClient]:
         await broker.close()
 
 
-@pytest.fixture(scope="session", params=needed(_OWN, "Kafka", cure=_CURE))
+@pytest.fixture(scope="session", params=needed(_OWN, "Kafka"))
 def own_kafka(tmp_path_factory: pytest.TempPathFactory) -> Iterator[kafka.OwnKafka]:
     """A Kafka that these tests may kill."""
     with kafka.own(tmp_path_factory.mktemp("certificates")) as made:
@@ -106,7 +105,7 @@ async def jetstream(nats_url: str) -> AsyncIterator[nats.Ground]:
 
 @pytest.fixture(
     scope="session",
-    params=needed(redis_servers()[:1], "Redis", "POSTROOM_TEST_REDIS"),
+    params=needed(redis_servers()[:1], "Redis"),
 )
 def one_redis_url(request: pytest.FixtureRequest) -> str:
     """The address of a Redis, where one is as good as another."""
@@ -114,12 +113,10 @@ def one_redis_url(request: pytest.FixtureRequest) -> str:
     return server.url
 
 
-@pytest.fixture(params=sorted(redis.installed()) or ["redis"])
+@pytest.fixture(params=needed([Server(name, "") for name in sorted(redis.installed())], "Redis"))
 def serve(request: pytest.FixtureRequest) -> Iterator[Serve]:
     """Starts servers of this test's own, with these settings."""
-    program = redis.installed().get(request.param)
-    if program is None:
-        pytest.skip("no Redis server is installed: `make servers` does it on Debian")
+    program = redis.installed()[request.param.name]
     made: list[redis.RedisServer] = []
 
     def start(*, persistent: bool = False, **settings: str) -> redis.RedisServer:

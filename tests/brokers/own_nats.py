@@ -9,7 +9,7 @@ import pytest
 
 from postroom.brokers.nats import NatsBroker
 from postroom.lab.servers.nats import NatsServer, any_server, installed
-from tests.servers import Server, needed
+from tests.servers import Server, missing, needed
 
 OWN = needed([Server("own", "nats")] if installed() else [], "NATS")
 TOPIC = "shop.order-placed"
@@ -38,7 +38,7 @@ def server() -> Iterator[NatsServer]:
 def own() -> None:
     """Skip, loudly, where there is no server to start."""
     if installed() is None:
-        pytest.skip("no NATS server is installed")
+        missing("NATS")
 
 
 @pytest.fixture

@@ -78,9 +78,9 @@ async def consuming(postroom: Postroom, topic: str) -> AsyncIterator[None]:
 
 
 SERVERS = {
-    "rabbitmq": needed(rabbitmq_servers(), "RabbitMQ", "POSTROOM_TEST_RABBITMQ"),
-    "nats": needed(nats_servers(), "NATS", "POSTROOM_TEST_NATS"),
-    "redis": needed(redis_servers()[:1], "Redis", "POSTROOM_TEST_REDIS"),
+    "rabbitmq": needed(rabbitmq_servers(), "RabbitMQ"),
+    "nats": needed(nats_servers(), "NATS"),
+    "redis": needed(redis_servers()[:1], "Redis"),
 }
 
 

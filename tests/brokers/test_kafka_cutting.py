@@ -32,7 +32,12 @@ from tests.brokers.log import (
 from tests.brokers.timing import publish_in_time
 from tests.kafka import OwnKafka
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.xdist_group("own-kafka"),
+    pytest.mark.crash,
+    pytest.mark.timeout(300),
+]
 
 SHORT = timedelta(seconds=2)
 PATIENT = dict.fromkeys(("session_timeout", "connect_timeout"), timedelta(seconds=15))

@@ -37,8 +37,14 @@ from tests.brokers.log import (
 )
 from tests.brokers.timing import NEVER, publish_in_time
 from tests.kafka import OwnKafka
+from tests.servers import missing
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.xdist_group("own-kafka"),
+    pytest.mark.crash,
+    pytest.mark.timeout(300),
+]
 
 SHORT = timedelta(seconds=2)
 
@@ -335,7 +341,7 @@ async def test_without_the_right_to_write_only_that_topic_is_refused(
 
 async def test_tls_is_used_and_a_stranger_is_not_believed(own_kafka: OwnKafka, topic: str) -> None:
     if own_kafka.certificates is None:
-        pytest.skip("openssl makes the certificates, and is not installed")
+        missing("openssl")
     url = f"kafka://127.0.0.1:{own_kafka.server.tls_port}"
     friend = KafkaBroker(url, tls=True, cacertfile=str(own_kafka.certificates / "ca.pem"))
     stranger = KafkaBroker(url, tls=True)

@@ -14,6 +14,7 @@ from postroom.errors import BrokerUnavailable
 from postroom.lab.servers import redis
 from postroom.lab.servers.proxy import Proxy
 from tests.brokers.streams import message, outcome
+from tests.servers import missing
 
 Client = Callable[..., RedisBroker]
 
@@ -23,7 +24,7 @@ def secured(tmp_path: Path) -> Iterator[redis.RedisServer]:
     """A server with TLS on a second port; its certificate is its own authority."""
     program = redis.installed().get("redis")
     if program is None:  # Valkey from the wheel is built without TLS
-        pytest.skip("no Redis server is installed: `make servers` does it on Debian")
+        missing("Redis")
     command = (
         "openssl req -x509 -newkey rsa:2048 -nodes -days 2 -keyout server.key -out server.pem "
         "-subj /CN=tests -addext subjectAltName=IP:127.0.0.1"

@@ -58,7 +58,7 @@ async def test_sqlite_store(release, tmp_path):
 
 
 @each_release("postgresql.sql")
-@pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
+@pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL", all_versions=True))
 async def test_postgresql_store(release, server):
     schema, clock = f"compat_{uuid4().hex}", ManualClock(START)
     begin = partial(data.postgresql_transaction, server.url)

@@ -16,7 +16,7 @@ each_broker = pytest.mark.parametrize(
             ("NATS", nats_servers()),
             ("Redis", redis_servers()[:1]),
         ]
-        for one in needed(servers, name, f"POSTROOM_TEST_{name.upper()}")
+        for one in needed(servers, name)
     ],
 )
 VOLATILE = {"timestamp", "postroom-died-at", "postroom-position", "postroom-entry"}

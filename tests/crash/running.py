@@ -13,8 +13,10 @@ from typing import Any
 import pytest
 
 from postroom.lab.report import FIGURES
+from postroom.lab.runner import STORM, Plan
 
-LONGEST = 300
+LONGEST = 1500
+"""Seconds after which a lab run counts as hung."""
 
 
 @dataclass(frozen=True)
@@ -40,9 +42,29 @@ class Run:
         figures = [f"{scenario[figure]} {figure}" for figure in FIGURES if scenario[figure]]
         return figures + [each["what"] for each in scenario["checks"] if not each["held"]]
 
+    def failures(self) -> dict[str, list[str]]:
+        """Return what is wrong with each scenario that failed."""
+        names = [one["name"] for one in self.report["scenarios"]]
+        return {name: wrong for name in names if (wrong := self.wrong(name))}
+
+    def wrong_sums(self) -> list[str]:
+        """Return the scenarios without dead or parked orders whose effects do not add up."""
+        return [
+            one["name"]
+            for one in self.report["scenarios"]
+            if not (one["dead"] or one["parked"])
+            and set(one["effect_amounts"].values()) != {one["ordered_amount"]}
+        ]
+
 
 def command(*arguments: str) -> Sequence[str]:
     return [sys.executable, "-m", "postroom", "lab", *arguments]
+
+
+def scenarios_on(broker: str) -> list[str]:
+    """Return every scenario that can run here on PostgreSQL and that broker, and the storm."""
+    chosen = Plan(seed=0, store="postgresql", broker=broker).chosen()
+    return [*(one.name for one in chosen if not one.lacks()), STORM]
 
 
 def run_lab(folder: Path, *arguments: str) -> Run:

@@ -4,7 +4,9 @@ import subprocess
 from collections.abc import Sequence
 
 import pytest
+from typer.testing import CliRunner
 
+from postroom.cli.main import app
 from postroom.lab.scenarios import SCENARIOS
 from postroom.lab.servers.postgresql import free_port
 from tests.crash.running import command
@@ -45,9 +47,9 @@ def test_it_lists_what_it_can_do() -> None:
     ],
 )
 def test_wrong_use_ends_with_two(arguments: Sequence[str]) -> None:
-    done = lab(*arguments)
+    done = CliRunner().invoke(app, ["lab", *arguments])
 
-    assert done.returncode == 2
+    assert done.exit_code == 2
     assert done.stderr
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.crash.running import LONGEST, command, lives, processes, wait_until
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(LONGEST)]
+pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(LONGEST)]
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])

@@ -1,7 +1,7 @@
 """The same shop on Kafka, NATS and Redis: servers of the lab's own, and ones with a name."""
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 import pytest
@@ -14,44 +14,32 @@ from postroom.lab.runner import Plan
 from postroom.lab.servers import kafka, nats, redis
 from postroom.lab.servers.postgresql import installed as postgresql_installed
 from tests.brokers.streams import do
-from tests.crash.running import LONGEST, Run, run_lab
+from tests.crash.running import LONGEST, run_lab, scenarios_on
 from tests.nats import ground
 from tests.servers import Server, kafka_servers, nats_servers, needed, redis_servers
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(LONGEST)]
+pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(LONGEST)]
 
 INSTALLED = {"kafka": kafka.installed(), "nats": nats.installed(), "redis": redis.installed()}
-OWN = needed(
-    [Server(name, name) for name, found in INSTALLED.items() if found and postgresql_installed()],
-    "Kafka, NATS or Redis",
-)
-REFUSAL = {"kafka": "broker-unbound", "nats": "broker-unbound", "redis": "broker-blocked"}
-"""Each refuses in its own way for a while, and takes messages then."""
-NAMES = ("broker-killed", "broker-cut", "too-large", "handlers-fail", runner.STORM)
+OWN = [
+    server
+    for name, found in INSTALLED.items()
+    for server in needed([Server(name, name)] if found and postgresql_installed() else [], name)
+]
 
 
-def names(broker: str) -> Sequence[str]:
-    """Return what is tried on that broker; a frozen one where it starts in no time."""
-    frozen = () if broker == "kafka" else ("broker-frozen",)
-    return (*NAMES, REFUSAL[broker], *frozen)
+@pytest.mark.parametrize("server", OWN)
+def test_every_scenario_leaves_nothing_wrong(server: Server, tmp_path: Path) -> None:
+    names = scenarios_on(server.name)
 
-
-@pytest.fixture(scope="module", params=OWN)
-def run(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Run:
-    """Run it once on servers of the lab's own, with a short storm."""
-    broker = request.param.name
-    only = [argument for name in names(broker) for argument in ("--only", name)]
-    return run_lab(
-        tmp_path_factory.mktemp("lab"),
-        *("--broker", broker, "--store", "postgresql", "--seconds", "8", "--seed", "7", *only),
+    run = run_lab(
+        tmp_path,
+        *("--broker", server.name, "--store", "postgresql", "--seconds", "8", "--seed", "7"),
+        *(f"--only={name}" for name in names),
     )
 
-
-def test_every_scenario_leaves_nothing_wrong(run: Run) -> None:
-    broker = run.report["broker"]
-
-    assert {name: run.wrong(name) for name in names(broker)} == {name: [] for name in names(broker)}
-    assert all(run.scenario(name)["messages"] for name in names(broker))
+    assert run.failures() == {}
+    assert all(run.scenario(name)["messages"] for name in names)
     assert run.scenario(runner.STORM)["killed"]["broker"] >= 1
     assert run.code == 0
 
@@ -98,7 +86,7 @@ NAMED = needed([*kafka_servers(), *nats_servers(), *redis_servers()[:1]], "Kafka
 @pytest.mark.parametrize("server", NAMED)
 def test_a_server_that_is_named_is_left_as_it_was(server: Server, tmp_path: Path) -> None:
     """Other tests may be at work there: only what the lab calls its own is looked for."""
-    things = THINGS[server.name.partition("-")[0]]
+    things = THINGS[server.url.partition(":")[0]]
 
     run = run_lab(tmp_path, "--broker", server.url, "--only", "broker-bare")
 

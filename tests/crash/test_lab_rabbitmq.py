@@ -15,27 +15,34 @@ from postroom.lab import runner
 from postroom.lab.broker import ALARM, FILE, LIMIT, SERVER, WHY_NOT
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
-from postroom.lab.scenarios import outages
 from postroom.lab.servers.postgresql import installed as postgresql_installed
 from postroom.lab.servers.rabbitmq import PID_FILES, ask, installed, make_vhost, remove_vhost
-from tests.crash.running import LONGEST, Run, command, lives, processes, run_lab, wait_until
+from tests.crash.running import (
+    LONGEST,
+    Run,
+    command,
+    lives,
+    processes,
+    run_lab,
+    scenarios_on,
+    wait_until,
+)
 from tests.rabbitmq import until_up
 from tests.servers import Server, needed, rabbitmq_servers
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(LONGEST)]
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.xdist_group("lab-rabbitmq"),
+    pytest.mark.crash,
+    pytest.mark.timeout(LONGEST),
+]
 
 OWN = needed(
     [Server("own", "rabbitmq")] if installed() and postgresql_installed() else [],
     "RabbitMQ and PostgreSQL",
 )
 NAMED = needed(rabbitmq_servers(), "RabbitMQ")
-NAMES = [
-    # A frozen one is tried where that takes less time.
-    *(one.name for one in outages.SCENARIOS if one.name != "broker-frozen"),
-    *("peak-day", "crash-before-settle", "consumer-after-commit", "twice-in-parallel", "poison"),
-    *("handlers-fail", "left-to-broker"),
-    runner.STORM,
-]
+NAMES = scenarios_on("rabbitmq")
 
 
 @pytest.fixture(scope="module", params=OWN)

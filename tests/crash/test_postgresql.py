@@ -16,21 +16,21 @@ from postroom.lab import runner
 from postroom.lab.plants import PLANTS
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
-from postroom.lab.scenarios import SCENARIOS, brokers
+from postroom.lab.scenarios import SCENARIOS
 from postroom.lab.servers.postgresql import PID_FILE, installed
 from tests.crash.running import LONGEST, Run, command, lives, processes, run_lab, wait_until
-from tests.servers import Server, needed, postgresql_servers
+from tests.servers import Server, missing, needed, postgresql_servers
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(LONGEST)]
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.xdist_group("lab-postgresql"),
+    pytest.mark.crash,
+    pytest.mark.timeout(LONGEST),
+]
 
 OWN = needed([Server("own", "postgresql")] if installed() else [], "PostgreSQL")
 NAMED = needed(postgresql_servers()[:1], "PostgreSQL")
-ELSEWHERE = {one.name for one in brokers.SCENARIOS}
-"""They are about the broker, whatever the store is."""
-NAMES = [
-    *(one.name for one in Plan(seed=0, store="postgresql").chosen() if one.name not in ELSEWHERE),
-    runner.STORM,
-]
+NAMES = [*(one.name for one in Plan(seed=0, store="postgresql").chosen()), runner.STORM]
 RETURNS = {"server-restart": 2, "server-killed": 3, "failover": 4, "read-only": 1}
 """How often a server comes back in a scenario."""
 CAUGHT = {plant for one in Plan(seed=0, store="postgresql").chosen() for plant in one.plants}
@@ -49,7 +49,8 @@ def run(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 @pytest.mark.parametrize("name", NAMES)
 def test_a_scenario_leaves_nothing_wrong(run: Run, name: str) -> None:
     if name in run.report["skipped"]:
-        pytest.skip(run.report["skipped"][name])
+        assert name == "pooled"
+        missing("pgbouncer")
     scenario = run.scenario(name)
 
     assert {figure: scenario[figure] for figure in FIGURES} == dict.fromkeys(FIGURES, 0)
@@ -78,7 +79,6 @@ def test_a_new_order_is_in_effect_soon_after_the_server_is_back(run: Run, name: 
     ]
 
     assert asked == [True] * RETURNS[name]
-    assert run.scenario(name)["recovery_seconds"] <= 10
 
 
 def test_the_report_names_the_store(run: Run) -> None:

@@ -23,7 +23,12 @@ from tests.certificates import certificates as own_certificates
 from tests.servers import Server, needed
 from tests.waiting import until
 
-pytestmark = [pytest.mark.crash, pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.xdist_group("own-rabbitmq"),
+    pytest.mark.crash,
+    pytest.mark.timeout(300),
+]
 
 OWN = needed([Server("own", "rabbitmq")] if installed() else [], "RabbitMQ")
 SHORT = timedelta(seconds=1)

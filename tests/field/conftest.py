@@ -1,11 +1,8 @@
 """A small shop in a database of its own, and processes that are killed while they work on it."""
 
 import asyncio
-import os
 import signal
 import sqlite3
-import subprocess
-import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -18,7 +15,9 @@ import pytest
 
 from postroom.connections import sqlite3_transactions
 from postroom.stores.sqlite import SqliteStore
+from tests.field import stopping
 from tests.postgresql import Ground, ground
+from tests.processes import processes
 from tests.servers import needed, postgresql_servers
 
 
@@ -133,21 +132,18 @@ def killed_at(request: pytest.FixtureRequest) -> Kill:
     ) -> None:
         on_postgresql = "postgresql_shop" in request.fixturenames
         shop: Shop = request.getfixturevalue("postgresql_shop" if on_postgresql else "small_shop")
-        arguments = [shop.address, kind, work, stop_at or point]
-        process = subprocess.Popen(
-            [sys.executable, "-m", "tests.field.stopping", *arguments],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-            cwd=Path(__file__).parents[2],
-        )
-        with process:
-            assert process.stdout is not None
-            for line in process.stdout:
-                times -= line.strip() == point
-                if times == 0:
-                    break
-            os.kill(process.pid, signal.SIGKILL)
-        assert process.returncode == -signal.SIGKILL
+        ours, theirs = processes.Pipe()
+        arguments = (theirs, shop.address, kind, work, stop_at or point)
+        process = processes.Process(target=stopping.main, args=arguments)
+        process.start()
+        theirs.close()
+        with ours:
+            try:
+                while times:
+                    times -= ours.recv() == point
+            finally:
+                process.kill()
+                process.join()
+        assert process.exitcode == -signal.SIGKILL
 
     return kill

@@ -1,18 +1,10 @@
-"""A process that stops at a named point of its transaction, so that it can be killed there.
-
-    python -m tests.field.stopping DATABASE KIND WORK POINT
-
-DATABASE is a file, or `ADDRESS#SCHEMA` in PostgreSQL; KIND is the connection, WORK is `place`
-(order and message) or `handle` (inbox row and effect). It writes the name of each point it
-reaches, and waits at POINT for a line that never comes. The point `nowhere` makes it work on
-without end.
-"""
+"""A process that stops at a named point of its transaction, so that it can be killed there."""
 
 import asyncio
 import sqlite3
-import sys
 from collections.abc import Callable
 from itertools import count
+from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, cast
 
@@ -200,14 +192,18 @@ def database(address: str) -> Any:
     return Ground(url, schema, cast("Any", None))  # nobody watches here
 
 
-def main(path: str, kind: str, work: str, stop_at: str) -> None:
-    """Do the work, once or without end."""
+def main(pipe: Connection, path: str, kind: str, work: str, stop_at: str) -> None:
+    """Do the work, send the name of each point through the pipe, and block at `stop_at`.
+
+    `path` is a file or `URL#SCHEMA`, `kind` the client, and `work` either `place` (order and
+    message) or `handle` (inbox row and effect). The point `nowhere` repeats the work forever.
+    """
     where = database(path)
 
     def reached(point: str) -> None:
-        print(point, flush=True)  # noqa: T201
+        pipe.send(point)
         if point == stop_at:
-            sys.stdin.readline()
+            pipe.recv()
 
     for number in count():
         done = WORK[work, kind](where, f"{kind}-{number}", reached)
@@ -215,7 +211,3 @@ def main(path: str, kind: str, work: str, stop_at: str) -> None:
             asyncio.run(done)
         if stop_at != "nowhere":
             return
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])

@@ -22,6 +22,8 @@ from tests.stores.explaining import Seen, buffers, seen
 from tests.stores.postgresql import lease, sent
 from tests.waiting import until
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["seen"]
 
 BATCH, ROUNDS = 500, 30

@@ -19,6 +19,8 @@ from tests.stores.explaining import Seen, buffers, nodes, seen
 from tests.stores.postgresql import Ground as Relays
 from tests.stores.postgresql import lease, sent
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["seen"]
 
 FILL = """

@@ -80,6 +80,7 @@ def test_killed_at_a_point(small_shop: Any, killed_at: Any, kind: str, point: st
 
 @pytest.mark.crash
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.soak
 def test_killed_in_full_flight(small_shop: Any, killed_at: Any, kind: str) -> None:
     """Somewhere between the twentieth commit and whatever the process got to after it."""
     killed_at(kind, "place", "committed", stop_at="nowhere", times=20)
@@ -158,6 +159,7 @@ def test_killed_at_a_point_on_postgresql(
 
 @pytest.mark.crash
 @pytest.mark.parametrize("kind", POSTGRESQL_KINDS)
+@pytest.mark.soak
 def test_killed_in_full_flight_on_postgresql(
     postgresql_shop: Any, killed_at: Any, kind: str
 ) -> None:

@@ -5,8 +5,12 @@ dead, all arrive in order per key, and recovery starts within 30 seconds; one tr
 among them still ends dead.
 """
 
+import pytest
+
 from postroom.message import State
 from tests.relay.conftest import Stage, clock, note, stage
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["clock", "stage"]
 

@@ -85,7 +85,7 @@ async def test_field_23_external_call_repeated(
 
 
 @pytest.mark.parametrize("postgresql_shop", SERVERS[-1:], indirect=True)
-@pytest.mark.parametrize("server", needed(rabbitmq_servers(), "RabbitMQ", "POSTROOM_TEST_RABBITMQ"))
+@pytest.mark.parametrize("server", needed(rabbitmq_servers(), "RabbitMQ"))
 async def test_field_23_on_postgresql_and_rabbitmq(
     postgresql_shop: Shop, server: Server, service: Any
 ) -> None:

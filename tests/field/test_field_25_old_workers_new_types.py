@@ -39,7 +39,7 @@ class OrderPlaced:
     order_id: str
 
 
-SERVERS = needed(rabbitmq_servers(), "RabbitMQ", "POSTROOM_TEST_RABBITMQ")
+SERVERS = needed(rabbitmq_servers(), "RabbitMQ")
 
 
 @pytest.fixture(params=[pytest.param(None, id="embedded"), *SERVERS])

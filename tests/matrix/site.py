@@ -1,6 +1,5 @@
 """Where one test of the matrix happens: a database, a broker, and processes that come and go."""
 
-import multiprocessing
 import os
 import time
 from collections import Counter
@@ -16,6 +15,7 @@ from postroom.message import Message
 from tests.matrix.brokers import GROUPS, Place, place
 from tests.matrix.databases import Database, database
 from tests.matrix.worker import TYPE, Brief, live
+from tests.processes import processes
 from tests.servers import (
     kafka_servers,
     nats_servers,
@@ -30,19 +30,15 @@ _GLANCE = 0.05
 _MOST = 8
 """Lives after which something is stuck."""
 
-# Forked from a process that has everything loaded, a consumer starts in no time.
-_processes = multiprocessing.get_context("forkserver")
-_processes.set_forkserver_preload(["__main__", "tests.matrix.worker"])
-
 
 class Life:
     """A consumer's process, from its start to its end."""
 
     def __init__(self, brief: Brief) -> None:
         """Start it."""
-        self._pipe, theirs = _processes.Pipe()
-        self._go = _processes.Event()
-        self._process = _processes.Process(target=live, args=(brief, theirs, self._go), daemon=True)
+        self._pipe, theirs = processes.Pipe()
+        self._go = processes.Event()
+        self._process = processes.Process(target=live, args=(brief, theirs, self._go), daemon=True)
         self._process.start()
         theirs.close()
         self.said: Counter[str] = Counter()
@@ -180,10 +176,10 @@ _STORED = "select {} from postroom_outbox where state {}"
 
 _SERVERS: dict[str, list[Any]] = {
     "postgresql": list(needed(postgresql_servers()[-1:], "PostgreSQL")),
-    "rabbitmq": list(needed(rabbitmq_servers(), "RabbitMQ", "POSTROOM_TEST_RABBITMQ")),
-    "kafka": list(needed(kafka_servers(), "Kafka", "POSTROOM_TEST_KAFKA")),
-    "nats": list(needed(nats_servers(), "NATS", "POSTROOM_TEST_NATS")),
-    "redis": list(needed(redis_servers()[:1], "Redis", "POSTROOM_TEST_REDIS")),
+    "rabbitmq": list(needed(rabbitmq_servers(), "RabbitMQ")),
+    "kafka": list(needed(kafka_servers(), "Kafka")),
+    "nats": list(needed(nats_servers(), "NATS")),
+    "redis": list(needed(redis_servers()[:1], "Redis")),
 }
 """One of each kind, as parameters; without one they are skipped."""
 

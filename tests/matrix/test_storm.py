@@ -35,7 +35,7 @@ ASLEEP = 2
 
 
 @pytest.mark.crash
-@pytest.mark.slow
+@pytest.mark.soak
 @pytest.mark.timeout(SECONDS * 2 + 170)
 @pytest.mark.parametrize("site", pairs("postgresql-rabbitmq", "postgresql-kafka"), indirect=True)
 def test_the_sum_is_exact_after_a_storm(site: Site) -> None:

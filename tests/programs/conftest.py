@@ -20,7 +20,7 @@ def postgresql(request: pytest.FixtureRequest) -> Iterator[str]:
         yield url
 
 
-@pytest.fixture(params=needed(rabbitmq_servers(), "RabbitMQ", "POSTROOM_TEST_RABBITMQ"))
+@pytest.fixture(params=needed(rabbitmq_servers(), "RabbitMQ"))
 def rabbitmq(request: pytest.FixtureRequest) -> Iterator[str]:
     """The address of an empty virtual host."""
     server: Server = request.param

@@ -90,9 +90,9 @@ def _redis(server: Server) -> Iterator[Secretive]:
 
 Making = Callable[[Server], AbstractContextManager[Secretive]]
 BROKERS: list[tuple[str, list[Any], Making]] = [
-    ("rabbitmq", needed(rabbitmq_servers(), "RabbitMQ", "POSTROOM_TEST_RABBITMQ"), _rabbitmq),
+    ("rabbitmq", needed(rabbitmq_servers(), "RabbitMQ"), _rabbitmq),
     ("nats", needed([Server("own", "nats")] if nats.installed() else [], "NATS"), _nats),
-    ("redis", needed(redis_servers(), "Redis", "POSTROOM_TEST_REDIS"), _redis),
+    ("redis", needed(redis_servers(), "Redis"), _redis),
 ]
 
 

@@ -32,6 +32,8 @@ from tests.properties.ground import Ground, MemoryGround, SqliteGround
 from tests.properties.process import CALLS, LEASE, RENEWAL, Fate
 from tests.properties.world import World
 
+pytestmark = pytest.mark.slow
+
 
 class OutboxMachine(RuleBasedStateMachine):
     """The rules; a subclass says on which ground."""

@@ -31,6 +31,8 @@ from tests.properties.test_machine import MemoryMachine, OutboxMachine, SqliteMa
 from tests.properties.test_machine_postgresql import machine_on, run
 from tests.servers import Server, needed, postgresql_servers
 
+pytestmark = pytest.mark.soak
+
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 

@@ -12,6 +12,8 @@ from tests.properties.ground import PostgresqlGround
 from tests.properties.test_machine import LONG, STEPS, OutboxMachine
 from tests.servers import Server, needed, postgresql_servers
 
+pytestmark = pytest.mark.soak
+
 TRIES = 3
 
 

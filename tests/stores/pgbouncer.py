@@ -9,9 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import pytest
-
 from postroom.lab.servers.postgresql import free_port, new_home, own, unprivileged
+from tests.servers import missing
 
 SESSIONS = 8
 """With the server, for one database."""
@@ -35,7 +34,7 @@ def program() -> str:
     """Return the pooler's program, or skip with a word."""
     found = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
     if found is None:
-        pytest.skip("pgbouncer is not installed: apt-get install pgbouncer")
+        missing("pgbouncer")
     return found
 
 

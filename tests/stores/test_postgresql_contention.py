@@ -134,7 +134,7 @@ async def test_contending_writers_are_published_in_commit_order(
     assert (book.violations > 0 or book.gone != book.committed) is (plant is not None)
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", [1, 2, 3])
 async def test_a_hundred_thousand_messages_of_contending_writers(ground: Ground, seed: int) -> None:

@@ -21,6 +21,7 @@ from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.errors import translate
 from postroom.stores.postgresql.work import Work
+from tests.servers import missing
 from tests.stores.postgresql import SECOND, Ground, ids, lease, message, sent, waiting
 
 
@@ -126,7 +127,7 @@ async def test_a_backend_ended_inside_a_transaction_changes_nothing(ground: Grou
 async def test_a_server_that_was_away_is_used_again(how: str) -> None:
     """Within the next call; nothing is lost and nothing was charged."""
     if not installed():
-        pytest.skip("no PostgreSQL that could be started")
+        missing("PostgreSQL")
     server = PostgresqlServer(installed()[-1])
     try:
         server.start()
@@ -152,7 +153,7 @@ async def test_a_server_that_was_away_is_used_again(how: str) -> None:
 def test_a_killed_server_leaves_no_process_behind() -> None:
     """Not one either that is nobody's child any more: it would keep the next from starting."""
     if not installed():
-        pytest.skip("no PostgreSQL that could be started")
+        missing("PostgreSQL")
     server = PostgresqlServer(installed()[-1])
     try:
         server.start()

@@ -225,6 +225,7 @@ async def test_the_rights_of_a_role_are_enough(staff: Staff, kind: str) -> None:
 
 
 @pytest.mark.parametrize(("staff", "kind"), [(kind, kind) for kind in WORK], indirect=["staff"])
+@pytest.mark.soak
 async def test_every_right_of_a_role_is_needed(staff: Staff, kind: str) -> None:
     spare = []
     for right in rights():

@@ -24,6 +24,8 @@ from tests.stores.explaining import Seen, buffers, nodes, seen
 from tests.stores.postgresql import SECOND, Ground, drop, lease, sent
 from tests.waiting import until
 
+pytestmark = [pytest.mark.soak, pytest.mark.xdist_group("plans")]
+
 __all__ = ["seen"]
 
 FILL = """

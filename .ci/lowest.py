@@ -1,0 +1,11 @@
+"""Print the lowest versions that pyproject.toml allows, as pip requirements."""
+
+import tomllib
+from itertools import chain
+from pathlib import Path
+
+project = tomllib.loads(Path("pyproject.toml").read_text())["project"]
+ranges = chain(project["dependencies"], *project["optional-dependencies"].values())
+for requirement in sorted(set(ranges)):
+    # The binary build of psycopg2 needs no compiler.
+    print(requirement.replace(">=", "==").replace("psycopg2", "psycopg2-binary"))
