@@ -171,7 +171,11 @@ class File:
                 isolation_level=None,
                 check_same_thread=False,  # a fork closes it on its own thread
             )
-            connection.execute("pragma synchronous = full")
+            try:
+                connection.execute("pragma synchronous = full")
+            except sqlite3.Error:
+                connection.close()
+                raise
             self._known = True
         except sqlite3.Error as error:
             raise translate(error, self._path, self._busy) from error

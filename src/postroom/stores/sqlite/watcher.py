@@ -67,7 +67,11 @@ class Watcher:
 
     def _connected(self) -> sqlite3.Connection:
         connection = self._connect()
-        connection.execute(VERSION).fetchone()  # opens the log, which is then there to listen to
+        try:
+            connection.execute(VERSION).fetchone()  # creates the WAL file that is watched
+        except sqlite3.Error as error:
+            connection.close()
+            raise self._explained(error) from error
         self._notice.follow(self._path)
         return connection
 
