@@ -13,7 +13,9 @@ def certificates() -> Iterator[Path]:
     """Give a folder with ca.pem, server.pem and client.pem and their keys, for all to read."""
     folder = Path(tempfile.mkdtemp(prefix="postroom-tls-", dir="/tmp"))
     try:
-        _openssl(folder, "req -x509 -keyout ca.key -out ca.pem -days 2 -subj /CN=tests")
+        # Python 3.13 and newer reject an authority without keyUsage.
+        usage = "-addext keyUsage=critical,keyCertSign"
+        _openssl(folder, f"req -x509 -keyout ca.key -out ca.pem -days 2 -subj /CN=tests {usage}")
         for name, alternative in (("server", "IP:127.0.0.1"), ("client", "DNS:client")):
             (folder / "ext").write_text(f"subjectAltName={alternative}\n")
             _openssl(folder, f"req -keyout {name}.key -out {name}.csr -subj /CN={name}")

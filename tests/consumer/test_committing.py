@@ -1,6 +1,7 @@
 """A handler that commits a part by itself and then fails: the rest is not lost without a word."""
 
 import sqlite3
+from contextlib import closing
 from dataclasses import replace
 from typing import Any
 
@@ -117,7 +118,7 @@ async def test_the_mark_of_a_copy_is_not_taken_back(simple: Billing) -> None:
 
     def overtaken(order: OrderPlaced, context: Any) -> None:
         context.connection.execute("rollback")
-        with sqlite3.connect(simple.path) as other:
+        with closing(sqlite3.connect(simple.path)) as other, other:
             other.execute("begin")
             assert inbox.first(other, ids[order.customer])
         raise ConnectionError("a service is away for a moment")

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sqlite3
+from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
 
@@ -154,7 +155,7 @@ async def test_without_deduplication_a_message_that_kills_the_process_is_found_o
     """By its own name, and not by an id that the next process would not know."""
     consumer = simple.consumer(ids=ids.every_delivery)
     await simple.publish(order(1, name="killer"))
-    with sqlite3.connect(simple.path) as connection:
+    with closing(sqlite3.connect(simple.path)) as connection, connection:
         for _ in range(3):
             run(connection, simple.store.start("billing", "killer", 1, most=3))
     async with simple.broker.subscribe(consumer.topics, group="billing", prefetch=1) as box:

@@ -3,6 +3,7 @@
 import json
 import re
 import sqlite3
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -67,7 +68,7 @@ def test_a_shop_moves_from_sqlite(postgresql: str, rabbitmq: str, tmp_path: Path
         old.put(connection, later)
     run(f"{relay} && {consume}", tmp_path)
     left = unsent(run(f"{status} --json", tmp_path))
-    with sqlite3.connect(tmp_path / "shop.db") as connection:
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as connection, connection:
         billed = connection.execute("select order_id from bills").fetchall()
     connection.close()
     assert (billed, left) == (

@@ -92,7 +92,7 @@ def test_the_payload_is_the_data_as_it_was_written(
         (b'{"specversion"', "truncated"),
         (b"[1]", "Expected `object`"),
         (b"\xff\xfe{}", "malformed"),
-        (b'{"data": ' + b"[" * 100_000, "recursion"),
+        pytest.param(b'{"data": ' + b"[" * 2_000_000, "while deserializing", id="nested"),
         (b"{}", "without specversion, id, source, type"),
         (envelope(source=None), "without source"),
         (envelope(id=""), "without id"),
