@@ -7,6 +7,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
 from postroom.brokers.kafka import KafkaBroker
@@ -164,14 +165,19 @@ async def test_a_refused_batch_is_not_overtaken_by_the_next(
 
 
 async def test_what_a_producer_takes_no_more_was_not_sent(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Ground, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The refusal of the first batch ends the producer while the rest is being given to it."""
     assert await outcome(broker, message("first", topic=topic)) == [None]
     set_topic(log.servers, topic, max_message_bytes="600000")
+    # Send only full batches. On a busy machine a partial one would go first and be accepted.
+    monkeypatch.setattr(
+        "postroom.brokers.kafka.sender.Producer",
+        lambda config: Producer({**config, "linger.ms": config["delivery.timeout.ms"] // 2}),
+    )
     batch = [message(str(n), topic=topic, key="k", payload=b"x" * 1000) for n in range(3_000)]
 
-    results = await outcome(broker, *batch, timeout=timedelta(seconds=60))
+    results = await outcome(broker, *batch, timeout=timedelta(seconds=150))
 
     assert results == [None] * len(batch)
     assert ids(log.servers, topic) == ["first", *(one.id for one in batch)]

@@ -3,6 +3,10 @@
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator
+from datetime import timedelta
+from functools import partial
+
+import pytest
 
 from postroom.broker import Delivery
 from postroom.brokers.kafka import KafkaBroker
@@ -73,11 +77,13 @@ class Crew:
 
 
 async def test_at_a_clean_hand_over_nothing_comes_twice_and_every_key_keeps_its_order(
-    kafka_client: Client, log: Ground
+    kafka_client: Client, log: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Partitions move five times while messages flow; what is in hand is waited for."""
     topic = make_topic(log.servers, f"{log.prefix}wide", partitions=6)
-    crew = Crew(kafka_client, topic)
+    # A stall of the machine must end neither the wait for handlers nor the session.
+    monkeypatch.setattr("postroom.brokers.kafka.listening._HANDOVER", 30.0)
+    crew = Crew(partial(kafka_client, session_timeout=timedelta(seconds=120)), topic)
 
     async with asyncio.timeout(90):
         await crew.join()

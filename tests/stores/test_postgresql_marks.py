@@ -254,7 +254,8 @@ async def test_a_desk_lowers_the_mark_while_the_owner_raises_it(
     await ground.put(message("parked"))
     (head,) = await ground.look(store, lanes)
     await store.settle(lanes, [Settled(head, Dead(error="no", blocks=True))], keep=False)
-    desk = await ground.store()
+    # Its transaction stays idle until older ones, also those of other tests, have ended.
+    desk = await ground.store(("begin-write", "{idle}", "0"))
     lowering, raised = asyncio.Event(), asyncio.Event()
     change = desk._database.write
 

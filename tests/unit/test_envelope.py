@@ -110,7 +110,7 @@ def test_what_is_no_event_has_no_id(payload: bytes, why: str) -> None:
     found = arrived(payload)
 
     assert (found.id, found.type, found.payload) == ("", "orders", payload)
-    assert why in (flaw(found) or "")
+    assert why.lower() in (flaw(found) or "").lower()  # msgspec versions differ in case
 
 
 def test_a_batch_is_not_taken_apart() -> None:

@@ -39,11 +39,13 @@ def discreet(error: BaseException) -> BaseException:
 def _values(error: BaseException) -> Iterator[str]:
     if sqlstate(error) is None:
         return
-    told: Any = getattr(error, "diag", error)
-    for name in ("message_detail", "detail", "context"):
-        value = getattr(told, name, None)
-        if value and isinstance(value, str):
-            yield value
+    # SQLAlchemy 2.0 copies the text of asyncpg's error, but the fields stay on the cause.
+    for source in (error, error.__cause__):
+        told: Any = getattr(source, "diag", source)
+        for name in ("message_detail", "detail", "context"):
+            value = getattr(told, name, None)
+            if value and isinstance(value, str):
+                yield value
 
 
 def _shown(error: BaseException, seen: set[int]) -> BaseException:

@@ -277,11 +277,14 @@ async def _read(connection: Wire) -> Reply:
 
 async def _is_over(connection: Wire) -> bool:
     """Whether the server has closed it, or said what nobody asked."""
-    look = getattr(connection, "can_read", None)  # before redis-py 8 nothing can tell
+    # The second name is that of redis-py before 8. It consumes what it finds, which is harmless:
+    # the connection is dropped then.
+    client: Any = connection
+    look = getattr(client, "can_read", None) or client.can_read_destructive
     for _ in range(2):  # let the loop see what has arrived, and hand it on
         await asyncio.sleep(0)
     try:
-        return not connection.is_connected or (look is not None and bool(await look()))
+        return not connection.is_connected or bool(await look())
     except (RedisError, OSError):
         return True
 
