@@ -23,9 +23,9 @@ from postroom.cli.exits import MEANINGS
 from postroom.cli.group import Commands
 from postroom.cli.lab import EPILOG as LAB_EXAMPLES
 from postroom.cli.lab import lab_command
-from postroom.cli.start import Common, examples
+from postroom.cli.start import EPILOG_BREAK, Common, examples
 
-_EPILOG = "\n".join(
+_EPILOG = EPILOG_BREAK.join(
     [
         examples(
             "postroom init && postroom relay",

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import getpass
 import logging
+import re
 import signal
 import sys
 from collections.abc import AsyncIterator, Container, Coroutine, Iterable, Iterator
@@ -51,9 +52,14 @@ class Common:
         return Settings.load(self.config)
 
 
+_TYPER_VERSION = tuple(int(part) for part in re.findall(r"\d+", typer.__version__))
+EPILOG_BREAK = "\n" if _TYPER_VERSION >= (0, 27, 1) else "\n\n"
+"""A line break in an epilog; older Typer turns a single newline into a space."""
+
+
 def examples(*lines: str) -> str:
     """Return the epilog of a command: one example per line."""
-    return "\n".join(["Examples:", *(f"  $ {line}" for line in lines)])
+    return EPILOG_BREAK.join(["Examples:", *(f"  $ {line}" for line in lines)])
 
 
 def common(context: typer.Context) -> Common:
