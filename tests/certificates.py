@@ -7,10 +7,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.servers import missing
+
 
 @contextmanager
 def certificates() -> Iterator[Path]:
     """Give a folder with ca.pem, server.pem and client.pem and their keys, for all to read."""
+    if shutil.which("openssl") is None:
+        missing("openssl")
     folder = Path(tempfile.mkdtemp(prefix="postroom-tls-", dir="/tmp"))
     try:
         # Python 3.13 and newer reject an authority without keyUsage.
