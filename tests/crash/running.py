@@ -72,7 +72,7 @@ def run_lab(folder: Path, *arguments: str) -> Run:
     folder.mkdir(exist_ok=True)
     figures, page = folder / "out.json", folder / "out.html"
     done = subprocess.run(
-        command(*arguments, "--json", str(figures), "--html", str(page)),
+        command(*arguments, "--debug", "--json", str(figures), "--html", str(page)),
         capture_output=True,
         check=False,
         text=True,

@@ -2,10 +2,11 @@
 
 import asyncio
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from datetime import timedelta
+from functools import partial
 
-from postroom.errors import BrokerUnavailable
+from postroom.errors import BrokerUnavailable, StoreUnavailable
 from postroom.lab import shop
 from postroom.lab.broker import Grave
 from postroom.lab.database import Database, Unusable
@@ -31,12 +32,7 @@ async def prepare(places: Places, customers: int) -> None:
     """Create all tables, and have the broker note every copy that it takes."""
     databases = [places.shop, *(places.effects(consumer) for consumer in places.consumers)]
     for database in databases:
-        store = database.store(patience=timedelta(seconds=10))
-        await store.open()
-        try:
-            await store.migrate()
-        finally:
-            await store.close()
+        await _retry(partial(_migrate, database))
     shop.open_shop(places.shop, customers)
     for consumer in places.consumers:
         shop.open_effects(places.effects(consumer))
@@ -45,11 +41,25 @@ async def prepare(places: Places, customers: int) -> None:
 
 async def furnish(places: Places) -> None:
     """Make in the broker what the shop needs; a server that has just started may take a while."""
+    await _retry(partial(places.broker.create, places.consumers))
+
+
+async def _migrate(database: Database) -> None:
+    store = database.store(patience=timedelta(seconds=10))
+    await store.open()
+    try:
+        await store.migrate()
+    finally:
+        await store.close()
+
+
+async def _retry(setup: Callable[[], Awaitable[None]]) -> None:
+    """Repeat a setup step that timed out: other scenarios' reads may block the event loop."""
     until = time.monotonic() + _PATIENCE
     while True:
         try:
-            return await places.broker.create(places.consumers)
-        except (BrokerUnavailable, Unusable, OSError):
+            return await setup()
+        except (BrokerUnavailable, StoreUnavailable, Unusable, OSError):
             if time.monotonic() > until:
                 raise
         await asyncio.sleep(_PAUSE)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from postroom._tasks import task_group
 from postroom.lab import books, brokers, ledger
 from postroom.lab.broker import EMBEDDED, WHY_NOT, Harbour
 from postroom.lab.brokers.harbour import harbour
@@ -160,7 +161,7 @@ class _Run:
             async with places:
                 results[scenario.name] = await self._play(scenario)
 
-        async with asyncio.TaskGroup() as group:
+        async with task_group() as group:
             for one in scenarios:
                 if not one.timed:
                     group.create_task(beside(one))

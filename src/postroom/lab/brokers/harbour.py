@@ -37,7 +37,8 @@ class OwnServers:
             place = self._kind.place(server.url)(f"lab-{root.name}", shared)
             yield Berth(address=place, server=server)
             with suppress(Unusable):  # the server itself goes at the end
-                self._kind.shop(place).remove()
+                # In a thread: it can take seconds, and other scenarios share the event loop.
+                await to_its_end(self._kind.shop(place).remove)
 
     @asynccontextmanager
     async def _common_one(self) -> AsyncIterator[Server]:

@@ -1,6 +1,7 @@
 """What happens to consumers: killed at a point, copies, poison, slowness, an outage."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -8,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 from postroom.lab import books, shop
 from postroom.lab.kill import Point
 from postroom.lab.plants import INBOX_MARK_FIRST, INBOX_NO_HOLD, INBOX_OUTSIDE
+from postroom.lab.processes import Actor
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios.crew import LONG_LEASE, said_more
 from postroom.lab.stage import Stage
@@ -65,13 +67,19 @@ async def twice_in_parallel(stage: Stage) -> None:
     await stage.ready()
     stage.healed()
     await stage.still()
-    dropped = 3 * len(ids) * len(shop.CONSUMERS)
-    await stage.until(
-        "three of four copies are dropped",
-        lambda: sum(len(actor.said("Duplicate")) for actor in consumers) >= dropped,
+    # A rebalance may deliver a copy again, so there can be more than three.
+    expected = Counter({(name, id_): 3 for name in shop.CONSUMERS for id_ in ids})
+    await stage.until("three of four copies are dropped", lambda: _dropped(consumers) >= expected)
+    effects = books.effect_count(stage.places)
+    stage.check(f"one of four copies took effect ({effects})", effects == len(expected))
+
+
+def _dropped(consumers: Sequence[Actor]) -> Counter[tuple[str, str]]:
+    return Counter(
+        (actor.brief.consumer, str(line["id"]))
+        for actor in consumers
+        for line in actor.said("Duplicate")
     )
-    duplicates = sum(len(actor.said("Duplicate")) for actor in consumers)
-    stage.check(f"three of four copies were dropped ({duplicates})", duplicates == dropped)
 
 
 async def poison(stage: Stage) -> None:
@@ -141,10 +149,17 @@ async def slow_consumer(stage: Stage) -> None:
     stage.check("so is their number", stats.counts["default"][State.READY] == 60)
     consumers = stage.start_consumers(pause=0.1)
     await stage.ready(*consumers)
-    stage.start("relay")
+    relay = stage.start("relay", **LONG_LEASE)
     await stage.until("the relay has sent all", lambda: stage.states()["sent"] == 60)
-    stage.check("the consumers are behind", books.effect_count(stage.places) < 120)
     stage.healed()
+    await stage.still()
+    # Judged by the journals: on a busy machine the lab may look only after they have caught up.
+    behind = _last("Handled", *consumers) > _last("Published", relay)
+    stage.check("the consumers were behind", behind)
+
+
+def _last(event: str, *actors: Actor) -> float:
+    return max((float(str(line["t"])) for one in actors for line in one.said(event)), default=0)
 
 
 async def consumer_locked(stage: Stage) -> None:
