@@ -19,6 +19,7 @@ from postroom.message import Entry, Message
 from postroom.store import Query
 from postroom.stores.sqlite import SqliteStore
 from postroom.stores.sqlite.schema import migrate
+from postroom.stores.sqlite.thread import ConnectionThread
 
 Put = Callable[..., None]
 
@@ -392,3 +393,19 @@ async def test_a_row_that_cannot_be_read_stops_no_other(
     assert [entry.unreadable for entry in found] == [entry.unreadable for entry in entries]
     assert dict(entries[1].message.headers) == {}
     assert isinstance(entries[1].message.payload, bytes)
+
+
+async def test_work_queued_during_close_leaves_no_connection_open(tmp_path):
+    path = tmp_path / "store.db"
+    thread = ConnectionThread("test", path, lambda: sqlite3.connect(path, check_same_thread=False))
+    queued = threading.Event()
+
+    async def release():
+        queued.set()
+
+    _, _, connection, _ = await asyncio.gather(
+        thread.run(lambda _: queued.wait()), thread.close(), thread.run(lambda one: one), release()
+    )
+
+    with pytest.raises(sqlite3.ProgrammingError, match="closed"):
+        connection.execute("select 1")

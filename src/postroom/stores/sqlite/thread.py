@@ -30,6 +30,7 @@ class ConnectionThread(Forkable):
         """How many files were opened, one in the place of the other; for work on the thread."""
         self._connect = connect
         self._connection: sqlite3.Connection | None = None
+        self._finished = False
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
 
     async def run(self, work: Callable[[sqlite3.Connection], T]) -> T:
@@ -70,12 +71,17 @@ class ConnectionThread(Forkable):
             self._executor.shutdown(wait=False)
 
     def _finish(self) -> None:
+        self._finished = True
         with self.using():
             self.drop()
 
     def _with_connection(self, work: Callable[[sqlite3.Connection], T]) -> T:
         with self.using():
-            return work(self._opened())
+            try:
+                return work(self._opened())
+            finally:
+                if self._finished:  # queued during `close`: nothing else would close it
+                    self.drop()
 
     def _opened(self) -> sqlite3.Connection:
         if self.replaced:
