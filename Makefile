@@ -22,11 +22,17 @@ SERVERS  = $(BIN)/python tests/servers.py
 PYTEST   = $(SERVERS) $(BIN)/pytest
 PARALLEL = -n $(WORKERS) --dist worksteal
 
-# `make soak ONLY=word` runs the parts whose name starts with the word. Any other word, and the
-# name of a server, selects soak tests by name (pytest -k).
-PARTS := tests python3.12 python3.13 python3.14 lowest rabbitmq4
-NAMED := $(filter $(ONLY)%,$(PARTS))
-MATCH := $(if $(NAMED),$(filter rabbitmq,$(ONLY)),$(ONLY))
+# `make soak ONLY=...` names a part. Any other value selects soak tests by name (pytest -k).
+PYTHONS := python3.12 python3.13 python3.14
+PARTS   := tests $(PYTHONS) lowest rabbitmq4
+MATCH   := $(if $(filter-out $(PARTS) python,$(ONLY)),$(ONLY))
+ifeq ($(ONLY),rabbitmq)
+SOAK := tests rabbitmq4
+else ifneq ($(MATCH),)
+SOAK := tests
+else
+SOAK := $(or $(patsubst python,$(PYTHONS),$(ONLY)),$(PARTS))
+endif
 
 .DEFAULT_GOAL := help
 .PHONY: help demo setup fmt lint types imports servers unit crash docs test check soak bench clean
@@ -73,10 +79,11 @@ test: ## Run the checks and the deterministic tests: what CI runs
 check: test ## The same as test
 
 soak: $(DEV) servers ## Run the long and random tests, and other versions; ONLY=kafka selects a part
-	@.ci/steps $(addprefix soak-,$(if $(MATCH),tests) $(NAMED))
+	@.ci/steps $(addprefix soak-,$(SOAK))
 
 soak-tests: $(DEV) servers
-	$(PYTEST) -n 3 --dist loadgroup -m soak -k "$(MATCH)"
+	$(PYTEST) -n 3 --dist loadgroup -m soak -k "$(MATCH)" || { [ $$? != 5 ] || \
+	  echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(PARTS)."; false; }
 
 soak-python3.12 soak-python3.13: soak-%: servers
 	.ci/variant $* $(PARALLEL) -m "not soak and not crash and not slow and not server"

@@ -45,7 +45,7 @@ def test_every_scenario_leaves_nothing_wrong(server: Server, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("server", OWN)
-def test_a_relay_that_believes_what_it_wrote_is_caught(server: Server, tmp_path: Path) -> None:
+def test_a_planted_missing_confirm_is_caught(server: Server, tmp_path: Path) -> None:
     # Without its stream the driver of NATS sends nothing in the first place.
     name = "broker-unbound" if server.name == "nats" else "broker-bare"
 

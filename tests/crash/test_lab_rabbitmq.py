@@ -102,7 +102,7 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
 
 
 @pytest.mark.parametrize("server", OWN)
-def test_a_relay_that_believes_what_it_wrote_is_caught(server: Server, tmp_path: Path) -> None:
+def test_a_planted_missing_confirm_is_caught(server: Server, tmp_path: Path) -> None:
     run = run_lab(tmp_path, "--broker", server.url, "--plant", "no-confirm")
 
     planted = run.scenario("broker-unbound")

@@ -292,7 +292,7 @@ async def test_a_file_that_may_be_read_only_is_not_written(opened: Make) -> None
             await store.open()
             with pytest.raises(StoreUnavailable, match="read-only"):
                 await lease(store)
-        permit(0o666, *directory.iterdir())  # -wal and -shm were created read-only too
+        permit(0o666, *store.path.parent.iterdir())  # -wal and -shm were created read-only too
 
         assert len(await lease(store)) == 64
         await store.close()
