@@ -299,7 +299,9 @@ def ask(url: str, method: str, path: str, body: object = None) -> object:
             "Content-Type": "application/json",
         },
     )
-    with urllib.request.urlopen(request, timeout=10) as answer:  # noqa: S310 - as above
+    # Deleting a virtual host with hundreds of queues takes long on a busy machine.
+    timeout = 10 if method == "GET" else _PATIENCE
+    with urllib.request.urlopen(request, timeout=timeout) as answer:  # noqa: S310 - as above
         said = answer.read()
     return json.loads(said) if said else None
 
