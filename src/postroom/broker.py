@@ -34,6 +34,8 @@ class BrokerFeatures:
     """A message that no group receives is refused for now, instead of being kept or dropped."""
     max_message_bytes: int | None
     """Larger messages are refused for good; None where the broker sets no limit."""
+    ordered_across_topics: bool = True
+    """A key keeps its order even if its messages go to different topics."""
 
 
 class Publisher(Protocol):
@@ -103,6 +105,16 @@ class Delivery(Protocol):
 
     async def reject(self, reason: str) -> None:
         """Move it to the dead letters of its group, with the reason."""
+        ...
+
+
+@runtime_checkable
+class Positioned(Protocol):
+    """A delivery that knows where its message is stored in the broker (optional)."""
+
+    @property
+    def broker_position(self) -> str:
+        """For operators, in the broker's terms: `topic orders, partition 3, offset 17`."""
         ...
 
 

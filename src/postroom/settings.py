@@ -96,6 +96,8 @@ class Settings:
     retention: Retention = field(default_factory=Retention)
     limits: Limits = field(default_factory=Limits)
     log: LogOptions = field(default_factory=LogOptions)
+    grace: timedelta | None = None
+    """How long running handlers may go on after a stop request; None waits for them."""
     origins: Mapping[str, str] = field(default_factory=dict, repr=False, compare=False)
     """Where the addresses were read, for errors about them: `store` from `postroom.toml: store`."""
 

@@ -1,0 +1,38 @@
+"""Optional driver protocols that report configuration problems to `doctor` and to the log."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Protocol, runtime_checkable
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Problem:
+    """A problem that a driver found on its server, and how to fix it."""
+
+    problem: str
+    fix: str
+
+
+@runtime_checkable
+class Diagnosable(Protocol):
+    """A store or broker that can check its own configuration, such as its indexes."""
+
+    async def diagnose(self) -> Sequence[Problem]:
+        """Return the problems found, and change nothing. Raises if the server is unavailable."""
+        ...
+
+
+@runtime_checkable
+class SubscriptionChecker(Protocol):
+    """A broker where an existing group can lack one of the topics that its consumer handles."""
+
+    async def check_subscription(
+        self, group: str, topics: Sequence[str], *, repair: bool
+    ) -> Sequence[Problem]:
+        """Return why the group may not receive all of these topics; empty if it does.
+
+        With `repair`, first add the missing topics if permitted; a consumer does that whenever
+        it subscribes. Without, change nothing. A group that does not exist is left to
+        `subscribe`. Raises BrokerUnavailable.
+        """
+        ...
