@@ -6,10 +6,11 @@ import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass, replace
 from datetime import timedelta
+from fractions import Fraction
 from types import NoneType, UnionType
 from typing import Any, Literal, get_args, get_origin, get_type_hints
 
-from postroom._clock import LONGEST
+from postroom._clock import LONGEST, span
 from postroom._redact import redacted
 from postroom.errors import SettingsError
 
@@ -65,37 +66,57 @@ def table_of(default: Any, **special: Kind | Table | Tables) -> Table:
 
 
 def duration(text: str) -> timedelta:
-    """Read a duration such as `500ms`, `15s`, `1h30m` or `7d`.
+    """Read a duration such as `500ms`, `1h 30m`, `7 days` or `PT15S`, in any case.
 
     Raises ValueError for anything else; a number without a unit is not a duration.
     """
-    if not _DURATION.fullmatch(text):
-        raise ValueError(f"{text!r} is not a duration such as 500ms, 15s, 1h30m or 7d")
+    written = " ".join(text.split())
+    shown = repr(redacted(text)[:40])
+    if _CALENDAR.fullmatch(written):
+        raise ExplainedError(
+            f"{shown}: months and years have no fixed length; write days (30d) or minutes (30m)"
+        )
+    written = written.lower()
+    if _ISO_DURATION.fullmatch(written):
+        written = written[1:].replace("t", "")
+    parts = _PART.findall(written) if _DURATION.fullmatch(written) else []
+    if not parts or any(unit not in _UNITS for _, unit in parts):
+        raise ValueError(f"{shown} is not a duration such as 500ms, 15s, 1h30m or 7d")
     try:
-        parts = [float(number) * _UNITS[unit] for number, unit in _PART.findall(text)]
-        span = timedelta(microseconds=round(sum(parts)))
+        micros = sum(float(number) * _UNITS[unit] for number, unit in parts)
+        length = timedelta(microseconds=round(micros))
     except OverflowError:
-        span = timedelta.max
-    if span > LONGEST:
-        raise TooLong(f"{text[:40]} is too long a time; at most {LONGEST.days}d")
-    return span
+        length = timedelta.max
+    if length > LONGEST:
+        raise ExplainedError(f"{written[:40]} is too long a time; at most {LONGEST.days}d")
+    return length
 
 
-class TooLong(ValueError):
-    """A duration that no clock can add to now."""
+class ExplainedError(ValueError):
+    """An invalid value whose message says more than the general description of its type."""
 
 
 _UNITS = {
-    "us": 1,
-    "ms": 1_000,
-    "s": 1_000_000,
-    "m": 60_000_000,
-    "h": 3_600_000_000,
-    "d": 86_400_000_000,
-    "w": 604_800_000_000,
+    name: micros
+    for names, micros in {
+        "us µs usec microsecond microseconds": 1,
+        "ms msec millis millisecond milliseconds": 1_000,
+        "s sec secs second seconds": 1_000_000,
+        "m min mins minute minutes": 60_000_000,
+        "h hr hrs hour hours": 3_600_000_000,
+        "d day days": 86_400_000_000,
+        "w wk wks week weeks": 604_800_000_000,
+    }.items()
+    for name in names.split()
 }
-_PART = re.compile(r"(\d+(?:\.\d+)?)(us|ms|s|m|h|d|w)")
-_DURATION = re.compile(rf"(?:{_PART.pattern})+", re.ASCII)
+_NUMBER = r"[0-9]++(?:\.[0-9]++)?"
+_PART = re.compile(rf"({_NUMBER}) ?([a-zµ]++)")
+_DURATION = re.compile(rf"{_PART.pattern}(?:,? ?(?:and )?{_PART.pattern})*")
+_ISO_DURATION = re.compile(rf"p(?:{_NUMBER}[wd])*(?:t(?:{_NUMBER}[hms])+)?")
+# A lone capital M means months in many tools. Read as minutes, it would prune far too early.
+_CALENDAR = re.compile(
+    rf"P?{_NUMBER} ?(?:M(?! ?{_NUMBER} ?[sS])|(?i:mo|mons?|months?|y|yrs?|years?))(?![a-zA-Z]).*"
+)
 
 
 # The kinds of values
@@ -107,10 +128,14 @@ def _text(value: object) -> str:
     raise ValueError
 
 
-def _flag(value: object) -> bool:
-    if isinstance(value, bool):
-        return value
-    raise ValueError
+def flag(value: object) -> bool:
+    """Read true/false, yes/no, on/off or 1/0, in any case. Raises ValueError otherwise."""
+    word = str(value).strip().lower()
+    if word in {"true", "yes", "on", "1", "t", "y"}:
+        return True
+    if word in {"false", "no", "off", "0", "f", "n"}:
+        return False
+    raise ValueError(f"{word[:40]!r} is not true or false")
 
 
 def _count(value: object) -> int:
@@ -131,31 +156,48 @@ def _texts(value: object) -> tuple[str, ...]:
     raise ValueError
 
 
+def _duration(value: object) -> timedelta:
+    return duration(_text(value))
+
+
 def _positive(value: object) -> timedelta:
-    if isinstance(value, str) and (delta := duration(value)) > timedelta(0):
-        return delta
-    raise ValueError
+    if length := _duration(value):
+        return length
+    raise ExplainedError(f"expected a duration above zero, not {value!r}")
 
 
 def size(text: str) -> int:
-    """Read a number of bytes such as `1048576`, `100KiB` or `8MiB`.
+    """Read a number of bytes such as `1048576`, `1.5 MB` or `8MiB`, in any case.
 
     Raises ValueError for anything else.
     """
-    match = re.fullmatch(r"(\d+) ?(kB|MB|KiB|MiB)?", text, re.ASCII)
-    if match is None or not int(match[1]):
-        raise ValueError(f"{text!r} is not a number of bytes such as 1048576, 100KiB or 8MiB")
-    return int(match[1]) * _SIZES.get(match[2], 1)
+    shown = repr(redacted(text)[:40])
+    if match := _SIZE.fullmatch(" ".join(text.lower().replace("_", "").split())):
+        number, unit = match.groups()
+        if unit in {"k", "m", "g"}:
+            prefix = number + unit.upper()
+            raise ExplainedError(f"{shown} is ambiguous; write {prefix}B or {prefix}iB")
+        factor = _SIZES.get(unit, 0)
+        # Without a unit, the dot of "1.000" would be a thousands separator.
+        if (factor > 1 or "." not in number) and (count := int(Fraction(number) * factor)):
+            return count
+    raise ValueError(f"{shown} is not a number of bytes such as 1048576, 100KiB or 8MiB")
 
 
 def _bytes(value: object) -> int:
     return size(value) if isinstance(value, str) else _count(value)
 
 
-_SIZES = {"kB": 1000, "MB": 1000**2, "KiB": 1024, "MiB": 1024**2}
+_SIZE = re.compile(r"([0-9]{1,30}(?:\.[0-9]{1,30})?) ?([a-z]*)")
+_SIZES = dict.fromkeys(("", "b", "byte", "bytes"), 1) | {
+    prefix + suffix: base**power
+    for power, prefix in enumerate("kmg", 1)
+    for suffix, base in (("b", 1000), ("ib", 1024), ("i", 1024))
+}
 
+GRACE = Kind(wanted="a duration", example='"25s"', read=_duration)
 ADDRESS = Kind(wanted="an address", example='"sqlite:///postroom.db"', read=_text, secret=True)
-FLAG = Kind(wanted="true or false", example="true", read=_flag, toml=True)
+FLAG = Kind(wanted="true or false", example="true", read=flag, toml=True)
 COUNT = Kind(wanted="a whole number from 1", example="500", read=_count, toml=True)
 BYTES = Kind(wanted="a number of bytes", example='"8MiB"', read=_bytes)
 _OF_TYPE: Mapping[object, Kind] = {
@@ -175,13 +217,17 @@ def _kind_of(name: str, hint: Any, default: Any) -> Kind | Table:
         return _choice(get_args(hint))
     if get_origin(hint) is UnionType:
         return _kind_of(name, next(each for each in get_args(hint) if each is not NoneType), None)
+    if isinstance(default, timedelta) and default >= timedelta(seconds=1):
+        return replace(_OF_TYPE[timedelta], example=f'"{span(default)}"')
     return BYTES if name.endswith("_bytes") else _OF_TYPE[hint]
 
 
 def _choice(values: tuple[str, ...]) -> Kind:
     def read(value: object) -> object:
-        if value in values:
-            return value
+        word = _text(value).lower()
+        word = "warning" if word == "warn" else word
+        if word in values:
+            return word
         raise ValueError
 
     wanted = "one of " + ", ".join(map(repr, values))
@@ -255,13 +301,13 @@ class Reader:
     def _value(self, kind: Kind, raw: object, path: str) -> object:
         origin, value = self.origin(path), raw
         if path in self.variables:
-            text = self.variables[path][1]
+            text = _unquoted(self.variables[path][1])
             value = _from_text(text) if kind.toml else text
         try:
             return kind.read(value)
-        except TooLong as error:
+        except ExplainedError as error:
             raise SettingsError(f"{origin}: {error}") from None
-        except ValueError:
+        except (ValueError, OverflowError):
             if isinstance(value, str) and not value.strip():
                 got = "an empty text"
             elif kind.secret:
@@ -283,10 +329,13 @@ class Reader:
 
 
 _BARE = re.compile(
-    r"^\s*[\w.]+\s*=\s*((?!(true|false|inf|nan)\b)[a-z/]|\d+(ms|s|m|h|d)\b)",
+    r"^\s*[\w.]+\s*=\s*((?!(true|false|inf|nan)\b)[a-z/]|\d+ ?[a-z]+\b)",
     re.MULTILINE | re.IGNORECASE,
 )
 """A value that begins like text, or like a duration, and not like anything that TOML knows."""
+_MISSPELLED_FLAG = re.compile(
+    r"^[ \t]*[\w.]+\s*=\s*(?!true|false)(?i:true|false|yes|no|on|off)\b", re.MULTILINE
+)
 
 
 def parse(text: str, file: str) -> Mapping[str, Any]:
@@ -295,6 +344,8 @@ def parse(text: str, file: str) -> Mapping[str, Any]:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
         hint = '; text stands in quotes: store = "sqlite:///shop.db"' if _BARE.search(text) else ""
+        if _MISSPELLED_FLAG.search(text):
+            hint = "; write true or false, in lower case"
         raise SettingsError(f"{file}: not valid TOML: {error}{hint}") from error
 
 
@@ -345,6 +396,12 @@ def suggestion(name: str, known: Iterable[str]) -> str:
 
 def _within(key: str, path: str) -> bool:
     return not path or key == path or key.startswith(f"{path}.")
+
+
+def _unquoted(text: str) -> str:
+    """Remove the quotes that `docker run --env-file` and Windows' `set` leave around a value."""
+    match = re.fullmatch(r"(['\"])(.*)\1", text.strip())
+    return match[2] if match else text
 
 
 def _from_text(text: str) -> object:

@@ -1,6 +1,7 @@
 """Settings: one frozen object, read once from `postroom.toml` and the environment."""
 
 import difflib
+import logging
 import os
 import re
 from collections.abc import Collection, Mapping
@@ -16,6 +17,7 @@ from postroom._document import (
     ADDRESS,
     COUNT,
     FLAG,
+    GRACE,
     Named,
     Reader,
     Table,
@@ -39,6 +41,12 @@ __all__ = ["LogOptions", "Retention", "Settings", "duration", "redacted", "sugge
 FILE = "postroom.toml"
 """Where settings are looked for when nobody names a file."""
 PREFIX = "POSTROOM_"
+
+
+class _ImplicitUrl(str):
+    """Marks the default broker URL. Unlike a flag, the mark is gone when the URL is replaced."""
+
+    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,7 +94,7 @@ class Settings:
 
     store: str = field(default="sqlite:///postroom.db", repr=False)
     """Address of the database with the outbox."""
-    broker: str = field(default="sqlite:///postroom-broker.db", repr=False)
+    broker: str = field(default=_ImplicitUrl("sqlite:///postroom-broker.db"), repr=False)
     """Address of the broker."""
     brokers: Mapping[str, str] = field(default_factory=dict, repr=False, hash=False)
     """Addresses of further brokers, by the names that routes and consumers use."""
@@ -105,6 +113,10 @@ class Settings:
         """Refuse combinations that could not work."""
         check_fields(self, SettingsError)
         try:
+            check_span("grace", self.grace or timedelta(0))
+        except ValueError as error:
+            raise SettingsError(str(error)) from error
+        try:
             Routes(self.routes)
         except ValueError as error:
             raise SettingsError(f"routes: {error}") from error
@@ -112,6 +124,11 @@ class Settings:
             _check_name(name)
         for route in self.routes:
             require_broker(route.broker, self.by_broker, f"routes: {route.name!r} goes to")
+
+    @property
+    def broker_is_implicit(self) -> bool:
+        """Whether `broker` has its default value because no file, variable or argument set it."""
+        return isinstance(self.broker, _ImplicitUrl)
 
     @property
     def by_broker(self) -> Mapping[str, str]:
@@ -137,6 +154,7 @@ class Settings:
         document = _document(file) if file else {}
         settings: Settings = reader.build(table, document)
         given = {*document, *reader.variables}
+        _check_misnamed_urls(environ, settings, given)
         addresses: list[str] = [key for key in ("store", "broker") if key in given]
         addresses += [f"brokers.{name}" for name in settings.brokers]
         settings = replace(settings, origins={key: reader.origin(key) for key in addresses})
@@ -187,10 +205,11 @@ def _beside(file: Path, settings: Settings, variables: Collection[str]) -> Setti
     def found(key: str, address: str) -> str:
         return address if key in variables else anchored(address, folder)
 
+    broker = found("broker", settings.broker)
     return replace(
         settings,
         store=found("store", settings.store),
-        broker=found("broker", settings.broker),
+        broker=_ImplicitUrl(broker) if settings.broker_is_implicit else broker,
         brokers={name: found(f"brokers.{name}", at) for name, at in settings.brokers.items()},
     )
 
@@ -206,6 +225,7 @@ def _table() -> Table:
         {
             "store": ADDRESS,
             "broker": ADDRESS,
+            "grace": GRACE,
             "brokers": Named(ADDRESS),
             "relay": Table(timing, relay.build),
             "routes": Tables(table_of(Route(), retry=_retry_table(RetryPolicy()))),
@@ -284,13 +304,41 @@ def _check_stranger(name: str, known: list[str]) -> None:
     every pod beside a service called postroom.
     """
     own = name.removeprefix(PREFIX)
+    if _SERVICE_VARIABLE.search(own):
+        return
     section = own.partition("__")[0]
     if section == "ROUTES":
         raise SettingsError(f"{name}: routes are set in {FILE}, not by the environment")
     close = difflib.get_close_matches(own, known, n=1, cutoff=0.75)
-    if close:
+    # GRACE is so short that it resembles unrelated names, such as TRACE.
+    if close and close != ["GRACE"]:
         raise SettingsError(f"{name}: unknown variable; did you mean {PREFIX}{close[0]}?")
     if "__" in own:
         near = [each for each in known if each.startswith(f"{section}__")] or known
         names = ", ".join(PREFIX + each for each in near)
         raise SettingsError(f"{name}: unknown variable; known here: {names}")
+
+
+_SERVICE_VARIABLE = re.compile(r"(?<!_)_(PORT|SERVICE_HOST)(_|$)")
+"""What Kubernetes sets for a service with a name such as `postroom-relay`."""
+_URL_SUFFIX = r"(_(URL|URI|DSN|CONNECTION_STRING))?"
+_MISNAMED_URLS = {
+    "store": rf"(STORE|DATABASE|DB|DSN|PG|POSTGRES|POSTGRESQL|SQLITE){_URL_SUFFIX}",
+    "broker": rf"(BROKER|AMQP|RABBIT|RABBITMQ|KAFKA|NATS|REDIS){_URL_SUFFIX}",
+}
+
+
+def _check_misnamed_urls(
+    environ: Mapping[str, str], settings: Settings, given: Collection[str]
+) -> None:
+    """Report variables such as POSTROOM_DATABASE_URL; refuse if a default would take effect."""
+    used = {settings.store, *settings.by_broker.values()}
+    for key, pattern in _MISNAMED_URLS.items():
+        meant = PREFIX + key.upper()
+        for name, text in environ.items():
+            unused = name != meant and "://" in text and text.strip() not in used
+            if unused and re.fullmatch(PREFIX + pattern, name):
+                problem = f"{name}: unknown variable; did you mean {meant}?"
+                if key not in given:
+                    raise SettingsError(problem)
+                logging.getLogger("postroom").warning(problem)

@@ -18,6 +18,10 @@ from postroom.stores.sqlite import SqliteStore
 from tests.unit.settings_file import HUSH, load, refusal
 
 TEMPLATE = template(Settings().store, Settings().broker)
+INITIAL = Settings(
+    grace=timedelta(seconds=25),
+    routes=(Route(name="orders", types=("shop.order-*",), topic="shop.orders"),),
+)
 
 
 def test_nothing_set_means_the_defaults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -27,27 +31,25 @@ def test_nothing_set_means_the_defaults(tmp_path: Path, monkeypatch: pytest.Monk
     assert Settings().store == "sqlite:///postroom.db"
 
 
-def test_the_template_loads_as_the_defaults(tmp_path: Path) -> None:
-    assert load(tmp_path, TEMPLATE) == Settings()
+def test_the_template_sets_a_grace_period_and_a_topic_per_aggregate(tmp_path: Path) -> None:
+    assert load(tmp_path, TEMPLATE) == INITIAL
 
 
 def test_every_commented_line_of_the_template_is_the_default(tmp_path: Path) -> None:
     """Uncommented it still means what it meant before, so the comments tell the truth."""
     setting = re.compile(r"^# (?=\[|\w+ = )", re.MULTILINE)
-    text = re.sub(
-        r"^(topic|consumers|cloudevents) = .*\n", "", setting.sub("", TEMPLATE), flags=re.MULTILINE
-    )
+    text = re.sub(r"^# (topic|consumers|cloudevents) = .*\n", "", TEMPLATE, flags=re.MULTILINE)
 
-    loaded = load(tmp_path, text)
+    loaded = load(tmp_path, setting.sub("", text))
 
-    assert loaded == replace(Settings(), routes=(Route(),))
+    assert loaded == replace(INITIAL, routes=(*INITIAL.routes, Route()))
 
 
 @pytest.mark.parametrize(
     "line", re.findall(r"^# (\w+ = .*)", TEMPLATE.partition("[[routes]]")[0], re.MULTILINE)
 )
 def test_each_line_of_the_template_can_be_uncommented_alone(tmp_path: Path, line: str) -> None:
-    assert load(tmp_path, TEMPLATE.replace(f"# {line}\n", f"{line}\n", 1)) == Settings()
+    assert load(tmp_path, TEMPLATE.replace(f"# {line}\n", f"{line}\n", 1)) == INITIAL
 
 
 @pytest.mark.parametrize(
@@ -291,7 +293,7 @@ def test_durations(text: str, expected: timedelta) -> None:
     assert duration(text) == expected
 
 
-@pytest.mark.parametrize("text", ["", "15", "s", "15 s", "-1s", "1s ", "1y", "٣s", "9" * 30 + "d"])
+@pytest.mark.parametrize("text", ["", "15", "s", "1 5s", "-1s", "1,5s", "1x", "٣s", "9" * 30 + "d"])
 def test_what_is_not_a_duration_is_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"duration|too long"):
         duration(text)

@@ -4,13 +4,18 @@ import json
 import re
 
 from postroom._redact import redacted
+from postroom.drivers import scheme_of
+from postroom.settings import Settings
 
 _USER = re.compile(r"[^:/]+://[^\s:/@?'\"]+@(?=[^@]*$)")
 
 
 def template(store: str, broker: str) -> str:
     """Return the file for these addresses; their passwords are left out."""
-    return _HEAD + _line("store", store) + _BROKER + _line("broker", broker) + _REST
+    broker_line = _line("broker", broker)
+    if Settings(broker=broker).broker_is_implicit and scheme_of(store) != "sqlite":
+        broker_line = f"{_NO_BROKER}# {broker_line}"
+    return _HEAD + _line("store", store) + _BROKER + broker_line + _REST
 
 
 def _line(name: str, url: str) -> str:
@@ -41,9 +46,14 @@ _HEAD = """\
 _BROKER = """
 # Where messages go.
 """
+_NO_BROKER = "# Until you name a broker, messages go to this local file and Postroom warns.\n"
 _REST = """\
 # Further brokers stand in a table [brokers], each on a line such as audit = "kafka://host"; routes
 # and consumers name them.
+
+# How long running handlers may continue after SIGTERM before they are cancelled and rolled back.
+# Keep it below your platform's limit (30s on Kubernetes). Without it, there is no limit.
+grace = "25s"
 
 [relay]
 # After so long without a sign of life other relays take over. `renewal` is how often a relay
@@ -100,8 +110,16 @@ _REST = """\
 # format = "logfmt"
 # level = "info"
 
-# Routes: by which rules messages go. The first whose `types` match takes a message; whatever
-# matches none goes by the rules below, which are the defaults.
+# Routes: the first whose `types` match takes a message. Producers and consumers need the same ones.
+# Brokers such as Kafka keep the order of a key only within a topic, so give all types of one
+# aggregate the same topic. Adapt this route to your types, and add one for each aggregate.
+# A consumer that handles only some types of a topic needs errors={UnknownType: "ignore"}.
+[[routes]]
+name = "orders"
+types = ["shop.order-*"]
+topic = "shop.orders"
+
+# A type that matches no route gets the defaults below.
 # To set one of them, uncomment [[routes]] too, and [routes.retry] for what follows it.
 # [[routes]]
 # name = "default"
