@@ -12,6 +12,9 @@ STORE ?= sqlite
 PIP   = $(BIN)/python -m pip --disable-pip-version-check --quiet
 DEMO := $(VENV)/.installed-demo
 DEV  := $(VENV)/.installed-dev
+FUZZ := $(VENV)/fuzz/.installed
+
+FUZZ_SECONDS ?= 20
 
 # Many images set it. The tests start hundreds of processes, and each would compile the package anew.
 unexport PYTHONDONTWRITEBYTECODE
@@ -24,7 +27,7 @@ PARALLEL = -n $(WORKERS) --dist worksteal
 
 # `make soak ONLY=...` names a part. Any other value selects soak tests by name (pytest -k).
 PYTHONS := python3.12 python3.13 python3.14
-PARTS   := tests $(PYTHONS) lowest rabbitmq4
+PARTS   := tests $(PYTHONS) lowest rabbitmq4 fuzz
 MATCH   := $(if $(filter-out $(PARTS) python,$(ONLY)),$(ONLY))
 ifeq ($(ONLY),rabbitmq)
 SOAK := tests rabbitmq4
@@ -94,6 +97,9 @@ soak-python3.14 soak-lowest: soak-%: servers
 soak-rabbitmq4: $(DEV) servers
 	.ci/variant rabbitmq4 -n 3 --dist loadgroup -k "rabbitmq and not test_lab_"
 
+soak-fuzz: $(DEV) $(FUZZ)
+	$(BIN)/python -m tests.fuzz.run --atheris $(dir $(FUZZ)) --seconds $(FUZZ_SECONDS) $(FUZZ_TARGETS)
+
 bench: $(DEV) ## Run the benchmarks; `make bench STORE=postgresql` those of that store
 	$(BIN)/python -m bench --store $(STORE)
 
@@ -109,6 +115,10 @@ $(DEMO): requirements/demo.txt pyproject.toml | $(BIN)/python
 $(DEV): requirements/dev.txt requirements/demo.txt pyproject.toml | $(BIN)/python
 	$(PIP) install --no-compile --requirement requirements/dev.txt
 	$(PIP) install --no-deps --no-build-isolation --editable .
+	@touch $@
+
+$(FUZZ): requirements/fuzz.txt | $(BIN)/python
+	$(PIP) install --upgrade --target $(@D) --requirement requirements/fuzz.txt
 	@touch $@
 
 $(BIN)/python:
