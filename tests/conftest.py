@@ -1,15 +1,19 @@
-"""Settings for all tests: Hypothesis profiles, Ctrl-C, and the report of missing servers.
+"""Settings for all tests: Hypothesis profiles, event loops, Ctrl-C, and missing servers.
 
 The default profile tries the same examples in every run. `POSTROOM_PROPERTIES=long` searches for
 new counterexamples at random.
+
+Conformance suites and tests marked `both_loops` run under asyncio and under uvloop.
 """
 
+import asyncio
 import gc
 import os
 import signal
 from pathlib import Path
 
 import pytest
+import uvloop
 from hypothesis import HealthCheck, settings
 
 from tests.servers import MISSING
@@ -27,6 +31,43 @@ settings.load_profile(os.environ.get("POSTROOM_PROPERTIES", "quick"))
 # A shell that starts the tests in the background lets them ignore it, and so their own processes.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+_SUITES = "postroom.testing.conformance."
+_UVLOOP_SUBSET = (
+    "AnswerTests.test_an_acknowledged",
+    "AnswerTests.test_a_rejected_message_is_kept",
+    "ConnectingTests.",
+    "WaitingTests.",
+)
+"""The parts of every suite that `make test` repeats under uvloop; `make soak` runs the rest."""
+_UVLOOP_WHOLE = "TestClassicQueues"
+"""The RabbitMQ driver has its own asyncio protocol, so `make test` repeats its whole suite."""
+
+
+def pytest_configure(config):
+    config.addinivalue_line("markers", "both_loops: runs under asyncio and under uvloop")
+
+
+def pytest_asyncio_loop_factories(item):
+    if _is_conformance(item) or item.get_closest_marker("both_loops"):
+        return {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
+    return {"asyncio": asyncio.new_event_loop}
+
+
+def pytest_itemcollected(item):
+    params = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    if (
+        any(param is uvloop.new_event_loop for param in params)
+        and not item.get_closest_marker("both_loops")
+        and item.cls.__name__ != _UVLOOP_WHOLE
+        and not item.function.__qualname__.startswith(_UVLOOP_SUBSET)
+    ):
+        item.add_marker(pytest.mark.soak)
+
+
+def _is_conformance(item):
+    return item.cls and any(base.__module__.startswith(_SUITES) for base in item.cls.__mro__)
 
 
 @pytest.hookimpl(wrapper=True)
