@@ -4,7 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from struct import error as StructError  # noqa: N812 - it is a class
-from typing import NoReturn
+from typing import NoReturn, cast
 
 from pamqp import commands, exceptions
 from pamqp import frame as codec
@@ -132,8 +132,8 @@ class Connection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Begin to listen."""
-        if isinstance(transport, asyncio.Transport):  # nothing else is ever made for TCP
-            self._transport = transport
+        # uvloop's transports have the same methods, but do not inherit from asyncio.Transport.
+        self._transport = cast("asyncio.Transport", transport)
         self.heard_at = self._loop.time()
 
     def connection_lost(self, exc: Exception | None) -> None:
