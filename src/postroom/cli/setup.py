@@ -10,10 +10,11 @@ import typer
 from postroom._redact import redacted
 from postroom.app import Postroom
 from postroom.cli.exits import CommandFailed, Exit
-from postroom.cli.screen import document, show
+from postroom.cli.screen import document, say, show
 from postroom.cli.start import Json, common, examples, opened, run
 from postroom.cli.template import template
 from postroom.drivers import broker_of, store_of
+from postroom.errors import TopologyMissing
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings, anchored
 
@@ -33,10 +34,11 @@ _YOURS = (
     )
 )
 def init(context: typer.Context, *, as_json: Json = False) -> None:
-    """Write postroom.toml, create the tables, and get the broker ready.
+    """Write postroom.toml, create the tables, and check the broker.
 
     The store has to be the database of your application: name it in POSTROOM_STORE the first time,
     or in postroom.toml. Does only what is missing, so it can run before every start of a program.
+    Exchanges, queues and streams are created by `postroom topology --apply`, before or after this.
     """
     config = common(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
     written = _write_config(config)
@@ -115,12 +117,19 @@ async def _prepare(postroom: Postroom, tell: Callable[[str], None]) -> dict[str,
     news = f"applied {', '.join(migrations)}" if migrations else "up to date"
     tell(f"{store}: {news}")
     addresses = {name: redacted(url) for name, url in postroom.settings.by_broker.items()}
+    missing = []
     for name, broker in postroom.brokers.items():
-        await broker.ping()
-        tell(f"{addresses[name]}: ready")
+        try:
+            await broker.ping()
+        except TopologyMissing as error:
+            missing.append(name)
+            say(f"warning: {addresses[name]} is reachable, but {error.reason}", "yellow")
+        else:
+            tell(f"{addresses[name]}: ready")
     return {
         "store": store,
         "migrations": migrations,
         "broker": addresses.pop(DEFAULT_BROKER),
         "brokers": addresses,
+        "topology_missing": missing,
     }
