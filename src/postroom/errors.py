@@ -128,7 +128,17 @@ class OutcomeUnknown(BrokerError):
 
 
 class RefusedForNow(BrokerError):
-    """The broker refused this one message (negative confirm, unroutable); it may pass later."""
+    """The broker refused this one message (negative confirm, unroutable); it may pass later.
+
+    `no_subscribers` means that the only reason is that nothing subscribes to its topic.
+    """
+
+    no_subscribers: bool = False
+
+    def __init__(self, *args: object, no_subscribers: bool = False) -> None:
+        """Take the reason, as any exception does."""
+        super().__init__(*args)
+        self.no_subscribers = no_subscribers
 
 
 class RefusedForGood(BrokerError):

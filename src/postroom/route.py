@@ -37,6 +37,8 @@ class Route:
     """Delete first and send second: never twice, but what a crash or a refusal meets is lost."""
     cloudevents: str | None = None
     """Send them as CloudEvents too, of this source: a URI, or a part of one such as `/shop`."""
+    allow_no_subscribers: bool = False
+    """Count a message as sent when the broker drops it because its topic has no subscriber."""
 
     @property
     def places(self) -> tuple[str, ...]:

@@ -127,7 +127,7 @@ async def test_an_exchange_that_goes_away_convicts_no_message(
     assert await outcome(broker, message("b")) == [None]
 
 
-async def test_a_message_on_which_the_broker_closes_leaves_its_error_reply(
+async def test_a_message_over_the_servers_size_limit_is_refused_for_good(
     client: Client, rabbit: Ground, exchange: str, queue: str
 ) -> None:
     """It is over the server's limit, and ours is set too high: the broker closes the channel."""
@@ -141,11 +141,10 @@ async def test_a_message_on_which_the_broker_closes_leaves_its_error_reply(
     if results[1] is None:
         pytest.skip("the server takes larger messages than the one that the tests start")
 
-    assert isinstance(results[1], OutcomeUnknown)
-    assert results[1].error_reply is not None
-    assert "PRECONDITION_FAILED" in results[1].error_reply
-    assert not results[1].timed_out
-    assert kinds(results)[2] is OutcomeUnknown
+    assert isinstance(results[1], RefusedForGood)
+    assert "max_message_size of 4000000" in results[1].reason
+    assert isinstance(results[2], OutcomeUnknown)
+    assert results[2].error_reply is None
     await broker.ping()
     assert await outcome(broker, message("a"), message("b")) == [None, None]
     del exchange, queue, rabbit

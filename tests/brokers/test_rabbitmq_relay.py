@@ -16,6 +16,8 @@ from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.limits import Limits
 from postroom.message import Message, State
 from postroom.outbox import SyncOutbox
+from postroom.relay import Relay
+from postroom.route import Route, Routes
 from postroom.store import Query
 from postroom.stores.memory import MemoryStore
 from tests.brokers.rabbit import TOPIC, at_port, bound_queue, clients, count, do
@@ -56,13 +58,14 @@ async def test_the_message_that_closes_the_channel_is_found_and_the_others_leave
     payloads = [b"%d" % number for number in range(19)]
     put(store, *payloads[:10], b"poison" + b"x" * 5_000_000, *payloads[10:])
 
-    states = await settled(store, broker, sent=19, attempts=2)
+    states = await settled(store, broker, sent=19, attempts=5)
 
     assert states.pop("poisonxxxx") is State.DEAD
     assert set(states.values()) == {State.SENT}
     assert await count(rabbit.url, queue) >= 19
     [dead] = await store.find(Query(states=(State.DEAD,)), limit=2)
     assert "PRECONDITION_FAILED" in (dead.error or "")
+    assert dead.attempts == 1
     await broker.close()
 
 
@@ -83,6 +86,26 @@ async def test_an_outage_of_the_exchange_spends_no_attempt(rabbit: Ground, excha
     await broker.close()
 
 
+@pytest.mark.parametrize(("allowed", "sent"), [(True, 2), (False, 0)])
+async def test_a_route_can_allow_topics_without_subscribers(rabbit, exchange, allowed, sent):
+    """The third message meets a full queue, which is still a refusal."""
+    limit = {"x-max-length": 1, "x-overflow": "reject-publish"}
+    await bound_queue(rabbit.url, exchange, TOPIC, arguments=limit)
+    store = MemoryStore()
+    with store.begin() as connection:
+        for name in ("unwanted", TOPIC, TOPIC):
+            SyncOutbox(store).put(connection, Message(type=name, payload=b"{}", key="k"))
+    async with clients(rabbit.url, exchange=exchange) as client:
+        await (broker := client()).open()
+        relay = Relay(store, broker, routes=Routes([Route(allow_no_subscribers=allowed)]))
+
+        while not await store.find(Query(states=(State.WAITING,)), limit=1):
+            await relay.step()
+
+    rows = await store.find(Query(), limit=sent + 1)
+    assert [row.state for row in rows] == [State.SENT] * sent + [State.WAITING]
+
+
 # The command line
 
 
@@ -95,7 +118,7 @@ def test_from_the_topology_to_the_effect(shop: Shop, quiet: Ground, exchange: st
     """Nothing is made before `--apply`; then a relay and a consumer do their work."""
     environ = {"POSTROOM_BROKER": f"{quiet.url}?exchange={exchange}&groups=billing"}
     early = shop.cli("init", **environ)
-    assert early.code == 3
+    assert early.code == 0
     assert "postroom topology MODULE:CONSUMER --apply" in early.err
 
     shown = shop.cli("topology", "billing:consumer", **environ)
@@ -103,7 +126,7 @@ def test_from_the_topology_to_the_effect(shop: Shop, quiet: Ground, exchange: st
     assert f"{exchange} -> {exchange}.billing" in shown.out
     assert "postroom.delay" not in shown.out
     assert "nothing was changed" in shown.out
-    assert shop.cli("init", **environ).code == 3
+    assert shop.cli("init", "--json", **environ).json["topology_missing"] == ["default"]
 
     for _ in range(2):
         applied = shop.cli("topology", "billing:consumer", "--apply", "--json", **environ)

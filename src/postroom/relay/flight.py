@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import timedelta
 
 from postroom._clock import Clock
-from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown
+from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
 from postroom.events import Published, Publishing
 from postroom.lane import Lane
 from postroom.message import Entry
@@ -98,6 +98,8 @@ class Flight:
         self._observers.emit(Publishing(route=self._route.name, entries=ours))
         began = self._clock.elapsed()
         answers = await self._carry(ours, lanes, timeout, guard=max(timeout, remaining))
+        if self._route.allow_no_subscribers:
+            answers = [None if _has_no_subscribers(answer) else answer for answer in answers]
         self._observers.emit(
             Published(
                 route=self._route.name,
@@ -144,6 +146,10 @@ def _better_read_again(queues: Sequence[deque[Entry]], sent: int) -> bool:
     """
     left = sum(map(len, queues))
     return sent >= _LARGE and 2 * left <= sent and max(map(len, queues), default=0) <= _SHORT
+
+
+def _has_no_subscribers(answer: Answer) -> bool:
+    return isinstance(answer, RefusedForNow) and answer.no_subscribers
 
 
 def _is_trouble(error: Answer) -> bool:

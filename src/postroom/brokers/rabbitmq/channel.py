@@ -1,6 +1,7 @@
 """One channel of a connection: calls and their answers, contents, and how it ends."""
 
 import asyncio
+import re
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass
@@ -19,6 +20,8 @@ _SUCCESS = 200
 _OURS = 0
 _NO_FAULT = frozenset({320, 403, 404})
 """Forced by an operator, access refused, not found: no message is to blame for these."""
+# Many errors share the reply code 406, so only the text identifies this one.
+_TOO_LARGE = re.compile(r"406 .*message size \d+ is larger than (?:configured )?max size (\d+)")
 
 
 class Wire(Protocol):
@@ -45,6 +48,12 @@ class Closed:
     """What the broker was doing when it closed: class and method."""
     silent: bool = False
     """Nothing came from the broker any more, so we gave it up."""
+
+    @property
+    def size_limit(self) -> int | None:
+        """The server's `max_message_size`, if it closed the channel because of a larger message."""
+        found = _TOO_LARGE.match(self.reason)
+        return int(found[1]) if found else None
 
     @property
     def error_reply(self) -> str | None:

@@ -11,7 +11,13 @@ from postroom.broker import APPLY
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Arrived, Channel, Closed
 from postroom.brokers.rabbitmq.connection import Connection
-from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    OutcomeUnknown,
+    RefusedForGood,
+    RefusedForNow,
+)
 
 _UNREAD = object()
 
@@ -22,6 +28,7 @@ class Outgoing(NamedTuple):  # made in a third of a dataclass's time, for every 
     data: bytes
     id: str
     routing_key: str
+    body_size: int = 0
 
 
 class _Flight:
@@ -80,7 +87,9 @@ class _Flight:
             if self.results[position] is _UNREAD:
                 self.returned[position] = RefusedForNow(
                     f"no queue takes messages of topic {name[1]!r} "
-                    f"({content.code} {content.text}); {APPLY}"
+                    f"({content.code} {content.text}); {APPLY}. If no subscriber is needed, "
+                    "set allow_no_subscribers on the route",
+                    no_subscribers=True,
                 )
                 return True
         return False
@@ -148,9 +157,9 @@ class Confirms:
                 self._channel.drop()
         written = sum(len(flight.outgoing) for flight in flights)
         results = [
-            self._result(result, timed_out=timed_out)
+            self._result(result, sent, timed_out=timed_out)
             for flight in flights
-            for result in flight.results
+            for result, sent in zip(flight.results, flight.outgoing, strict=True)
         ]
         unsent = self._why_unsent()
         return results + [unsent] * (len(outgoing) - written)
@@ -228,7 +237,7 @@ class Confirms:
             self.connection.abort("the broker did not answer in time", silent=True)
 
     def _result(
-        self, result: BrokerError | object | None, *, timed_out: bool
+        self, result: BrokerError | object | None, sent: Outgoing, *, timed_out: bool
     ) -> BrokerError | None:
         if result is None or isinstance(result, BrokerError):
             return result
@@ -237,6 +246,13 @@ class Confirms:
             why = f"; it takes no messages now ({blocked})" if blocked else ""
             return OutcomeUnknown(f"the broker did not confirm it in time{why}", timed_out=True)
         how = self._ended or Closed(reason="the call was ended")
+        if (limit := how.size_limit) is not None:
+            if sent.body_size <= limit:
+                return OutcomeUnknown(f"another message closed the channel: {how.reason}")
+            return RefusedForGood(
+                f"its payload of {sent.body_size} bytes exceeds the server's max_message_size of "
+                f"{limit} (406 PRECONDITION_FAILED)"
+            )
         return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.silent)
 
     def _why_unsent(self) -> BrokerError:

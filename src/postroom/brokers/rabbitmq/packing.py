@@ -45,7 +45,7 @@ class Packer:
             data = frames.message_frames(method, channel, properties, flags, payload, most)
         except ValueError:
             return RefusedForGood(f"its headers do not fit into one frame of {most} bytes")
-        return Outgoing(data, message.id, topic)
+        return Outgoing(data, message.id, topic, len(payload))
 
     def _method(self, channel: int, topic: str) -> bytes:
         try:
@@ -73,4 +73,4 @@ def packed_copy(
         )
     except ValueError:
         return None
-    return Outgoing(data, copy.id, routing_key)
+    return Outgoing(data, copy.id, routing_key, len(copy.body))
