@@ -1,8 +1,8 @@
 """What the tests of the RabbitMQ driver share, and do to a server besides what it does."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
 from typing import Any
 from urllib.parse import urlsplit
@@ -130,6 +130,25 @@ async def bound_queue(
         ),
     )
     return queue
+
+
+def set_policy(rabbit: Ground, queue: str, definition: Mapping[str, object]) -> None:
+    """Apply a policy to one queue."""
+    policy = {"pattern": f"^{queue}$", "definition": definition, "apply-to": "queues"}
+    rabbit.api("PUT", f"/policies/{{vhost}}/{queue}", policy)
+
+
+@contextmanager
+def restricted(rabbit: Ground, *, read: str, write: str = "^$") -> Iterator[str]:
+    """Yield the URL of a user who may not configure anything."""
+    user = f"user-{uuid4().hex[:8]}"
+    rabbit.api("PUT", f"/users/{user}", {"password": "pw", "tags": ""})
+    try:
+        rights = {"configure": "^$", "write": write, "read": read}
+        rabbit.api("PUT", f"/permissions/{{vhost}}/{user}", rights)
+        yield at_port(rabbit.url, urlsplit(rabbit.url).port or 0, user=f"{user}:pw")
+    finally:
+        rabbit.api("DELETE", f"/users/{user}")
 
 
 def kinds(results: Sequence[BrokerError | None]) -> list[type[BrokerError] | None]:

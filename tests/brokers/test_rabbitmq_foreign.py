@@ -7,8 +7,10 @@ from postroom.brokers.rabbitmq.frames import number_value, short, text_value
 from tests.brokers.rabbit import (
     SOON,
     TOPIC,
+    bound_queue,
     broker,
     client,
+    count,
     exchange,
     get,
     message,
@@ -18,6 +20,7 @@ from tests.brokers.rabbit import (
     receive,
 )
 from tests.rabbitmq import Ground
+from tests.waiting import until
 
 __all__ = ["broker", "client", "exchange", "queue_type"]
 
@@ -103,7 +106,6 @@ async def test_header_values_that_are_no_text_become_text(
         "text": "as it is",
         "number": "-7",
         "yes": "true",
-        "nothing": "null",
         "moment": "2023-11-14T22:13:20Z",
         "list": '["abc", true]',
         "table": '{"a": 1}',
@@ -148,3 +150,85 @@ async def test_names_that_mean_something_to_rabbitmq_are_carried_all_the_same(
         assert first.message == sent
         await first.retry(SOON, "not yet")
         assert (await receive(box)).message == sent
+
+
+async def through_every_copy(broker):
+    """Retry, dead-letter, list and replay a message; check that it stays equal, and return it."""
+    async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
+        await (first := await receive(box)).retry(SOON, "not yet")
+        await (retried := await receive(box)).reject("never")
+    [letter] = await broker.dead_letters("billing")
+    assert await broker.replay_dead("billing") == 1
+    assert first.message == retried.message == letter.message
+    return first.message
+
+
+async def test_a_void_header_is_absent(broker, rabbit, exchange):
+    names = (b"request-id", b"postroom-key", b"postroom-topic", b"cloudEvents:id")
+    await put(rabbit.url, exchange, TOPIC, b"{}", headers=dict.fromkeys(names, b"V"))
+
+    found = await through_every_copy(broker)
+
+    assert (found.headers, found.key, found.topic) == ({}, None, TOPIC)
+
+
+async def test_copies_of_a_structured_cloudevent_keep_the_envelope(broker, rabbit, exchange):
+    body = b'{"specversion": "1.0", "id": "1", "source": "/shop", "type": "t", "data": {"n": 1}}'
+    fields = {frames.CONTENT_TYPE: short("application/cloudevents+json")}
+    await put(rabbit.url, exchange, TOPIC, body, fields=fields)
+
+    found = await through_every_copy(broker)
+
+    async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
+        await (await receive(box)).reject("again")
+    assert found.id == "/shop 1"
+    assert (await get(rabbit.url, f"{exchange}.billing.dead")).body == body
+
+
+async def test_the_content_encoding_is_a_header_on_every_copy(broker, rabbit, exchange):
+    await put(rabbit.url, exchange, TOPIC, b"{}", fields={1 << 14: short("gzip")})
+
+    found = await through_every_copy(broker)
+
+    assert found.headers == {"content-encoding": "gzip"}
+    async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
+        assert (await receive(box)).message == found
+
+
+async def test_copies_are_not_routed_by_the_senders_cc_header(broker, rabbit, exchange):
+    theirs = await bound_queue(rabbit.url, exchange)
+    keys = b"A" + len(text_value(theirs)).to_bytes(4) + text_value(theirs)
+    await put(rabbit.url, exchange, TOPIC, b"{}", headers={b"CC": keys, b"BCC": keys})
+
+    await through_every_copy(broker)
+
+    assert await count(rabbit.url, theirs) == 0
+
+
+async def test_the_senders_delay_queue_does_not_become_the_topic(broker, rabbit, exchange):
+    """Also after RabbitMQ itself has dead-lettered the message."""
+    arguments = {
+        "x-message-ttl": 0,
+        "x-dead-letter-exchange": exchange,
+        "x-dead-letter-routing-key": TOPIC,
+    }
+    delay = await bound_queue(rabbit.url, exchange, arguments=arguments)
+    await put(rabbit.url, "", delay, b"{}")
+
+    async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
+        delivery = await receive(box)
+        box.answer(delivery.tag, frames.REJECT, b"\0")
+        [letter] = await until(lambda: broker.dead_letters("billing"))
+
+    assert delivery.message.topic == letter.message.topic == TOPIC
+
+
+async def test_a_deeply_nested_header_does_not_end_the_connection(broker, rabbit, exchange):
+    value = b"V"
+    for _ in range(2000):
+        value = b"A" + len(value).to_bytes(4) + value
+    await put(rabbit.url, exchange, TOPIC, b"{}", headers={b"deep": value})
+
+    found = await through_every_copy(broker)
+
+    assert found.headers["deep"].strip("[]") == '"..."'

@@ -13,13 +13,16 @@ from tests.brokers.rabbit import (
     Client,
     broker,
     client,
+    clients,
     count,
+    do,
     exchange,
     message,
     outcome,
     queue_type,
+    restricted,
 )
-from tests.rabbitmq import Ground
+from tests.rabbitmq import Ground, ground
 
 __all__ = ["broker", "client", "exchange", "queue_type"]
 
@@ -97,3 +100,74 @@ def test_a_newer_broker_is_told_to_forget_its_delivery_limit(version: tuple[int,
     queues = [one.method for one in made if isinstance(one.method, commands.Queue.Declare)]
     limits = {(queue.arguments or {}).get("x-delivery-limit") for queue in queues}
     assert limits == {-1 if version >= (4, 0) else None}
+
+
+async def test_queues_declared_under_rabbitmq_3_are_accepted(rabbit):
+    """Only RabbitMQ 4 declares them differently."""
+    names = Names(exchange="postroom", queue_type="quorum", single_active=True)
+    old = declarations(names, {"billing": [TOPIC]}, version=(3, 10))
+    with ground(rabbit.server) as vhost:
+        await do(vhost.url, *(one.method for one in old))
+        async with clients(vhost.url) as client:
+            await (broker := client()).open()
+            await (other := client(single_active_consumer=False)).open()
+
+            await broker.apply_topology({"billing": [TOPIC, "new"], "audit": [TOPIC]})
+
+            assert await outcome(broker, message("a", topic="new")) == [None]
+            with pytest.raises(SettingsError, match="x-single-active-consumer"):
+                await other.apply_topology({"billing": [TOPIC]})
+
+
+async def test_a_missing_binding_is_reported_and_repaired(broker, rabbit, exchange):
+    await broker.apply_topology({"audit": ["new"]})
+
+    [found] = await broker.check_subscription("billing", [TOPIC, "new"], repair=False)
+    await outcome(broker, message("missed", topic="new"))
+    assert not await broker.check_subscription("billing", [TOPIC, "new"], repair=True)
+    await outcome(broker, message("received", topic="new"))
+
+    assert "binding for new," in found.problem
+    assert "--apply" in found.fix
+    assert not await broker.check_subscription("billing", [TOPIC, "new"], repair=False)
+    assert await count(rabbit.url, f"{exchange}.billing") == 1
+    assert not await broker.check_subscription("nobody", [TOPIC], repair=True)
+
+
+async def test_a_consumer_that_may_not_bind_reports_only_what_is_missing(broker, client, rabbit):
+    with restricted(rabbit, read=r"\.billing") as url:
+        await (consumer := client(url)).open()
+
+        [found] = await consumer.check_subscription("billing", [TOPIC, "new"], repair=True)
+        await broker.apply_topology({"billing": ["new"]})
+
+        assert "binding for new," in found.problem
+        assert not await consumer.check_subscription("billing", [TOPIC, "new"], repair=True)
+
+
+@pytest.mark.parametrize("topics", [None, [TOPIC]], ids=["queue", "topic"])
+async def test_a_dropped_binding_is_reported(broker, topics):
+    await broker.drop_group("billing", topics)
+    await broker.apply_topology({"billing": ["other"]})
+
+    assert await broker.check_subscription("billing", [TOPIC], repair=False)
+
+
+@pytest.mark.usefixtures("broker")
+async def test_the_management_api_shows_bindings_changed_by_hand(client, rabbit, exchange):
+    ends = {"queue": f"{exchange}.billing", "exchange": exchange}
+    await do(
+        rabbit.url,
+        commands.Queue.Unbind(routing_key=TOPIC, **ends),
+        commands.Queue.Bind(routing_key="new", **ends),
+    )
+    port = rabbit.server.partition("management=")[2] or "15672"
+    await (doctor := client(management=port)).open()
+
+    [found] = await doctor.check_subscription("billing", [TOPIC, "new"], repair=False)
+
+    assert f"no binding for {TOPIC}, so" in found.problem
+    with restricted(rabbit, read=".*") as url:
+        await (untagged := client(url, management=port)).open()
+        [refused] = await untagged.check_subscription("billing", [TOPIC], repair=False)
+    assert "HTTP 401" in refused.problem

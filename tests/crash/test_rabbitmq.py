@@ -275,6 +275,7 @@ def secure(server: RabbitmqServer, user: str = "guest:guest@") -> str:
     return server.tls_url.replace("://", f"://{user}")
 
 
+@pytest.mark.both_loops
 async def test_a_server_with_a_known_authority_is_believed(
     server: RabbitmqServer, client: Client, broker: RabbitmqBroker, certificates: Path
 ) -> None:
@@ -299,6 +300,7 @@ async def test_an_unknown_authority_is_refused_unless_nobody_looks(
     del broker
 
 
+@pytest.mark.both_loops
 async def test_a_certificate_may_stand_for_the_password(
     server: RabbitmqServer, client: Client, broker: RabbitmqBroker, certificates: Path
 ) -> None:

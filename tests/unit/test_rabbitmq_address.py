@@ -85,7 +85,10 @@ def test_no_text_of_the_driver_holds_the_password() -> None:
     [
         ("exchnge=a", "unknown option 'exchnge' in the address; did you mean 'exchange'?"),
         ("queue_type=lazy", "queue_type must be classic or quorum, not 'lazy'"),
-        ("heartbeat=5", "option 'heartbeat' in the address: '5' is not a duration"),
+        ("heartbeat=soon", "option 'heartbeat' in the address: 'soon' is not a duration"),
+        ("auth_mechanism=gssapi", "auth_mechanism must be plain, amqplain or external"),
+        ("ssl_options=x", "unknown option 'ssl_options'"),
+        ("management=ftp://host", "management must be a port"),
         ("heartbeat=1ms", "heartbeat must be from 1 s to 3600 s"),
         ("max_in_flight=0", "must be at least 1"),
         ("exchange=", "exchange needs a name"),
@@ -118,3 +121,53 @@ def test_options_in_the_address(tmp_path: Path) -> None:
     assert broker._options.tls is not None
     assert broker._options.tls.cacertfile == str(certificate)
     assert not broker._options.tls.verify
+
+
+@pytest.mark.parametrize(("user", "password"), [("shop", HUSH), ("shop:", "")])
+def test_a_named_user_takes_a_missing_password_from_the_environment(user, password):
+    found = parse(f"amqp://{user}@host/", environ={"POSTROOM_RABBITMQ_PASSWORD": HUSH})
+
+    assert (found.username, found.password) == ("shop", password)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "amqp://ann:p,w@a,[::1]:2/v",
+        "amqp://ann:p,w@a/v;amqp://ann:p,w@[::1]:2/v",
+        "amqp://ann:p,w@a/v?heartbeat=5, amqp://ann:p,w@[::1]:2/v?heartbeat=5",
+        "amqp://ann:p,w@a,amqp://[::1]:2/v",
+    ],
+)
+def test_a_cluster_is_a_list_of_hosts_or_of_urls(url):
+    nodes = open_broker(url)._options.address.nodes
+
+    assert [node.place for node in nodes] == ["a:5672", "[::1]:2"]
+    assert {(node.username, node.password, node.vhost) for node in nodes} == {("ann", "p,w", "v")}
+
+
+@pytest.mark.parametrize("other", ["amqps://b/v", "amqp://b/w", "amqp://bob:pw@b/v"])
+def test_urls_of_one_cluster_must_agree(other):
+    with pytest.raises(SettingsError, match="must have the same") as caught:
+        open_broker(f"amqp://ann:{HUSH}@a/v;{other}")
+
+    assert HUSH not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours"),
+    [
+        ("heartbeat=60", "heartbeat=1m"),
+        ("heartbeat=0", "heartbeat=0s"),
+        ("connection_timeout=10000", "connect_timeout=10s"),
+        ("socket_timeout=0.5", "connect_timeout=500ms"),
+        ("verify=verify_peer&fail_if_no_peer_cert=true", "verify=true"),
+        ("verify=verify_none", "verify=false"),
+        ("no_verify_ssl=1&cafile=ca.pem", "verify=false&cacertfile=ca.pem"),
+        ("auth_mechanism=EXTERNAL", "external=true"),
+        ("auth_mechanism=plain&channel_max=100&connection_attempts=3", ""),
+        ("server_name_indication=disable", ""),
+    ],
+)
+def test_options_of_other_clients_are_understood(theirs, ours):
+    assert open_broker(f"amqps://h?{theirs}")._options == open_broker(f"amqps://h?{ours}")._options

@@ -145,7 +145,13 @@ def test_other_properties_survive_a_copy() -> None:
     assert (found.priority, found.correlation_id, found.reply_to) == (5, "c", "r")
     assert (found.content_encoding, found.app_id, found.message_id) == ("gzip", "app", "m")
     assert (found.expiration, found.user_id) in {(None, None), ("", "")}
-    assert found.headers == {"mine": 1, "postroom-attempts": 2, "postroom-reason": "why"}
+    assert found.headers == {
+        "mine": 1,
+        "postroom-attempts": 2,
+        "postroom-reason": "why",
+        "postroom-expiration": "60000",
+        "postroom-user-id": "guest",
+    }
 
 
 def test_what_rabbitmq_wrote_does_not_travel_with_a_copy() -> None:

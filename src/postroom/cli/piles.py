@@ -1,7 +1,7 @@
 """Dead messages, wherever they are: rows of the database, or dead letters that a broker keeps."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
 from typing import Any, Protocol
@@ -87,7 +87,7 @@ class DeadRows:
         return query if self.consumer is None else replace(query, route=inbox_route(self.consumer))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class DeadLetters:
     """What one consumer group gave up and a broker keeps."""
 
@@ -95,6 +95,8 @@ class DeadLetters:
     name: str
     """By which the settings know the broker."""
     group: str
+    _letters: Sequence[DeadLetter] | None = field(default=None, init=False)
+    """Read once per command: it is costly, and a change should apply to what was confirmed."""
 
     async def find(self, selection: Selection, *, limit: int) -> Sequence[dict[str, Any]]:
         """Return the dead letters."""
@@ -112,21 +114,28 @@ class DeadLetters:
 
     async def replay(self, selection: Selection, *, limit: int, dry_run: bool) -> int:
         """Put the dead letters at the end of the group's queue."""
-        positions = [letter.position for letter in await self._matching(selection, limit)]
-        if dry_run or not positions:
-            return len(positions)
-        return await self.broker.replay_dead(self.group, positions, limit=limit)
+        letters = await self._matching(selection, limit)
+        if dry_run or not letters:
+            return len(letters)
+        return await self.broker.replay_dead(self.group, self._pop(letters), limit=limit)
 
     async def discard(self, selection: Selection, *, limit: int, dry_run: bool) -> int:
         """Delete the dead letters."""
-        positions = [letter.position for letter in await self._matching(selection, limit)]
-        if dry_run or not positions:
-            return len(positions)
-        return await self.broker.discard_dead(self.group, positions, limit=limit)
+        letters = await self._matching(selection, limit)
+        if dry_run or not letters:
+            return len(letters)
+        return await self.broker.discard_dead(self.group, self._pop(letters), limit=limit)
 
     async def _matching(self, selection: Selection, limit: int) -> list[DeadLetter]:
-        letters = await self.broker.dead_letters(self.group, limit=ALL)
-        return [letter for letter in letters if _matches(letter, selection)][:limit]
+        if self._letters is None:
+            self._letters = await self.broker.dead_letters(self.group, limit=ALL)
+        return [letter for letter in self._letters if _matches(letter, selection)][:limit]
+
+    def _pop(self, letters: Sequence[DeadLetter]) -> list[int]:
+        """Drop these letters from the cache, and return their positions."""
+        taken = set(map(id, letters))
+        self._letters = [one for one in self._letters or () if id(one) not in taken]
+        return [letter.position for letter in letters]
 
 
 @dataclass(frozen=True, slots=True)

@@ -69,7 +69,8 @@ def topology(
 ) -> None:
     """Show what has to exist in the brokers: exchanges, queues, bindings, streams, consumers.
 
-    Nothing else makes any of it, unless a broker's address says so.
+    A consumer adds missing topics to its existing group if it is permitted to. Nothing else is
+    created automatically, unless the broker's URL has declare=true.
     """
     settings = common(context).settings()
     require_broker(broker, settings.by_broker, "--broker names")

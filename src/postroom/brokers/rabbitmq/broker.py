@@ -16,6 +16,7 @@ from postroom.broker import (
 )
 from postroom.brokers.rabbitmq import keeping
 from postroom.brokers.rabbitmq.address import parse
+from postroom.brokers.rabbitmq.bindings import Bindings
 from postroom.brokers.rabbitmq.confirms import Outgoing
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.link import (
@@ -25,12 +26,20 @@ from postroom.brokers.rabbitmq.link import (
     apply,
     consume,
 )
+from postroom.brokers.rabbitmq.management import Management
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.packing import Packer, packed_copy
 from postroom.brokers.rabbitmq.subscription import Copies, OversizedError, Subscription
-from postroom.brokers.rabbitmq.topology import Names, QueueType, declarations, delay_route
+from postroom.brokers.rabbitmq.topology import (
+    OLDEST_SERVER,
+    Names,
+    QueueType,
+    declarations,
+    delay_route,
+)
 from postroom.brokers.tls import Tls
-from postroom.errors import BrokerError, BrokerUnavailable
+from postroom.diagnostics import Problem
+from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
 from postroom.message import Message
 
 _ANSWER_EARLY = 0.98
@@ -67,16 +76,20 @@ class RabbitmqBroker:
         keyfile: str | None = None,
         verify: bool = True,
         external: bool = False,
+        server_name_indication: str | None = None,
+        management: str | None = None,
     ) -> None:
         """Use the server at that address; nothing connects before it is needed.
 
         `groups` are those whose queues and dead letters people want to see, besides those that
         subscribe here. The files are in PEM form and need an `amqps://` address; without `verify`
-        any server is believed. With `external` the client certificate says who we are. Raises
-        ValueError for what could not work.
+        any server is believed. With `external` the client certificate says who we are.
+        `management` is the URL or port of the management API, used to verify bindings.
+        Raises ValueError for what could not work.
         """
         address = parse(url)
-        check_span("heartbeat", heartbeat, least=timedelta(seconds=1), most=timedelta(hours=1))
+        if heartbeat != timedelta(0):
+            check_span("heartbeat", heartbeat, least=timedelta(seconds=1), most=timedelta(hours=1))
         check_span(
             "connect_timeout", connect_timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE
         )
@@ -87,7 +100,7 @@ class RabbitmqBroker:
         if not exchange:
             raise ValueError("exchange needs a name; the default exchange knows no topics")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
-        if not address.secure and (tls != Tls() or external):
+        if not address.secure and (tls != Tls() or external or server_name_indication):
             raise ValueError("certificates need an amqps:// address")
         self.place = address.place
         self._names = Names(
@@ -99,6 +112,8 @@ class RabbitmqBroker:
             heartbeat=heartbeat,
             connect_timeout=connect_timeout,
             external=external,
+            server_name=server_name_indication or None,
+            oldest=OLDEST_SERVER[queue_type],
         )
         self._declare = declare
         self._groups = set(groups)
@@ -109,7 +124,15 @@ class RabbitmqBroker:
         self._subscriptions: dict[Subscription, str] = {}
         self._packer = Packer(exchange, max_message_bytes)
         self._keeping = keeping.Keeping(
-            self._names, connect=lambda: self._consuming().connection(), copy=self._copy
+            self._names,
+            connect=lambda: self._consuming().connection(),
+            copy=self._copy,
+            publishing=self._publishing,
+        )
+        self._bindings = Bindings(
+            self._names,
+            lambda: self._consuming().connection(),
+            Management(str(management), self._options) if management else None,
         )
         self._prepared: Connection | None = None
 
@@ -157,7 +180,7 @@ class RabbitmqBroker:
     async def ping(self) -> None:
         """Return once a publish has a chance: the exchange is there, and takes from us."""
         link = self._publishing()
-        patience = self._options.connect_timeout.total_seconds() * 2
+        patience = self._options.failover_seconds * 2
         try:
             async with asyncio.timeout(patience):
                 await self._prepare(link)
@@ -193,12 +216,18 @@ class RabbitmqBroker:
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
         """Receive what is in the queue of this group.
 
-        Which topics these are is said by the bindings, not here: only with the option `declare`
-        are missing ones made.
+        Which topics these are is said by the bindings, not here: `check_subscription` and the
+        option `declare` add missing ones.
         """
         if prefetch < 1:
             raise ValueError("prefetch must be at least 1")
         return self._subscribe(tuple(topics), group, prefetch)
+
+    async def check_subscription(
+        self, group: str, topics: Sequence[str], *, repair: bool
+    ) -> Sequence[Problem]:
+        """Return why the group may miss some topics. With `repair`, bind them if permitted."""
+        return await self._bindings.check(group, topics, repair=repair)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return what these groups need, with the topics of each."""
@@ -212,6 +241,8 @@ class RabbitmqBroker:
         connection = await self._consuming().connection()
         wanted = declarations(self._names, groups, version=connection.version)
         await apply(connection, wanted)
+        for group, topics in groups.items():
+            await self._bindings.mark(group, topics)
 
     def know(self, groups: Iterable[str]) -> None:
         """Show these groups too, where they have queues: AMQP has no way to list them."""
@@ -244,14 +275,13 @@ class RabbitmqBroker:
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Put dead letters at the end of their group's queue, attempts 0; return how many."""
-        return await self._keeping.replay(group, keeping.chosen(positions), limit)
+        return await self._keeping.replay(group, positions, limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Delete dead letters for good; return how many."""
-        dead = self._names.dead(group)
-        return await self._keeping.discard(dead, keeping.chosen(positions), limit)
+        return await self._keeping.discard(group, positions, limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """End a group's subscription: its queues are deleted, or the bindings of these topics.
@@ -262,6 +292,8 @@ class RabbitmqBroker:
         """
         if topics is None:
             self._groups.discard(group)
+        else:
+            await self._bindings.unmark(group, topics)
         return await self._keeping.drop(group, topics)
 
     @asynccontextmanager
@@ -271,7 +303,7 @@ class RabbitmqBroker:
         connection = await self._consuming().connection()
         if self._declare:
             await self.apply_topology({group: topics})
-        subscription = Subscription(self._copies(group))
+        subscription = Subscription(self._copies(group), self._names.queues(group))
         channel = await connection.channel(subscription)
         subscription.attach(channel)
         self._groups.add(group)
@@ -295,7 +327,7 @@ class RabbitmqBroker:
 
     async def _copy(self, exchange: str, key: str, copy: Copy) -> None:
         """Publish a copy and wait for its confirm. Raises BrokerUnavailable."""
-        patience = self._options.connect_timeout.total_seconds()
+        patience = self._options.failover_seconds
         until = asyncio.get_running_loop().time() + patience
         try:
             async with asyncio.timeout_at(until):
@@ -309,6 +341,8 @@ class RabbitmqBroker:
         if packed is None:
             raise OversizedError
         [refusal] = await channel.publish([packed], until=until)
+        if isinstance(refusal, RefusedForGood):
+            raise OversizedError from refusal
         if refusal is not None:
             raise BrokerUnavailable(
                 f"no copy could be kept in {exchange or key}: {refusal.reason}"

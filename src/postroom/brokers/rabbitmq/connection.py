@@ -58,11 +58,18 @@ class Connection(asyncio.Protocol):
 
     # What the driver calls
 
-    async def shake_hands(self, *, external: bool, name: str) -> None:
+    async def shake_hands(self, *, external: bool, name: str, oldest: tuple[int, int]) -> None:
         """Log in and agree on the limits. Raises BrokerUnavailable."""
         self.write(ProtocolHeader(0, 9, 1).marshal())
         start = await self._start
         self.version = _version(start)
+        server = start.server_properties or {}
+        # Other AMQP servers have their own version numbers.
+        if server.get("product") == "RabbitMQ" and (0, 0) < self.version < oldest:
+            raise BrokerUnavailable(
+                f"{self._address.place} runs RabbitMQ {server['version']!s}, but Postroom needs "
+                f"{oldest[0]}.{oldest[1]} or newer for this queue_type: upgrade the server"
+            )
         response = "" if external else f"\0{self._address.username}\0{self._address.password}"
         tune = await self._zero.call(
             commands.Connection.StartOk(
@@ -234,18 +241,27 @@ class Connection(asyncio.Protocol):
 
 
 async def open_connection(
-    address: Address, *, tls: Tls | None, heartbeat: int, external: bool, name: str
+    address: Address,
+    *,
+    tls: Tls | None,
+    heartbeat: int,
+    external: bool,
+    name: str,
+    server_name: str | None = None,
+    oldest: tuple[int, int] = (0, 0),
 ) -> Connection:
     """Connect and log in; the caller limits the time. Raises BrokerUnavailable."""
     loop = asyncio.get_running_loop()
     make: Callable[[], Connection] = lambda: Connection(address, heartbeat=heartbeat)  # noqa: E731
     try:
         context = tls.context() if tls is not None else None
-        _, connection = await loop.create_connection(make, address.host, address.port, ssl=context)
+        _, connection = await loop.create_connection(
+            make, address.host, address.port, ssl=context, server_hostname=server_name
+        )
     except (OSError, ValueError) as error:
         raise BrokerUnavailable(f"cannot connect to {address.place}: {error}") from error
     try:
-        await connection.shake_hands(external=external, name=name)
+        await connection.shake_hands(external=external, name=name, oldest=oldest)
     except ChannelLost as lost:
         _refused(address, lost)
     except BaseException:

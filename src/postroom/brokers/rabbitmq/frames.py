@@ -32,6 +32,7 @@ ACK, REJECT, NACK = 0x3C0050, 0x3C005A, 0x3C0078
 CONTENT_TYPE, HEADERS, DELIVERY_MODE = 1 << 15, 1 << 13, 1 << 12
 MESSAGE_ID, TIMESTAMP, TYPE = 1 << 7, 1 << 6, 1 << 5
 CORRELATION_ID, EXPIRATION, USER_ID = 1 << 10, 1 << 8, 1 << 4
+CONTENT_ENCODING = 1 << 14
 # Each property by its flag, in the order of the wire: s(hort text), t(able), o(ctet), m(oment).
 _PROPERTIES = dict(
     zip((1 << bit for bit in range(15, 1, -1)), "sstoossssmssss", strict=True),
@@ -39,6 +40,9 @@ _PROPERTIES = dict(
 
 Table = dict[bytes, bytes]
 """Names, and values as they are on the wire, with their kind."""
+VOID = b"V"
+_MAX_DEPTH = 64
+"""Tables and arrays that are nested deeper are read as an ellipsis."""
 
 
 class Malformed(ValueError):
@@ -122,9 +126,9 @@ class Properties:
         return None if data is None else readable(data[1:])
 
     def header(self, name: bytes) -> str | None:
-        """Return a header as text, None where there is none."""
-        value = self.headers.get(name)
-        return None if value is None else as_text(value)
+        """Return a header as text, or None if it is absent or void."""
+        value = self.headers.get(name, VOID)
+        return None if value == VOID else as_text(value)
 
     def number(self, name: bytes) -> int | None:
         """Return a header as a number, None where there is none or it is something else."""
@@ -211,6 +215,7 @@ _NUMBERS = {
         "I": "i",
         "i": "I",
         "l": "q",
+        "L": "q",
         "f": "f",
         "d": "d",
         "T": "Q",
@@ -223,7 +228,7 @@ _SIZED = frozenset(b"SxFA")
 def _value_end(data: bytes, at: int) -> int:
     kind = data[at]
     if kind in _SIZED:
-        return at + 5 + int(LONG.unpack_from(data, at + 1)[0])
+        return at + 5 + int.from_bytes(data[at + 1 : at + 5])
     if kind in _NUMBERS:
         return at + 1 + _NUMBERS[kind].size
     if kind == ord("D"):
@@ -233,7 +238,7 @@ def _value_end(data: bytes, at: int) -> int:
     raise Malformed(f"a value of the unknown kind {chr(kind)!r}")
 
 
-def decoded(value: bytes) -> object:
+def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one for each kind
     """Return a value of a table as Python has it. Raises Malformed."""
     kind = value[0]
     if kind in _NUMBERS:
@@ -242,11 +247,13 @@ def decoded(value: bytes) -> object:
     match chr(kind):
         case "S" | "x":
             return readable(value[5:])
+        case "F" | "A" if depth >= _MAX_DEPTH:
+            return "..."
         case "F":
             table = read_table(value[5:])
-            return {readable(name): decoded(item) for name, item in table.items()}
+            return {readable(name): decoded(item, depth + 1) for name, item in table.items()}
         case "A":
-            return [decoded(item) for item in _items(value[5:])]
+            return [decoded(item, depth + 1) for item in _items(value[5:])]
         case "D":
             scale, unscaled = value[1], int.from_bytes(value[2:6], signed=True)
             return unscaled / 10**scale
@@ -271,6 +278,8 @@ def _items(data: bytes) -> Iterator[bytes]:
     at = 0
     while at < len(data):
         end = _value_end(data, at)
+        if end > len(data):
+            raise Malformed("an array that ends too early")
         yield data[at:end]
         at = end
 

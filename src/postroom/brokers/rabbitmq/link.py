@@ -1,6 +1,7 @@
 """The connections of one broker object: for publishing, and for all else."""
 
 import asyncio
+from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import timedelta
@@ -15,7 +16,7 @@ from postroom.brokers.rabbitmq.address import Address
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed
 from postroom.brokers.rabbitmq.confirms import Confirms
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
-from postroom.brokers.rabbitmq.topology import Declaration
+from postroom.brokers.rabbitmq.topology import DELIVERY_LIMIT, Declaration, without_delivery_limit
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
 
@@ -31,6 +32,15 @@ class Options:
     heartbeat: timedelta
     connect_timeout: timedelta
     external: bool
+    server_name: str | None
+    """The name to send in the TLS handshake and to verify, if it is not the host's."""
+    oldest: tuple[int, int]
+    """The oldest supported server version."""
+
+    @property
+    def failover_seconds(self) -> float:
+        """How long it may take to try every node."""
+        return self.connect_timeout.total_seconds() * (1 + len(self.address.others))
 
 
 class Link(OnDemand[Connection]):
@@ -38,24 +48,38 @@ class Link(OnDemand[Connection]):
 
     def __init__(self, options: Options, name: str) -> None:
         """Connect by these options, under a name that operators see."""
-        super().__init__(lambda: _connected(options, name), patience=options.connect_timeout)
+        nodes = deque(options.address.nodes)
+        super().__init__(lambda: _any_node(nodes, options, name), patience=options.connect_timeout)
 
 
-async def _connected(options: Options, name: str) -> Connection:
+async def _any_node(nodes: deque[Address], options: Options, name: str) -> Connection:
+    """Connect to the first node that answers."""
+    errors = []
+    for node in tuple(nodes):
+        # Rotate first: after a lost connection or a cancelled attempt, start with the next node.
+        nodes.rotate(-1)
+        try:
+            return await _connected(node, options, name)
+        except BrokerUnavailable as error:
+            errors.append(error)
+    raise BrokerUnavailable("; ".join(map(str, errors))) from errors[-1]
+
+
+async def _connected(node: Address, options: Options, name: str) -> Connection:
     patience = options.connect_timeout.total_seconds()
     try:
         async with asyncio.timeout(patience):
             return await open_connection(
-                options.address,
+                node,
                 tls=options.tls,
                 heartbeat=round(options.heartbeat.total_seconds()),
                 external=options.external,
                 name=name,
+                server_name=options.server_name,
+                oldest=options.oldest,
             )
     except TimeoutError as error:
-        raise BrokerUnavailable(
-            f"{options.address.place} did not answer within {patience:g} s"
-        ) from error
+        raise BrokerUnavailable(f"{node.place} did not answer within {patience:g} s") from error
 
 
 class PublishingLink(Link):
@@ -81,20 +105,20 @@ class PublishingLink(Link):
             found = self._confirms.get(copies)
             if found is None or not found.usable or found.connection is not connection:
                 if not copies:
-                    await self._check(connection)
+                    await self._check(connection, self._exchange)
                 found = Confirms(connection, window=self._window)
                 await found.open()
                 self._confirms[copies] = found
             return found
 
-    async def probe(self) -> None:
+    async def probe(self, exchange: str | None = None) -> None:
         """Return once a publish has a chance. Raises BrokerUnavailable."""
         connection = await self.connection()
         if connection.blocked is not None:
             raise _blocked(connection.blocked)
-        await self._check(connection)
+        await self._check(connection, self._exchange if exchange is None else exchange)
 
-    async def _check(self, connection: Connection) -> None:
+    async def _check(self, connection: Connection, exchange: str) -> None:
         """Publish an empty message in a transaction, and take it back.
 
         The one way that AMQP has to learn, without leaving anything behind, whether the exchange
@@ -105,7 +129,7 @@ class PublishingLink(Link):
         try:
             replies = [channel.begin(commands.Tx.Select())]
             channel.write(
-                frames.publish_method(channel.number, self._exchange, "", mandatory=False)
+                frames.publish_method(channel.number, exchange, "", mandatory=False)
                 + frames.content_frames(channel.number, b"", 0, b"", connection.frame_max)
             )
             replies.append(channel.begin(commands.Tx.Rollback()))
@@ -115,7 +139,7 @@ class PublishingLink(Link):
                 raise _blocked(connection.blocked)
             await replies[-1]
         except ChannelLost as lost:
-            raise _explained(lost.closed, f"the exchange {self._exchange!r}") from lost
+            raise _explained(lost.closed, f"the exchange {exchange or 'amq.default'!r}") from lost
         finally:
             blocked.cancel()
             channel.drop()
@@ -123,12 +147,17 @@ class PublishingLink(Link):
 
 async def apply(connection: Connection, wanted: Sequence[Declaration]) -> None:
     """Make what is missing of these. Raises SettingsError where something is made differently."""
-    while not await _made(connection, wanted):
-        pass  # somebody else makes the same, and has just done so
+    pending = list(wanted)
+    while not await _made(connection, pending):
+        pass
 
 
-async def _made(connection: Connection, wanted: Sequence[Declaration]) -> bool:
-    """Make them; return False where a passing one was taken away meanwhile."""
+async def _made(connection: Connection, wanted: list[Declaration]) -> bool:
+    """Declare them, and return False if that must be repeated.
+
+    That happens if another process deleted the gate, or if a queue from RabbitMQ 3 lacks the
+    delivery limit; `wanted` then gets that form of the queue.
+    """
     passing = [each.method for each in wanted if each.passing]
     channel = await connection.channel()
     try:
@@ -138,6 +167,13 @@ async def _made(connection: Connection, wanted: Sequence[Declaration]) -> bool:
                 await call
             except ChannelLost as lost:
                 if each.passing and lost.closed.code == MISSING:
+                    return False
+                if (
+                    lost.closed.code == DIFFERENT
+                    and DELIVERY_LIMIT in lost.closed.reason
+                    and (older := without_delivery_limit(each))
+                ):
+                    wanted[wanted.index(each)] = older
                     return False
                 raise _not_declared(each, lost.closed) from lost
         for method in passing:

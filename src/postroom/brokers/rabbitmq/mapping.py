@@ -1,6 +1,6 @@
 """Messages as AMQP contents, and back."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache
@@ -24,9 +24,12 @@ ATTEMPTS = b"postroom-attempts"
 """Failed attempts so far."""
 DUE_AT = b"postroom-due-at"
 REASON, DIED_AT, POSITION = b"postroom-reason", b"postroom-died-at", b"postroom-position"
+_AS_HEADERS = {frames.EXPIRATION: b"postroom-expiration", frames.USER_ID: b"postroom-user-id"}
+"""Properties that a copy keeps as headers: it would expire, or fail the check of the user id."""
 
 OURS = frozenset(
     {KEY, VERSION, DELIVER_AT, EXPIRES_AT, TOPIC, ATTEMPTS, DUE_AT, REASON, DIED_AT, POSITION}
+    | set(_AS_HEADERS.values())
 )
 _ESCAPE = b"postroom-header-"
 """Before the name of a header that would mean something to the driver or to RabbitMQ."""
@@ -35,6 +38,8 @@ _SPECIAL = (
     *(b"x-death", b"x-first-death-", b"x-last-death-", b"x-delivery-count", b"x-acquired-count"),
     *(b"x-delay", b"x-opt-", b"x-stream-"),
 )
+DELIVERY_COUNTS = frozenset({b"x-delivery-count", b"x-acquired-count"})
+"""What a quorum queue adds to a delivery."""
 _EVENTS = Binding("cloudEvents:", "cloudEvents_", "ce-")
 _ROUTING = frozenset({b"CC", b"BCC"})
 _FLAGS = (
@@ -111,13 +116,16 @@ _DELIVER_AT_NAME = frames.short(DELIVER_AT.decode())
 _EXPIRES_AT_NAME = frames.short(EXPIRES_AT.decode())
 
 
-def message_of(properties: Properties, routing_key: bytes, payload: bytes) -> Message:
+def message_of(
+    properties: Properties, routing_key: bytes, payload: bytes, queues: Collection[str] = ()
+) -> Message:
     """Return what arrived as a message, whoever sent it. Raises Malformed.
 
     A content without `type` has its topic for a type; one without an id has the empty id, which
-    a consumer never takes for one. A CloudEvent has what it says of itself.
+    a consumer never takes for one. A CloudEvent has what it says of itself. `queues` are the
+    names of the receiving group's queues.
     """
-    topic = topic_of(properties, routing_key)
+    topic = _topic_of(properties, frames.readable(routing_key), queues)
     kind = properties.text(frames.TYPE)
     message = Message(
         id=properties.text(frames.MESSAGE_ID) or "",
@@ -134,27 +142,26 @@ def message_of(properties: Properties, routing_key: bytes, payload: bytes) -> Me
     return received(message, typed=kind is not None)
 
 
-def topic_of(properties: Properties, routing_key: bytes) -> str:
-    """Return where the message was published, also after it was moved to another queue."""
-    said = properties.header(TOPIC)
-    if said is not None:
+def _topic_of(properties: Properties, routing_key: str, queues: Collection[str]) -> str:
+    """Return the routing key by which the message reached its group.
+
+    Dead-lettering replaces that key with a queue name, and only then is `x-death` consulted. Its
+    older entries describe the sender's own queues.
+    """
+    if (said := properties.header(TOPIC)) is not None:
         return said
-    death = first_death(properties)
-    keys = death.get("routing-keys")
-    if isinstance(keys, list) and keys and isinstance(keys[0], str):
-        return keys[0]
-    return frames.readable(routing_key)
+    if routing_key in queues:
+        for death in deaths(properties):
+            match death.get("routing-keys"):
+                case [str(key), *_] if key not in queues:
+                    return key
+    return routing_key
 
 
-def first_death(properties: Properties, *, newest: bool = False) -> dict[str, object]:
-    """Return what RabbitMQ wrote when it moved the message first, or last; empty if never."""
-    value = properties.headers.get(b"x-death")
-    deaths = frames.decoded(value) if value is not None else None
-    if isinstance(deaths, list) and deaths:
-        death = deaths[0 if newest else -1]
-        if isinstance(death, dict):
-            return death
-    return {}
+def deaths(properties: Properties) -> list[dict[str, object]]:
+    """Return the entries of `x-death`, newest first. Raises Malformed."""
+    found = frames.decoded(properties.headers.get(b"x-death", frames.VOID))
+    return [one for one in found if isinstance(one, dict)] if isinstance(found, list) else []
 
 
 def moment_of(properties: Properties, name: bytes) -> datetime | None:
@@ -167,11 +174,13 @@ def _user_headers(properties: Properties) -> Mapping[str, str]:
     found = {
         _header_of(name): frames.as_text(value)
         for name, value in properties.headers.items()
-        if name not in OURS and not _is_rabbits(name)
+        if name not in OURS and value != frames.VOID and not _is_rabbits(name)
     }
     # Others have a property for what travels as a header of ours.
     if correlation := properties.text(frames.CORRELATION_ID):
         found.setdefault("correlation-id", correlation)
+    if encoding := properties.text(frames.CONTENT_ENCODING):
+        found["content-encoding"] = encoding
     return found or NO_HEADERS
 
 
@@ -185,8 +194,19 @@ def _header_of(name: bytes) -> str:
 
 
 def _is_rabbits(name: bytes) -> bool:
-    """Whether RabbitMQ wrote this header; ours of such names are escaped."""
-    return not name.startswith(_ESCAPE) and name.startswith(_SPECIAL)
+    """Whether the header is from or for RabbitMQ; ours of such names are escaped."""
+    return name.startswith(b"x-") and (
+        _is_history(name) or name == b"x-delay" or name.startswith((b"x-opt-", b"x-stream-"))
+    )
+
+
+def _is_history(name: bytes) -> bool:
+    """Whether RabbitMQ wrote the header to record deliveries or dead-lettering."""
+    return (
+        name == b"x-death"
+        or name in DELIVERY_COUNTS
+        or name.startswith((b"x-first-death-", b"x-last-death-"))
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,18 +223,28 @@ def copy_of(properties: Properties, body: bytes, extra: Table) -> Copy:
     """Return a copy with everything of the original, and these headers.
 
     What RabbitMQ wrote when it moved the original is left out (it would take the copy for one
-    that goes round in circles), and so is a time to live, which has done its work.
+    that goes round in circles).
     """
     kept = {
         name: value
         for name, value in properties.headers.items()
-        if not _is_rabbits(name) and name not in {DUE_AT, REASON, DIED_AT, POSITION, ATTEMPTS}
+        if not _is_history(name) and name not in {DUE_AT, REASON, DIED_AT, POSITION, ATTEMPTS}
     }
+    return republished(Properties(fields=properties.fields, headers=kept | extra), body)
+
+
+def republished(properties: Properties, body: bytes) -> Copy:
+    """Return a persistent copy, with whatever RabbitMQ would act on again moved to safe headers."""
+    headers = {
+        (_ESCAPE + name if name in _ROUTING else name): value
+        for name, value in properties.headers.items()
+        if name not in DELIVERY_COUNTS
+    }
+    for flag, name in _AS_HEADERS.items():
+        if (text := properties.text(flag)) is not None:
+            headers[name] = text_value(text)
     fields = {**properties.fields, frames.DELIVERY_MODE: _PERSISTENT}
-    # A foreign user id would be checked against ours, and the channel closed.
-    flags, packed = Properties(fields=fields, headers=kept).packed(
-        without=frames.EXPIRATION | frames.USER_ID, extra=extra
-    )
+    flags, packed = Properties(fields=fields, headers=headers).packed(without=sum(_AS_HEADERS))
     return Copy(properties.text(frames.MESSAGE_ID) or "", flags, packed, body)
 
 

@@ -21,7 +21,7 @@ _NEARLY = timedelta(milliseconds=20)
 
 
 class OversizedError(Exception):
-    """The properties of a copy do not fit into one frame."""
+    """A copy's properties do not fit into one frame, or its body exceeds the server's limit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,8 +35,9 @@ class Copies:
 class Subscription:
     """Iterates over deliveries; ends when it is left, raises when the broker is lost."""
 
-    def __init__(self, copies: Copies) -> None:
-        """Send copies by these means."""
+    def __init__(self, copies: Copies, queues: tuple[str, str]) -> None:
+        """Send copies by these means; `queues` are the names of the group's queues."""
+        self.queues = queues
         self.copies = copies
         self._channel: Channel | None = None
         self._ready: list[RabbitmqDelivery] = []
@@ -174,7 +175,7 @@ class RabbitmqDelivery:
         """Read what arrived. Raises Malformed."""
         _, self.properties = frames.read_header(content.header)
         self.message: Message = mapping.message_of(
-            self.properties, content.routing_key, content.body
+            self.properties, content.routing_key, content.body, subscription.queues
         )
         self._failed = max(self.properties.number(mapping.ATTEMPTS) or 0, 0)
         self._subscription = subscription
@@ -250,7 +251,7 @@ class RabbitmqDelivery:
         headers = mapping.extras(
             attempts=failed, topic=self.message.topic, reason=reason, due_at=due
         )
-        copy = mapping.copy_of(self.properties, self.message.payload, headers)
+        copy = mapping.copy_of(self.properties, self._content.body, headers)
         await self._replace(lambda: self._subscription.copies.delayed(copy, delay))
 
     async def _bury(self, reason: str, failed: int) -> None:
@@ -262,7 +263,7 @@ class RabbitmqDelivery:
             died_at=now,
             position=_position(now),
         )
-        copy = mapping.copy_of(self.properties, self.message.payload, headers)
+        copy = mapping.copy_of(self.properties, self._content.body, headers)
         await self._replace(lambda: self._subscription.copies.dead(copy))
 
     async def _replace(self, publish: Callable[[], Awaitable[None]]) -> None:

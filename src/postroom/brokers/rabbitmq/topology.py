@@ -29,6 +29,9 @@ UNIT = timedelta(milliseconds=100)
 LONGEST = UNIT * (2**LEVELS - 1)
 """The longest delay of one pass, nearly two hours; a longer one takes several."""
 _NO_DELIVERY_LIMIT_FROM = (4, 0)
+DELIVERY_LIMIT = "x-delivery-limit"
+OLDEST_SERVER = {"classic": (3, 8), "quorum": (3, 10)}
+"""Single active consumers came with 3.8, at-least-once dead-lettering with 3.10."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,12 +50,20 @@ class Names:
         """Return the name of the queue of a group's dead letters."""
         return f"{self.exchange}.{group}.dead"
 
+    def queues(self, group: str) -> tuple[str, str]:
+        """Return the names of a group's queue and of its dead-letter queue."""
+        return self.queue(group), self.dead(group)
+
     def gate(self, routes: Sequence[tuple[str, str]]) -> str:
         """Return the name of the exchange behind which these bindings of queues are made.
 
         Whoever makes the same ones at the same time, or after a crash, uses the same.
         """
         return f"{self.exchange}.gate.{_word(repr(sorted(routes)))}"
+
+    def marker(self, group: str, topic: str) -> str:
+        """Return the name of the exchange that records a binding; see `bindings`."""
+        return f"postroom.{group[:64]}.bound.{_word(repr((self.exchange, group, topic)))}"
 
     def delay(self, level: int) -> str:
         """Return the name of the exchange and the queue of one level of the cascade."""
@@ -105,6 +116,18 @@ def declarations(
     if len(groups) > 1:
         found += _gate(names, routes)
     return [*found, *(_binding(queue, names.exchange, topic) for queue, topic in routes)]
+
+
+def without_delivery_limit(declaration: Declaration) -> Declaration | None:
+    """Return a queue as it is declared on RabbitMQ 3, or None if that is no different."""
+    method = declaration.method
+    if not isinstance(method, commands.Queue.Declare):
+        return None
+    arguments = dict(method.arguments or {})
+    if arguments.pop(DELIVERY_LIMIT, None) is None:
+        return None
+    older = commands.Queue.Declare(queue=method.queue, durable=True, arguments=arguments)
+    return replace(declaration, method=older)
 
 
 def _gate(names: Names, routes: Sequence[tuple[str, str]]) -> Iterator[Declaration]:
@@ -190,7 +213,7 @@ def _queue(
             arguments["x-overflow"] = "reject-publish"
     if queue_type == "quorum" and version >= _NO_DELIVERY_LIMIT_FROM:
         # RabbitMQ 4 drops what came back twenty times; giving back is no failure here.
-        arguments["x-delivery-limit"] = -1
+        arguments[DELIVERY_LIMIT] = -1
     told = ", ".join(f"{key}={value}" for key, value in arguments.items())
     return Declaration(
         part=TopologyPart(kind="queue", name=name, detail=f"durable, {told}"),

@@ -1,0 +1,122 @@
+"""Check and repair the bindings of a group's queue.
+
+AMQP cannot list bindings, but it can test whether an exchange exists. So each binding that Postroom
+creates is recorded by a marker: an internal exchange that carries no messages, and that RabbitMQ
+deletes together with the queue. The management API, if configured, is asked instead.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+
+from pamqp import commands
+from pamqp.base import Frame
+
+from postroom.brokers.rabbitmq.channel import ChannelLost
+from postroom.brokers.rabbitmq.connection import Connection
+from postroom.brokers.rabbitmq.link import MISSING, REFUSED, passive
+from postroom.brokers.rabbitmq.management import Management
+from postroom.brokers.rabbitmq.topology import Names
+from postroom.diagnostics import Problem
+from postroom.errors import BrokerUnavailable
+
+_APPLY = "run `postroom topology MODULE:CONSUMER --apply`"
+_MAX_KEY_BYTES = 255
+
+
+class Bindings:
+    """The bindings between one exchange and the queues of its groups."""
+
+    def __init__(
+        self,
+        names: Names,
+        connect: Callable[[], Awaitable[Connection]],
+        management: Management | None,
+    ) -> None:
+        """Use the connection that `connect` returns."""
+        self._names = names
+        self._connect = connect
+        self._management = management
+
+    async def check(self, group: str, topics: Sequence[str], *, repair: bool) -> list[Problem]:
+        """Return why the group may miss some topics. With `repair`, bind them if permitted."""
+        queue, exchange = self._names.queue(group), self._names.exchange
+        if not topics or not await passive(await self._connect(), queue):
+            return []
+        if any(len(topic.encode()) > _MAX_KEY_BYTES for topic in topics):
+            problem = f"a topic of the queue {queue!r} is too long for a routing key"
+            return [Problem(problem=problem, fix=f"use at most {_MAX_KEY_BYTES} bytes")]
+        if repair and await self._succeed(
+            *(commands.Queue.Bind(queue=queue, exchange=exchange, routing_key=t) for t in topics)
+        ):
+            await self.mark(group, topics)
+            return []
+        return await self._verify(group, topics)
+
+    async def _verify(self, group: str, topics: Sequence[str]) -> list[Problem]:
+        queue, exchange = self._names.queue(group), self._names.exchange
+        if self._management is None:
+            return await self._check_markers(group, topics)
+        try:
+            bound = await asyncio.to_thread(self._management.routing_keys, exchange, queue)
+        except BrokerUnavailable as error:
+            fix = "correct the `management` option, and give the user the tag `management`"
+            unread = Problem(problem=error.reason, fix=fix)
+            return [unread, *await self._check_markers(group, topics)]
+        if missing := [topic for topic in topics if topic not in bound]:
+            problem = f"the queue {queue!r} has no binding for {', '.join(missing)}"
+            return [Problem(problem=f"{problem}, so it misses those messages", fix=_APPLY)]
+        return []
+
+    async def mark(self, group: str, topics: Sequence[str]) -> None:
+        """Record, if permitted, that these topics are bound."""
+        queue = self._names.queue(group)
+        methods: list[Frame] = []
+        for topic in topics:
+            marker = self._names.marker(group, topic)
+            methods += (
+                commands.Exchange.Declare(
+                    exchange=marker, durable=True, auto_delete=True, internal=True
+                ),
+                commands.Queue.Bind(queue=queue, exchange=marker, routing_key=topic),
+            )
+        await self._succeed(*methods)
+
+    async def unmark(self, group: str, topics: Sequence[str]) -> None:
+        """Remove the markers of these topics; RabbitMQ deletes a marker once it is unbound."""
+        queue = self._names.queue(group)
+        for topic in topics:
+            marker = self._names.marker(group, topic)
+            await self._succeed(
+                commands.Queue.Unbind(queue=queue, exchange=marker, routing_key=topic)
+            )
+
+    async def _check_markers(self, group: str, topics: Sequence[str]) -> list[Problem]:
+        missing = []
+        for topic in topics:
+            marker = self._names.marker(group, topic)
+            if not await self._succeed(commands.Exchange.Declare(exchange=marker, passive=True)):
+                missing.append(topic)
+        if not missing:
+            return []
+        return [
+            Problem(
+                problem=f"the queue {self._names.queue(group)!r} has no recorded binding for "
+                f"{', '.join(missing)}, so it may miss those messages",
+                fix=f"{_APPLY} as a user with permissions on postroom.*; if another tool creates "
+                "the bindings, add ?management=PORT to the broker URL to verify them",
+            )
+        ]
+
+    async def _succeed(self, *methods: Frame) -> bool:
+        """Send the methods; return False if one is not permitted or names something missing."""
+        channel = await (await self._connect()).channel()
+        try:
+            for call in [channel.begin(method) for method in methods]:
+                await call
+        except ChannelLost as lost:
+            if lost.closed.code not in {MISSING, REFUSED}:
+                raise
+            return False
+        finally:
+            await channel.close()
+        return True

@@ -1,0 +1,240 @@
+"""Read a dead-letter queue without losing or reordering its messages.
+
+AMQP cannot browse a queue: a reader takes messages and puts them back. A quorum queue counts each
+requeue against its delivery limit, which a policy can set without a client being able to see it.
+There, a letter is put back by publishing a copy and acknowledging the original after the confirm.
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from hashlib import sha256
+
+from pamqp import commands
+
+from postroom._clock import nearest_moment, to_micros
+from postroom._tasks import to_its_end
+from postroom.broker import DeadLetter
+from postroom.brokers.rabbitmq import frames, mapping
+from postroom.brokers.rabbitmq.channel import Arrived, Channel, ChannelLost, GetOk
+from postroom.brokers.rabbitmq.confirms import Confirms, Outgoing
+from postroom.brokers.rabbitmq.frames import Properties
+from postroom.brokers.rabbitmq.link import MISSING, PublishingLink
+from postroom.brokers.rabbitmq.mapping import Copy
+from postroom.brokers.rabbitmq.packing import packed_copy
+from postroom.brokers.rabbitmq.topology import Names
+from postroom.errors import BrokerUnavailable, OutcomeUnknown, RefusedForGood
+from postroom.message import Message
+
+_log = logging.getLogger(__name__)
+
+BATCH = 100
+_CONFIRM_SECONDS = 30.0
+_MULTIPLE_REQUEUE = b"\3"
+_POLLS, _POLL_SECONDS = 40, 0.025
+_REASONS = {
+    "rejected": "rejected by the broker or another program, without a reason",
+    "expired": "expired in the broker",
+    "maxlen": "its queue was full",
+    "delivery_limit": "delivered more often than its queue allows",
+}
+
+
+class Held:
+    """A dead letter that was delivered and is not acknowledged yet."""
+
+    def __init__(self, content: Arrived, group: str, queues: Sequence[str]) -> None:
+        """Parse as much of it as possible."""
+        self.content = content
+        self.properties: Properties | None = None
+        self.readable = True
+        try:
+            _, self.properties = frames.read_header(content.header)
+            self.letter = _letter(content, self.properties, group, queues)
+        except frames.Malformed as error:
+            self.readable = False
+            kind = "application/octet-stream"
+            message = Message(id="", type="", topic="", payload=content.body, content_type=kind)
+            self.letter = DeadLetter(
+                group=group,
+                position=_fingerprint(message),
+                message=message,
+                reason=f"it cannot be read: {error}",
+                attempts=0,
+                died_at=nearest_moment(0),
+            )
+
+    def has(self, *headers: bytes) -> bool:
+        """Whether it has any of these headers."""
+        return self.properties is not None and any(h in self.properties.headers for h in headers)
+
+    def copies(self) -> Iterator[Copy]:
+        """Yield the forms in which it can be republished, the most complete first."""
+        header, body = self.content.header, self.content.body
+        if self.properties is None:
+            yield Copy("", int.from_bytes(header[12:14]), header[14:], body)
+            return
+        yield mapping.republished(self.properties, body)
+        # RabbitMQ's own `x-death` can push the headers over the frame size.
+        topic, died_at = self.letter.message.topic, to_micros(self.letter.died_at)
+        yield mapping.copy_of(self.properties, body, mapping.extras(topic=topic, died_at=died_at))
+
+
+def _letter(
+    content: Arrived, properties: Properties, group: str, queues: Sequence[str]
+) -> DeadLetter:
+    message = mapping.message_of(properties, content.routing_key, content.body, queues)
+    death = next(iter(mapping.deaths(properties)), {})
+    cause = str(death.get("reason") or "unknown")
+    died_at = mapping.moment_of(properties, mapping.DIED_AT)
+    if died_at is None:
+        with suppress(ValueError):
+            died_at = datetime.fromisoformat(str(death.get("time"))).replace(tzinfo=UTC)
+    position = properties.number(mapping.POSITION)
+    return DeadLetter(
+        group=group,
+        position=_fingerprint(message) if position is None else position,
+        message=message,
+        reason=properties.header(mapping.REASON) or _REASONS.get(cause, cause),
+        attempts=properties.number(mapping.ATTEMPTS) or 0,
+        died_at=died_at or nearest_moment(0),
+    )
+
+
+def _fingerprint(message: Message) -> int:
+    """Return a position for a letter that RabbitMQ dead-lettered; the same at every read."""
+    fields = (message.id, message.type, message.topic, message.key, sorted(message.headers.items()))
+    return int.from_bytes(sha256(ascii(fields).encode() + message.payload).digest()[:6])
+
+
+def _age(held: Held) -> tuple[datetime, int]:
+    return held.letter.died_at, held.letter.position if held.has(mapping.POSITION) else 0
+
+
+class Browser:
+    """Holds the dead letters of one group until `restore` puts back those that were not removed."""
+
+    def __init__(self, channel: Channel, link: PublishingLink, names: Names, group: str) -> None:
+        """Read on `channel`, and republish on `link`."""
+        self._channel = channel
+        self._link = link
+        self._group = group
+        self._queues = names.queues(group)
+        self._queue = names.dead(group)
+        self._quorum = names.queue_type == "quorum"
+        self._held: dict[int, Held] = {}
+        self._numbered: dict[int, DeadLetter] = {}
+        self._uncommitted = 0
+
+    async def read(self, limit: int | None = None) -> list[Held]:
+        """Take all ready letters, or `limit` more; return all that are held, oldest first."""
+        ready = await self._ready()
+        if ready:
+            await self._channel.begin(commands.Tx.Select())
+        count = ready if limit is None else min(ready, limit)
+        if count and self._quorum and not self._held:
+            try:
+                await self._link.probe("")
+            except BrokerUnavailable as error:
+                raise BrokerUnavailable(
+                    f"the dead letters in {self._queue!r} were not read, because they could not "
+                    f"be put back safely: {error.reason}"
+                ) from error
+        for start in range(0, count, BATCH):
+            await to_its_end(self._take(min(BATCH, count - start)))
+        return sorted(self._held.values(), key=_age)
+
+    def remove(self, held: Held) -> None:
+        """Delete a letter from the queue, at the next `commit`."""
+        tag = held.content.tag
+        self._channel.write(frames.tagged_method(frames.ACK, self._channel.number, tag, b"\0"))
+        del self._held[tag]
+        self._uncommitted += 1
+
+    async def commit(self, *, at_least: int = 1) -> None:
+        """Apply the removals so far, if there are that many.
+
+        A transaction hands them to the queue as one command. RabbitMQ buffers a burst of single
+        acknowledgements for a quorum queue, and drops that buffer when the channel closes.
+        """
+        if self._uncommitted >= at_least:
+            self._uncommitted = 0
+            await self._channel.begin(commands.Tx.Commit())
+
+    async def restore(self) -> None:
+        """Put back the letters that are still held."""
+        await self.commit()
+        total = len(self._held)
+        if self._quorum or any(one.has(*mapping.DELIVERY_COUNTS) for one in self._held.values()):
+            # A full queue refuses the last copies, so letters that were requeued before go first.
+            held = sorted(
+                self._held.values(), key=lambda one: (not one.content.redelivered, _age(one))
+            )
+            for start in range(0, total, BATCH):
+                await self._republish(held[start : start + BATCH])
+            if self._held:
+                _log.warning(
+                    "%s refused copies of %d dead letters (too large, or the queue is full). They "
+                    "were requeued, which counts against the queue's delivery limit, if it has one",
+                    self._queue,
+                    len(self._held),
+                )
+        if self._held:
+            number = self._channel.number
+            self._channel.write(frames.tagged_method(frames.NACK, number, 0, _MULTIPLE_REQUEUE))
+            await self._channel.begin(commands.Tx.Commit())
+            for _ in range(_POLLS):  # requeueing is asynchronous
+                if await self._ready() >= total:
+                    break
+                await asyncio.sleep(_POLL_SECONDS)
+
+    async def _take(self, count: int) -> None:
+        get = commands.Basic.Get(queue=self._queue)
+        for call in [self._channel.begin(get) for _ in range(count)]:
+            if not isinstance(answer := await call, GetOk):
+                continue  # another reader has it
+            held = self._held[answer.content.tag] = Held(answer.content, self._group, self._queues)
+            if held.readable and held.has(mapping.POSITION):
+                first = self._numbered.setdefault(held.letter.position, held.letter)
+                if first is not held.letter and first == held.letter:
+                    self.remove(held)  # a reader was killed between its copy and its ack
+
+    async def _republish(self, letters: Sequence[Held]) -> None:
+        if self._channel.ended is not None:
+            raise ChannelLost(self._channel.ended)  # the broker has requeued the originals
+        confirms = await self._link.confirms(copies=True)
+        packed = {one: copy for one in letters if (copy := self._packed(one, confirms))}
+        until = asyncio.get_running_loop().time() + _CONFIRM_SECONDS
+        results = await confirms.publish(list(packed.values()), until=until)
+        unknown = {}
+        for held, result in zip(packed, results, strict=True):
+            if result is None:
+                self.remove(held)
+            elif isinstance(result, OutcomeUnknown | BrokerUnavailable):
+                unknown[held] = result
+        await self.commit()
+        if unknown and any(isinstance(result, RefusedForGood) for result in results):
+            await self._republish(list(unknown))  # an oversized letter closed the channel
+        elif unknown:
+            error = next(iter(unknown.values()))
+            raise BrokerUnavailable(f"dead letters were requeued: {error.reason}") from error
+
+    def _packed(self, held: Held, confirms: Confirms) -> Outgoing | None:
+        most = confirms.connection.frame_max
+        for copy in held.copies():
+            if packed := packed_copy(
+                copy, exchange="", routing_key=self._queue, channel=confirms.number, most=most
+            ):
+                return packed
+        return None
+
+    async def _ready(self) -> int:
+        declare = commands.Queue.Declare(queue=self._queue, passive=True)
+        try:
+            return (await self._channel.call(declare, commands.Queue.DeclareOk)).message_count or 0
+        except ChannelLost as lost:
+            if lost.closed.code == MISSING:
+                return 0
+            raise
