@@ -1,7 +1,16 @@
 """Messages to events: of whatever age, in the shape that the class has now."""
 
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any, TypeVar, cast
 
+from postroom.codecs.foreign import (
+    MAX_DECOMPRESSED,
+    candidates,
+    may_be_json,
+    plain_json,
+    without_rounding,
+)
 from postroom.codecs.revisions import known_revision, revision_of, upcasted
 from postroom.codecs.text import UNFIT, reader
 from postroom.errors import Undecodable, UnknownType
@@ -12,27 +21,37 @@ T = TypeVar("T")
 JSON = "application/json"
 
 
-def decode(message: Message, cls: type[T]) -> T:
+def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED) -> T:
     """Return the payload as the class; `bytes` gives it untouched, whatever its content type.
 
     An older revision goes through the upcasters of the class first. Fields that the class does
     not know are ignored. Raises `Undecodable` with the path of what does not fit, and
     `UnknownType` for what a newer worker may be able to read: a later revision that does not fit.
+    A compressed payload may expand to `max_bytes`.
     """
     if cls is bytes:
         return cast("T", message.payload)
-    if message.content_type.partition(";")[0].strip().lower() != JSON:
+    if not may_be_json(message.content_type):
         raise Undecodable(
             f"{message.type} has content type {message.content_type!r}, not {JSON}; handle it as "
             "bytes"
         )
-    said, known, kind = revision_of(message), known_revision(message, cls), cast("Any", cls)
-    try:
+    said, known = revision_of(message), known_revision(message, cls)
+
+    def read(payload: bytes) -> T:
         if said < known:
-            payload = upcasted(message, cls, since=said, until=known)
-        else:
-            payload = message.payload
-        return cast("T", reader(kind)(payload))
+            payload = upcasted(replace(message, payload=payload), cls, since=said, until=known)
+        return cast("T", reader(cast("Any", cls))(without_rounding(payload, cls)))
+
+    try:
+        first, *others = candidates(plain_json(message, max_bytes), message.content_type, cls)
+        try:
+            return read(first)
+        except UNFIT:
+            for other in others:
+                with suppress(*UNFIT):
+                    return read(other)
+            raise
     except UNFIT as error:
         if said > known:
             raise UnknownType(

@@ -3,12 +3,19 @@
 Whoever reads one gets the same message as in binary mode, where the attributes are headers.
 """
 
-import re
 from dataclasses import replace
 
 import msgspec
 
 from postroom.cloudevents import understood
+from postroom.codecs.foreign import (
+    CHARSET,
+    CONTENT_ENCODING,
+    MAX_DECOMPRESSED,
+    charset,
+    media_type,
+    plain_json,
+)
 from postroom.codecs.text import UNFIT
 from postroom.message import Message
 
@@ -20,8 +27,7 @@ _BEGINNING = "application/cloudevents"
 _NEEDED = ("specversion", "id", "source", "type")
 _VERSION = "1."
 _NULL = b"null"
-_TYPE = "content-type"
-_CHARSET = re.compile(r';\s*charset="?([\w.:-]+)', re.IGNORECASE)
+_OF_ENVELOPE = {"content-type", CONTENT_ENCODING}
 _members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _text = msgspec.json.Decoder(str).decode
 _bytes = msgspec.json.Decoder(bytes).decode
@@ -36,7 +42,7 @@ def received(message: Message, *, typed: bool) -> Message:
     """
     if typed or message.content_type[: len(_BEGINNING)].lower() != _BEGINNING:
         return understood(message)
-    media = _media(message.content_type)
+    media = media_type(message.content_type)
     if media not in {ENVELOPE, _BATCH}:
         # In a format that we do not know: its attributes may stand beside it too.
         return understood(message)
@@ -48,7 +54,7 @@ def received(message: Message, *, typed: bool) -> Message:
 
 def flaw(message: Message) -> str | None:
     """Return why an envelope could not be read as one event; None for any other message."""
-    media = _media(message.content_type)
+    media = media_type(message.content_type)
     if media not in {ENVELOPE, _BATCH}:
         return None
     try:
@@ -65,15 +71,12 @@ class _UnfitError(Exception):
 _UNFIT = (_UnfitError, LookupError, *UNFIT)
 
 
-def _media(content_type: str) -> str:
-    return content_type.partition(";")[0].strip().lower()
-
-
 def _opened(message: Message, media: str) -> Message:
     """Return the event in binary mode. Raises one of `_UNFIT`."""
     if media == _BATCH:
         raise _UnfitError("a batch of CloudEvents is not taken apart; send each event by itself")
-    members = {name: bytes(value) for name, value in _members(message.payload).items()}
+    envelope = plain_json(message, MAX_DECOMPRESSED)
+    members = {name: bytes(value) for name, value in _members(envelope).items()}
     encoded, data = members.pop("data_base64", _NULL), members.pop("data", None)
     attributes = {name: _attribute(value) for name, value in members.items() if value != _NULL}
     if missing := [name for name in _NEEDED if not attributes.get(name)]:
@@ -81,8 +84,9 @@ def _opened(message: Message, media: str) -> Message:
     if not attributes["specversion"].startswith(_VERSION):
         raise _UnfitError(f"a CloudEvent of version {attributes['specversion']:.20}, not 1.0")
     content_type = attributes.pop("datacontenttype", "") or "application/json"
-    # Such a header tells of the envelope.
-    beside = {name: text for name, text in message.headers.items() if name.lower() != _TYPE}
+    beside = {
+        name: text for name, text in message.headers.items() if name.lower() not in _OF_ENVELOPE
+    }
     return replace(
         message,
         payload=_payload(data, content_type) if encoded == _NULL else _bytes(encoded),
@@ -100,8 +104,8 @@ def _payload(data: bytes | None, content_type: str) -> bytes:
     """Return the data as it would travel alone: JSON as it was written, other text as text."""
     if data is None:
         return b""
-    media = _media(content_type)
+    media = media_type(content_type)
     if media.endswith(("/json", "+json")):
         return data
-    charset = _CHARSET.search(content_type)
-    return _text(data).encode(charset[1] if charset else "utf-8")
+    named = CHARSET.search(content_type)
+    return _text(data).encode(charset(named[1]) if named else "utf-8")

@@ -1,0 +1,173 @@
+"""Turn JSON as other systems send it into plain UTF-8 JSON."""
+
+import codecs
+import re
+import zlib
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+from msgspec import inspect as types
+
+from postroom.codecs.text import UNFIT
+from postroom.limits import Limits
+from postroom.message import Message
+
+MAX_DECOMPRESSED = Limits().max_payload_bytes
+CONTENT_ENCODING = "content-encoding"
+CHARSET = re.compile(r';\s*charset="?([\w.:-]+)', re.IGNORECASE)
+_UNSPECIFIC = {"", "json", "text/plain", "application/octet-stream"}
+"""What senders, or drivers for them, say of JSON when nobody has set a content type."""
+_MASSTRANSIT = "application/vnd.masstransit+json"
+_GZIP = b"\x1f\x8b"
+_BOMS = (
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF32_LE, "utf-32"),
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+_NOT_CHARSETS = {"idna", "punycode", "unicode-escape", "raw-unicode-escape"}
+_ROUNDS_UP = re.compile(rb"(:\d\d\.999999)\d+")
+_members = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_strings = msgspec.json.Decoder(list[str]).decode
+_items = msgspec.json.Decoder(list[msgspec.Raw]).decode
+
+
+def media_type(content_type: str) -> str:
+    """Return the content type without its parameters."""
+    return content_type.partition(";")[0].strip().lower()
+
+
+def may_be_json(content_type: str) -> bool:
+    """Return whether the content type is JSON, or says nothing."""
+    media = media_type(content_type)
+    return media.endswith(("/json", "+json", "/x-json")) or media in _UNSPECIFIC
+
+
+def charset(name: str) -> str:
+    """Return Python's name of a character set. Raises LookupError, also for other codecs."""
+    found = codecs.lookup(name).name
+    if found in _NOT_CHARSETS:
+        raise LookupError(f"unknown encoding: {name}")
+    return found
+
+
+def plain_json(message: Message, max_bytes: int) -> bytes:
+    """Return the payload decompressed and in UTF-8. Raises ValueError with the cause."""
+    payload = message.payload
+    if payload.startswith(b'{"') and payload.isascii():
+        return payload
+    headers = message.headers.items()
+    encoding = next((text for name, text in headers if name.lower() == CONTENT_ENCODING), "")
+    # Spring AMQP writes the character set there too: "UTF-8", "gzip:UTF-8" or "gzip, UTF-8".
+    labels = re.findall(r"[\w.-]+", encoding.lower())
+    payload = _decompressed(payload, labels, max_bytes)
+    for mark, name in _BOMS:
+        if payload.startswith(mark):
+            return payload.decode(name).encode()
+    if not _is_utf8(payload):
+        for label in (*CHARSET.findall(message.content_type), *labels):
+            with suppress(LookupError):
+                return payload.decode(charset(label)).encode()
+        if unknown := set(labels) - {"gzip", "x-gzip", "deflate", "identity"}:
+            raise ValueError(
+                f"content encoding {min(unknown):.40} is not supported, only gzip and deflate; "
+                "handle the message as bytes"
+            )
+    return payload
+
+
+def _is_utf8(payload: bytes) -> bool:
+    try:
+        return "\0" not in payload.decode()
+    except UnicodeDecodeError:
+        return False
+
+
+def _decompressed(payload: bytes, labels: list[str], max_bytes: int) -> bytes:
+    if payload.startswith(_GZIP):
+        window = zlib.MAX_WBITS | 16
+    elif "deflate" in labels:
+        # Java writes a zlib header, .NET's DeflateStream none.
+        window = zlib.MAX_WBITS if payload.startswith(b"\x78") else -zlib.MAX_WBITS
+    else:
+        return payload
+    stream = zlib.decompressobj(window)
+    try:
+        data = stream.decompress(payload, max_bytes + 1)
+    except zlib.error as error:
+        raise ValueError(f"the compressed payload is damaged: {error}") from None
+    if len(data) > max_bytes:
+        raise ValueError(
+            f"the payload decompresses to more than {max_bytes} bytes; raise "
+            "limits.max_payload_bytes if that is expected"
+        )
+    if not stream.eof:
+        raise ValueError("the compressed payload is truncated")
+    return data
+
+
+def candidates(payload: bytes, content_type: str, cls: Any) -> Iterator[bytes]:
+    """Yield what the class may describe, likeliest first: an envelope, or the event in it."""
+    is_envelope = media_type(content_type) == _MASSTRANSIT
+    event = _members(payload).get("message") if is_envelope else None
+    if event is None:
+        yield payload
+    elif _takes_envelope(cls):
+        yield from (payload, bytes(event))
+    else:
+        yield from (bytes(event), payload)
+
+
+def envelope_types(message: Message) -> list[str]:
+    """Return the types that a MassTransit envelope lists; its transport carries none."""
+    if media_type(message.content_type) == _MASSTRANSIT:
+        with suppress(KeyError, *UNFIT):
+            return _strings(_members(plain_json(message, MAX_DECOMPRESSED))["messageType"])
+    return []
+
+
+def _takes_envelope(cls: Any) -> bool:
+    fields = getattr(cls, "__pydantic_fields__", None) or _fields(types.type_info(cls))
+    return not fields or "message" in fields
+
+
+def without_rounding(payload: bytes, cls: Any) -> bytes:
+    """Cut times such as 23:59:59.9999999 to microseconds; msgspec would round to the next day."""
+    if b".999999" not in payload:
+        return payload
+    try:
+        return _truncated(payload.strip(), types.type_info(cls))
+    except UNFIT:
+        return payload  # the decoder reports it, with the path
+
+
+def _truncated(data: bytes, kind: types.Type) -> bytes:
+    """Follow the type, so that a text field which looks like a time stays as it is."""
+    if not _ROUNDS_UP.search(data):
+        return data
+    if isinstance(kind, types.DateTimeType | types.TimeType):
+        return _ROUNDS_UP.sub(rb"\1", data) if data.startswith(b'"') else data
+    if isinstance(kind, types.UnionType | types.Metadata):
+        for each in kind.types if isinstance(kind, types.UnionType) else (kind.type,):
+            data = _truncated(data, each)
+        return data
+    fields = _fields(kind)
+    other = getattr(kind, "value_type", None) or getattr(kind, "item_type", None)
+
+    def part(raw: msgspec.Raw, of: types.Type | None) -> msgspec.Raw:
+        return raw if of is None else msgspec.Raw(_truncated(bytes(raw), of))
+
+    if data.startswith(b"{"):
+        members = _members(data).items()
+        return msgspec.json.encode({key: part(raw, fields.get(key, other)) for key, raw in members})
+    if data.startswith(b"["):
+        places = iter(getattr(kind, "item_types", fields.values()))
+        return msgspec.json.encode([part(raw, next(places, other)) for raw in _items(data)])
+    return data
+
+
+def _fields(kind: types.Type) -> dict[str, types.Type]:
+    return {field.encode_name: field.type for field in getattr(kind, "fields", ())}

@@ -1,0 +1,43 @@
+"""CloudEvents envelopes and foreign JSON. An input is a content type, an encoding and a payload."""
+
+import gzip
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import datetime
+
+from postroom.codecs import decode, flaw, received
+from postroom.errors import Undecodable
+from postroom.message import Message
+
+_EVENT = b'application/cloudevents+json\n\n{"specversion":"1.0","id":"1","source":"/s","type":"t",'
+_DATA = b'{"at":"2026-12-31T23:59:59.9999999Z","parts":[{"at":null}]}'
+SEEDS = [
+    _EVENT + b'"data":%s}' % _DATA,
+    _EVENT + b'"data_base64":"e30="}',
+    _EVENT + b'"datacontenttype":"text/plain; charset=utf-16","data":"{}"}',
+    b'application/vnd.masstransit+json\n\n\xef\xbb\xbf{"message":%s}' % _DATA,
+    b"application/json\ngzip:UTF-8\n" + gzip.compress(_DATA, mtime=0),
+    b"text/plain; charset=latin-1\ndeflate\n\xab\xae\x05\x00",
+    b"\n\n" + b'{"parts":[' * 2000 + _DATA + b"]}" * 2000,
+]
+
+
+@dataclass
+class Event:
+    at: datetime | None = None
+    parts: list["Event"] = field(default_factory=list)
+
+
+def check(data: bytes) -> None:
+    content_type, encoding, payload = [*data.split(b"\n", 2), b"", b""][:3]
+    message = Message(
+        id="1",
+        type="t",
+        payload=payload,
+        content_type=content_type.decode("latin-1"),
+        headers={"content-encoding": encoding.decode("latin-1")},
+    )
+    opened = received(message, typed=False)
+    assert bool(opened.id) == (flaw(message) is None)
+    with suppress(Undecodable):
+        assert isinstance(decode(opened, Event), Event)
