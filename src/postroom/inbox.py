@@ -19,8 +19,10 @@ from postroom.connections import (
     persistently_async,
 )
 from postroom.connections.at_once import AtOnce, Awaited, at_once
+from postroom.connections.control import discard_if_read_only
 from postroom.connections.joined import Joined, joined, joined_async
-from postroom.connections.standing import Standing, marked
+from postroom.connections.standing import Standing, marked, watched
+from postroom.connections.unawaited import must_await
 from postroom.message import Message
 from postroom.statement import Statement
 from postroom.store import Kept, Writer
@@ -101,6 +103,7 @@ class Inbox:
 
         return persistently(transaction)
 
+    @must_await
     async def apply_async(
         self,
         begin: Callable[[], AbstractAsyncContextManager[A]],
@@ -123,31 +126,33 @@ class Inbox:
         message_id: str,
         effect: Callable[[C], Awaitable[object]],
     ) -> bool:
-        left: Statement | None = None
+        standing: Standing | None = None
         try:
             async with begin() as connection:
-                standing = await self.mark(join(connection), message_id)
+                try:
+                    standing = await self.mark(join(connection), message_id)
+                except Exception as error:
+                    await discard_if_read_only(connection, error)
+                    raise
                 if standing is None:
                     return False
-                try:
+                with standing.effect():
                     await effect(connection)
-                except BaseException:
-                    left = standing.mark if standing.may_be_left() else None
-                    raise
                 await standing.require()
                 return True
         except BaseException:
-            if left is not None:
-                # It may have committed a part, and the sight with it: the rest would be lost.
+            if standing is not None and standing.exposed:
+                # A committed inbox row would make the retry look like a duplicate.
                 with suppress(Exception):
                     async with begin() as connection:
-                        await join(connection).run(self._store.unmark(left))
+                        await join(connection).run(self._store.unmark(standing.mark))
             raise
 
     def first(self, connection: SyncConnection, message_id: str) -> bool:
         """Return True if this consumer has not handled the message before, and remember it."""
         return at_once(self._first(joined(connection), message_id))
 
+    @must_await
     async def first_async(self, connection: AsyncConnection, message_id: str) -> bool:
         """Return what `first` does, awaited."""
         return await self._first(joined_async(connection), message_id)
@@ -166,7 +171,7 @@ class Inbox:
         """
         await transaction.require(self._driver)
         again = partial(self._marking, message_id)
-        return await marked(transaction, self._marking(message_id, key), again)
+        return await marked(transaction, self._marking(message_id, key), again, self._driver)
 
     async def mark_many(
         self, transaction: Joined, messages: Sequence[Message], *, in_turn: bool = True
@@ -182,7 +187,8 @@ class Inbox:
         mark = self._store.mark_many(self._consumer, ids, keys=keys)
         if await transaction.run(mark) < len(messages):
             raise SeenBefore
-        return Standing(transaction, mark, partial(self._marking, messages[0].id))
+        again = partial(self._marking, messages[0].id)
+        return await watched(transaction, mark, again, self._driver)
 
     async def keep(self, transaction: Joined, message: Message) -> bool:
         """Store the message for later; return False if it was handled or stored before."""

@@ -18,7 +18,8 @@ from postroom.connections import (
     run,
     run_async,
 )
-from postroom.connections.clients import async_client, sync_client
+from postroom.connections.clients import async_client, sync_client, unwrapped
+from postroom.connections.unawaited import must_await
 from postroom.errors import InvalidMessage, PutRefused, SettingsError
 from postroom.limits import Limits
 from postroom.message import Message
@@ -62,7 +63,7 @@ class SyncOutbox:
         """
         if not events:
             # What was meant as an event may stand in the connection's place.
-            sync_client(type(connection))
+            sync_client(type(unwrapped(connection)))
             return ()
         self._check(connection)
         messages, statement = self._packing.pack(events, options)
@@ -117,6 +118,7 @@ class Outbox:
         """Write the rows of this store; the store need not be open."""
         self._packing = _Packing(store, routes or Routes(), limits or Limits())
 
+    @must_await
     async def put(
         self, connection: AsyncConnection, *events: object, **options: Unpack[PutOptions]
     ) -> tuple[Message, ...]:
@@ -125,7 +127,7 @@ class Outbox:
         The same as `SyncOutbox.put`, awaited.
         """
         if not events:
-            async_client(type(connection))
+            async_client(type(unwrapped(connection)))
             return ()
         await self._check(connection)
         messages, statement = self._packing.pack(events, options)
@@ -134,6 +136,7 @@ class Outbox:
             self._packing.learn(await run_async(connection, here))
         return messages
 
+    @must_await
     async def cancel(self, connection: AsyncConnection, *message_ids: str) -> int:
         """Delete scheduled messages; return how many of them had not become due yet.
 
@@ -142,6 +145,7 @@ class Outbox:
         await self._check(connection)
         return await run_async(connection, self._packing.store.cancel(_texts(message_ids)))
 
+    @must_await
     async def move(
         self, connection: AsyncConnection, *message_ids: str, deliver_at: datetime
     ) -> int:

@@ -10,6 +10,7 @@ from postroom.connections.clients import (
     async_client,
     require_database,
     sync_client,
+    unwrapped,
 )
 from postroom.connections.conflicts import persistently, persistently_async
 from postroom.connections.dbapi import SqliteConnection, sqlite3_transactions
@@ -90,6 +91,7 @@ def run(connection: SyncConnection, statement: Statement) -> int:
     All rows of a statement are written, or none of them. Where the transaction had failed before,
     nothing is written and NoTransaction is raised.
     """
+    connection = unwrapped(connection)
     client = sync_client(type(connection))
     try:
         return client.run(connection, statement)
@@ -104,6 +106,7 @@ async def run_async(connection: AsyncConnection, statement: Statement) -> int:
     All rows of a statement are written, or none of them. Where the transaction had failed before,
     nothing is written and NoTransaction is raised.
     """
+    connection = unwrapped(connection)
     client = async_client(type(connection))
     try:
         return await client.run(connection, statement)
@@ -117,6 +120,7 @@ def require_transaction(connection: SyncConnection, store: str = "") -> None:
 
     Raises `PutRefused` where the store of that name is on another kind of database.
     """
+    connection = unwrapped(connection)
     client = sync_client(type(connection))
     require_database(client, connection, store)
     client.require(connection)
@@ -124,6 +128,7 @@ def require_transaction(connection: SyncConnection, store: str = "") -> None:
 
 def require_transaction_async(connection: AsyncConnection, store: str = "") -> Awaitable[None]:
     """Raise what `require_transaction` does, awaited."""
+    connection = unwrapped(connection)
     client = async_client(type(connection))
     require_database(client, connection, store)
     return client.require(connection)

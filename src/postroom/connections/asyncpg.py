@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakKeyDictionary
 
 from postroom.connections.dbapi import CLOSED
-from postroom.connections.outages import FAILED
+from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.statement import Statement
@@ -235,7 +235,7 @@ async def _commit(connection: Any, transaction: Any) -> None:
         return
     bare._top_xact = None  # noqa: SLF001 - as the transaction itself does
     if await bare.execute("COMMIT") != "COMMIT":
-        raise NoTransaction(FAILED)
+        raise FailedTransaction(FAILED)
 
 
 def _bare(connection: Any) -> Any:

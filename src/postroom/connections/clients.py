@@ -7,12 +7,14 @@ import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import cache
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 from postroom.connections.at_once import Awaited
 from postroom.connections.savepoints import savepoint
 from postroom.errors import NoTransaction, PutRefused
 from postroom.statement import Statement
+
+T = TypeVar("T")
 
 
 class OwnTransaction(Protocol):
@@ -104,7 +106,7 @@ class AsyncClient(NamedTuple):
 @cache
 def sync_client(cls: type) -> SyncClient:
     """Return the client of a connection's class; raises PutRefused if there is none."""
-    match _client(cls):
+    match client_name(cls):
         case "sqlite3":
             from postroom.connections import dbapi
 
@@ -142,7 +144,7 @@ def sync_client(cls: type) -> SyncClient:
 @cache
 def async_client(cls: type) -> AsyncClient:
     """Return the client of a connection's class; raises PutRefused if there is none."""
-    match _client(cls):
+    match client_name(cls):
         case "aiosqlite":
             from postroom.connections import asyncio
 
@@ -210,7 +212,31 @@ _CLIENTS = {
 """The clients, and what only their connections have: pools and factories come from them too."""
 
 
-def _client(cls: type) -> str:
+def unwrapped(connection: T) -> T:
+    """Return the connection behind transparent proxies, such as those of tracing libraries."""
+    inner: Any = connection
+    for _ in range(_MAX_PROXIES):
+        cls: type = type(inner)
+        if client_name(cls):
+            return cast("T", inner)
+        inner = _target(inner)
+    return connection
+
+
+_MAX_PROXIES = 8
+_METHODS = ("rollback", "commit", "begin_nested", "is_in_transaction", "interrupt", "fileno")
+
+
+def _target(proxy: object) -> object:
+    """Return what a proxy says that it wraps, or else the owner of a method that it forwards."""
+    if (wrapped := getattr(proxy, "__wrapped__", None)) is not None:
+        return wrapped
+    owners = (getattr(getattr(proxy, name, None), "__self__", proxy) for name in _METHODS)
+    return next((owner for owner in owners if owner is not proxy), None)
+
+
+@cache
+def client_name(cls: type) -> str:
     """Return which client library a connection's class, or a base of it, comes from."""
     modules = [f"{base.__module__}." for base in cls.__mro__]
     for client, telling in _CLIENTS.items():

@@ -5,13 +5,14 @@ import sqlite3
 import threading
 import time
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from os import PathLike
 from typing import Any, Protocol
 
 from postroom._forks import Forkable, InheritedTransaction, Place, check, place_of
+from postroom.connections.clients import unwrapped
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 
@@ -116,6 +117,16 @@ def require(connection: SqliteConnection) -> None:
         raise NoTransaction(NOT_BEGUN, opening=BEGIN)
 
 
+_RELEASES: dict[int, Callable[[], None]] = {}
+"""By the id of a connection in use: lets the next thread of this process begin."""
+
+
+def release_writer_turn(connection: sqlite3.Connection) -> None:
+    """Let other threads begin, after this transaction was rolled back from outside its thread."""
+    if (release := _RELEASES.get(id(connection))) is not None:
+        release()
+
+
 class SqliteTransactions(Forkable):
     """Opens transactions on one database file; keeps the connections for the next ones."""
 
@@ -147,13 +158,23 @@ class SqliteTransactions(Forkable):
         if queued:
             self._turn.acquire()
             self._owner = me
+
+        def release() -> None:
+            nonlocal queued
+            if queued:
+                queued, self._owner = False, (me[0], 0)
+                self._turn.release()
+
         try:
             with self.using(), self._transaction(asked) as connection:
-                yield connection
+                key = id(unwrapped(connection))
+                _RELEASES[key] = release
+                try:
+                    yield connection
+                finally:
+                    del _RELEASES[key]
         finally:
-            if queued:
-                self._owner = (me[0], 0)
-                self._turn.release()
+            release()
 
     @contextmanager
     def _transaction(self, asked: float) -> Iterator[sqlite3.Connection]:

@@ -5,7 +5,13 @@ from functools import cache
 from typing import Any, NamedTuple
 
 from postroom.connections import AsyncConnection, SyncConnection
-from postroom.connections.clients import AsyncClient, async_client, require_database, sync_client
+from postroom.connections.clients import (
+    AsyncClient,
+    async_client,
+    require_database,
+    sync_client,
+    unwrapped,
+)
 from postroom.connections.outages import explain
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
@@ -52,11 +58,13 @@ class Joined(NamedTuple):
 
 def joined(connection: SyncConnection) -> Joined:
     """Join the transaction of a plain client; see `at_once`."""
+    connection = unwrapped(connection)
     return Joined(connection, _awaited(type(connection)))
 
 
 def joined_async(connection: AsyncConnection) -> Joined:
     """Join the transaction of an asynchronous client."""
+    connection = unwrapped(connection)
     return Joined(connection, async_client(type(connection)))
 
 

@@ -41,6 +41,10 @@ _RECONNECT = "8s2b"
 """SQLAlchemy's code of an error that an invalidated connection raises until it is rolled back."""
 
 
+class FailedTransaction(NoTransaction):
+    """A transaction is open, but it can only be rolled back."""
+
+
 def outage(error: BaseException) -> str | None:
     """Say why this error means that the database is down, locked or read-only.
 
@@ -60,6 +64,11 @@ def conflict(error: BaseException) -> bool:
     The whole transaction, run again, may pass. Follows the causes that an error was raised `from`.
     """
     return any(conflicting(code_of(cause)) for cause in _causes(error))
+
+
+def read_only(error: BaseException) -> bool:
+    """Return whether the server refused a write because the connection is read-only."""
+    return any(code_of(cause) == "25006" for cause in _causes(error))
 
 
 def disk_full(error: BaseException) -> bool:
@@ -87,7 +96,7 @@ def explain(error: Exception, statement: Statement) -> None:
     original = _original(error)
     code = sqlstate(original)
     if failed(code):
-        raise NoTransaction(FAILED) from error
+        raise FailedTransaction(FAILED) from error
     at_fault = getattr(original, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR or missing(code)
     if at_fault and _is_ours(getattr(error, "statement", None), statement):
         error.add_note(_MISSING.format(place=f", {statement.place}" if statement.place else ""))

@@ -10,7 +10,7 @@ from contextlib import (
 from typing import Any, Protocol, TypeVar, cast, overload
 
 from postroom.connections.dbapi import CLOSED
-from postroom.connections.outages import FAILED
+from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.statement import Statement
@@ -222,7 +222,7 @@ def _check(pgconn: Any, awaiting: str) -> None:
     if status == UNKNOWN:
         raise NoTransaction(CLOSED)
     if status == IN_ERROR:
-        raise NoTransaction(FAILED)
+        raise FailedTransaction(FAILED)
     if status != IN_TRANSACTION:
         opening = f"{awaiting}with connection.transaction():"
         raise NoTransaction(_NOT_BEGUN.format(opening), opening=opening)

@@ -5,7 +5,7 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
 
 from postroom.connections.dbapi import CLOSED
-from postroom.connections.outages import FAILED
+from postroom.connections.outages import FAILED, FailedTransaction, read_only
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION, UNKNOWN
 from postroom.errors import NoTransaction
@@ -71,7 +71,7 @@ def require(connection: Any) -> None:
     if status == UNKNOWN:
         raise NoTransaction(CLOSED)
     if status == IN_ERROR:
-        raise NoTransaction(FAILED)
+        raise FailedTransaction(FAILED)
     if status != IN_TRANSACTION:
         if connection.autocommit:
             raise NoTransaction(_AUTOCOMMIT)
@@ -102,6 +102,10 @@ def psycopg2_transactions(pool: Psycopg2Pool) -> Callable[[], AbstractContextMan
                 _begin(connection)
                 yield connection
                 require(connection)
+        except Exception as error:
+            if read_only(error):
+                connection.close()  # it may stay read-only after a failover
+            raise
         finally:
             pool.putconn(connection)
 

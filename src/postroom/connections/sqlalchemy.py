@@ -11,8 +11,8 @@ from sqlalchemy.exc import InvalidRequestError, UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
 
-from postroom.connections import psycopg, psycopg2
-from postroom.connections.outages import FAILED
+from postroom.connections import psycopg, psycopg2, sessions
+from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION
 from postroom.errors import NoTransaction, PutRefused
@@ -33,6 +33,9 @@ _AUTOCOMMIT = (
     "connection with a real isolation level"
 )
 
+_UNBOUND = (UnboundExecutionError, AssertionError)
+"""Raised by a session without a default engine; `ShardedSession` asserts."""
+_OPTIONS = {"preserve_rowcount": True, sessions.INTERNAL: True}
 _PSYCOPG2_BEGUN = 2
 """`psycopg2.extensions.STATUS_BEGIN`."""
 _ENDED = (
@@ -73,7 +76,9 @@ def require(caller: Caller) -> None:
             opening="with engine.begin() as connection:",
         )
     if not transaction.is_active or connection.invalidated:
-        raise NoTransaction("the transaction has ended or failed; roll it back and begin another")
+        raise FailedTransaction(
+            "the transaction has ended or failed; roll it back and begin another"
+        )
     if connection.get_execution_options().get("isolation_level") == "AUTOCOMMIT":
         raise NoTransaction(_AUTOCOMMIT)
     if connection.dialect.name == "sqlite":
@@ -143,6 +148,15 @@ def database(cls: type[Caller | AsyncCaller]) -> Callable[[Any], str]:
     return _dialect if issubclass(cls, Connection | AsyncConnection) else _dialect_of_session
 
 
+def driver_connections(caller: Caller) -> list[Any]:
+    """Return the open DB-API connections behind a connection or session."""
+    caller = _unscoped(caller)
+    opened = {caller} if isinstance(caller, Connection) else sessions.connections_of(caller)
+    return [
+        one.connection.driver_connection for one in opened if not (one.closed or one.invalidated)
+    ]
+
+
 def begin_immediately(engine: EngineType) -> EngineType:
     """Make every transaction of an SQLite engine begin with BEGIN IMMEDIATE; return the engine.
 
@@ -176,9 +190,11 @@ def _dialect(caller: Connection | AsyncConnection) -> str:
 
 
 def _dialect_of_session(caller: Any) -> str:
+    # The wrappers pass arguments that a custom `get_bind` may not take.
+    session = caller() if callable(caller) else caller
     try:
-        name: str = caller.get_bind().dialect.name
-    except UnboundExecutionError:
+        name: str = getattr(session, "sync_session", session).get_bind().dialect.name
+    except _UNBOUND:
         return ""
     return name
 
@@ -197,7 +213,7 @@ def _execute(connection: Connection, statement: Statement) -> int:
     # The SQLite drivers read `:names` themselves, whatever style the dialect prefers.
     style = "named" if connection.dialect.name == "sqlite" else connection.dialect.paramstyle
     sql, rows = bind(statement, style)
-    result = connection.exec_driver_sql(sql, rows, execution_options={"preserve_rowcount": True})
+    result = connection.exec_driver_sql(sql, rows, execution_options=_OPTIONS)
     return result.rowcount
 
 
@@ -220,14 +236,14 @@ def _connection(caller: Connection | Session) -> Connection:
             opening="with session.begin():",
         )
     try:
-        return caller.connection()
-    except UnboundExecutionError as error:
+        return sessions.join(caller, {})
+    except _UNBOUND as error:
         raise PutRefused(
             "the session has more than one engine; pass the connection of the business data: "
             "session.connection(bind_arguments={'mapper': YourModel})"
         ) from error
     except InvalidRequestError as error:
-        raise NoTransaction(
+        raise FailedTransaction(
             "the session's transaction has failed or ended; roll it back and begin another"
         ) from error
 
@@ -264,7 +280,7 @@ def _require_postgresql(connection: Connection) -> None:
     if adapted.autocommit and status != IN_TRANSACTION:
         raise NoTransaction(_AUTOCOMMIT)
     if status == IN_ERROR:
-        raise NoTransaction(FAILED)
+        raise FailedTransaction(FAILED)
     if status != IN_TRANSACTION and _has_begun(connection, adapted):
         # Past the driver, which will not begin again: whatever follows would stay for good.
         raise NoTransaction(_ENDED)

@@ -65,7 +65,7 @@ def comes_back(error: BaseException | None) -> bool:
     code = "" if error is None else sqlstate(error)
     if code is None:
         return isinstance(error, OSError | EOFError)
-    return code.startswith(("08", "53", "57P"))
+    return code.startswith(("08", "53", "57P", "XX000"))  # a full pooler answers XX000
 
 
 def conflicting(code: str | None) -> bool:

@@ -1,21 +1,25 @@
-"""Know whether the transaction still stands in which something was marked.
+"""Detect a handler that ended the transaction in which its inbox row was written.
 
-PostgreSQL tells its clients unasked when certain settings change, and takes back a setting made
-for one transaction when that ends, however it ends. So a statement that changes one leaves a sign
-that the client sees without asking the server. `scram_iterations` (told since PostgreSQL 16) is the
-one that nobody misses: it matters to whoever sets a password meanwhile, who gets one round more.
+The transaction gets a marker that ends with it: a local setting on PostgreSQL, a savepoint on
+SQLite. PostgreSQL 16 and newer report changes of `scram_iterations` to the client unasked, so that
+setting can be checked without a round trip. Its only effect is that a password which is set in the
+transaction gets one more iteration.
 """
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
 
 from postroom.connections.joined import Joined
+from postroom.connections.outages import FailedTransaction
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 
 _SETTING = "scram_iterations"
+_IS_MARKED = Statement("select 1 where current_setting('postroom.marked', true) = 'on'", [{}])
+_SAVEPOINT = Statement("SAVEPOINT postroom_marked", [{}])
+_RELEASE = Statement("RELEASE SAVEPOINT postroom_marked", [{}])
 ENDED = (
     "the handler committed or rolled back the transaction, or closed the connection; leave that "
     "to the consumer, which commits the effect together with the inbox row (or it went on after a "
@@ -23,62 +27,103 @@ ENDED = (
 )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Standing:
-    """A transaction with a row in it that can be inserted only once."""
+    """A transaction that has inserted an inbox row."""
 
     joined: Joined
     mark: Statement
-    """What inserted it."""
+    """The statement that inserted it."""
     again: Callable[[], Statement]
-    """Inserts that row, so it affects none while the transaction stands."""
+    """Inserts the same row, so it affects none while that exists."""
     sign: str | None = None
-    """What the server tells of the setting while it stands; None where it tells nothing."""
+    """The value that the server reports for the setting during the transaction, if it does."""
+    marker: Statement | None = None
+    """Tests for the marker."""
+    exposed: bool = False
+    """The row may be committed without the whole effect: delete it if the transaction fails.
+
+    False once the transaction is known to be intact, because a commit that raises may still have
+    succeeded.
+    """
+
+    @contextmanager
+    def effect(self) -> Iterator[None]:
+        """Wrap the call of the handler; `require` follows."""
+        self.exposed = True
+        try:
+            yield
+        except BaseException:
+            with suppress(Exception):  # the connection may be closed or lost
+                self.exposed = not self._is_signed()
+            raise
 
     async def require(self) -> None:
-        """Raise NoTransaction unless it stands: what is written without the row comes twice."""
+        """Raise NoTransaction unless a transaction is open and the inbox row exists."""
         try:
-            if self._is_signed():
-                return
-            await self.joined.require()
-            gone = await self.joined.run(self.again())
+            intact = self._is_signed() or await self._has_marker()
+            gone = not intact and await self.joined.run(self.again())
         except NoTransaction as error:
+            # With no transaction open, the handler has left no uncommitted writes behind.
+            self.exposed = isinstance(error, FailedTransaction)
             raise NoTransaction(ENDED) from error
+        self.exposed = intact is False and not gone
         if gone:
             raise NoTransaction(ENDED)
 
-    def may_be_left(self) -> bool:
-        """Whether the effect may have committed the row, or ended the transaction, and failed."""
-        with suppress(Exception):  # whatever a client says of a connection that is closed or lost
-            return not self._is_signed()
-        return True
-
     def _is_signed(self) -> bool:
-        """Whether the client sees the sign; a pooler may keep it to itself."""
+        """Whether the client sees the setting; a pooler may not forward it."""
         return self.sign is not None and _told(self.joined) == self.sign
+
+    async def _has_marker(self) -> bool | None:
+        """Return whether this is still the same transaction; None if that cannot be tested."""
+        await self.joined.require()
+        if self.marker is not _RELEASE:
+            return None if self.marker is None else await self.joined.run(self.marker) != 0
+        if getattr(self.joined.connection, "in_nested_transaction", bool)():
+            return None  # it would also release a savepoint that SQLAlchemy still tracks
+        try:
+            await self.joined.run(_RELEASE)
+        except Exception as error:
+            if "no such savepoint" in str(error):
+                return False
+            if "cannot release savepoint" in str(error):  # a cursor of the handler is still open
+                return None
+            raise
+        return True
 
 
 async def marked(
-    joined: Joined, statement: Statement, again: Callable[[], Statement]
+    joined: Joined, statement: Statement, again: Callable[[], Statement], driver: str
 ) -> Standing | None:
-    """Run an INSERT of one row, and return what tells whether it is still there; None if it was."""
+    """Run the INSERT of one inbox row and mark the transaction; None if the row existed."""
+    if driver != "postgresql":
+        inserted = await joined.run(statement)
+        return await watched(joined, statement, again, driver) if inserted else None
     outside = _told(joined)
     sign = None if outside is None else str(int(outside) + 1)
-    if not await joined.run(statement if sign is None else _signed(statement, sign)):
+    sql = _with_settings(statement.sql, sign)
+    if not await joined.run(Statement(sql, statement.rows, statement.name, statement.place)):
         return None
-    return Standing(joined, statement, again, sign)
+    return Standing(joined, statement, again, sign, _IS_MARKED)
+
+
+async def watched(
+    joined: Joined, statement: Statement, again: Callable[[], Statement], driver: str
+) -> Standing:
+    """Mark a transaction that has run the statement; only SQLite needs that for batches."""
+    if driver != "sqlite":
+        return Standing(joined, statement, again)
+    await joined.run(_SAVEPOINT)
+    return Standing(joined, statement, again, marker=_RELEASE)
 
 
 def _told(joined: Joined) -> str | None:
     return joined.client.told(joined.connection, _SETTING)
 
 
-def _signed(statement: Statement, sign: str) -> Statement:
-    return Statement(_with_sign(statement.sql, sign), statement.rows, statement.name)
-
-
 @cache
-def _with_sign(sql: str, sign: str) -> str:
-    # The value itself and no sum: to read the setting, cast it and add takes the server as long as
-    # to set it.
-    return f"{sql} returning set_config('{_SETTING}', '{sign}', true)"
+def _with_settings(sql: str, sign: str | None) -> str:
+    # A literal: reading the setting and adding to it would double the server's time for this.
+    reported = "" if sign is None else f", set_config('{_SETTING}', '{sign}', true)"
+    return f"{sql} returning set_config('postroom.marked', 'on', true){reported}"

@@ -9,6 +9,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
+from postroom.connections.sessions import join, write_bind
 from postroom.errors import NoTransaction, PutRefused
 from postroom.integrations.sqlalchemy.ledger import Kept, Ledger, boundary, current
 from postroom.integrations.sqlalchemy.targets import AnySession, Sessions, sync_session, target_of
@@ -143,12 +144,15 @@ class SessionOutbox:
     def _connected(
         self, session: Session, transaction: SessionTransaction, connection: Connection
     ) -> None:
-        if transaction.nested or not self._is_ours(session, connection):
+        if transaction.nested:
             return
         ledger = self._ledger(session)
         try:
             require_transaction(connection, self._driver)
         except PutRefused as refusal:
+            # Asked only now: a router may send all later reads to the writer once it was asked.
+            if not self._is_ours(session, connection):
+                return
             ledger.refusal = refusal
             if ledger.unwritten():
                 raise
@@ -250,7 +254,7 @@ class SessionOutbox:
 
     def _connection(self, session: Session) -> Connection:
         try:
-            return session.connection(bind_arguments=dict(self._bind_arguments))
+            return join(session, self._bind_arguments)
         except UnboundExecutionError as error:
             raise PutRefused(
                 "the session has more than one engine; say which of them holds the outbox: "
@@ -260,7 +264,7 @@ class SessionOutbox:
     def _is_ours(self, session: Session, connection: Connection) -> bool:
         """Say whether the outbox is behind this connection, where the session has several."""
         try:
-            bind = session.get_bind(**self._bind_arguments)
+            bind = write_bind(session, self._bind_arguments)
         except UnboundExecutionError:
             return False
         return connection.engine is bind.engine

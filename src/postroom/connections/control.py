@@ -1,0 +1,113 @@
+"""Interrupt, roll back or discard a connection that the consumer got from `begin`.
+
+All of it is best effort: the connection may be closed or lost at any moment.
+"""
+
+import inspect
+import socket
+import sqlite3
+import threading
+from contextlib import suppress
+from typing import Any
+
+from postroom.connections.clients import client_name, unwrapped
+from postroom.connections.dbapi import release_writer_turn
+from postroom.connections.outages import read_only
+
+
+async def discard_if_read_only(connection: Any, error: BaseException) -> None:
+    """Remove a read-only connection from its pool: it may stay read-only after a failover.
+
+    A connection without a pool stays open, because nothing would replace it.
+    """
+    if not read_only(error):
+        return
+    connection = unwrapped(connection)
+    client, closing = _client_of(connection), None
+    with suppress(Exception):
+        if client.startswith("sqlalchemy"):
+            closing = connection.invalidate()
+        elif client == "asyncpg" and hasattr(connection, "_con"):
+            connection.terminate()
+        elif client.startswith("psycopg") and getattr(connection, "_pool", None) is not None:
+            connection.pgconn.finish()
+        if inspect.isawaitable(closing):
+            await closing
+
+
+class Interruption:
+    """Stops the transaction of a synchronous connection from another thread."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+        self._write_protected: list[sqlite3.Connection] = []
+
+    def cancel_statement(self) -> None:
+        """Make the running statement fail, if there is one."""
+        for driver in self._drivers():
+            with suppress(Exception):
+                if isinstance(driver, sqlite3.Connection):
+                    self._write_protect(driver)
+                elif hasattr(driver, "cancel_safe"):
+                    driver.cancel_safe(timeout=2)
+                else:
+                    driver.cancel()
+
+    def roll_back(self) -> None:
+        """Release the locks, and make every later write fail, while the other thread goes on."""
+        self.cancel_statement()
+        for driver in self._drivers():
+            with suppress(Exception):
+                if isinstance(driver, sqlite3.Connection):
+                    # First: after the rollback each write would commit by itself.
+                    self._write_protect(driver)
+                    if driver.in_transaction:
+                        driver.execute("ROLLBACK")
+                    release_writer_turn(driver)
+                else:
+                    # Closing the connection would free memory that the other thread uses.
+                    with socket.socket(fileno=socket.dup(driver.fileno())) as duplicate:
+                        duplicate.shutdown(socket.SHUT_RDWR)
+
+    def restore(self) -> None:
+        """Make the connection fit for its pool again; call it when the handler has returned."""
+        for driver in self._write_protected:
+            with suppress(sqlite3.Error):
+                driver.execute("PRAGMA query_only = off")
+
+    def _write_protect(self, driver: sqlite3.Connection) -> None:
+        # Interrupt only if a running statement holds up the pragma: while the handler has an open
+        # cursor, an interrupt would fail our own statements too.
+        timer = threading.Timer(0.1, driver.interrupt)
+        timer.start()
+        try:
+            self._write_protected.append(driver)
+            driver.execute("PRAGMA query_only = on")
+        except sqlite3.ProgrammingError:  # check_same_thread allows nothing else
+            driver.interrupt()
+            raise
+        finally:
+            timer.cancel()
+
+    def _drivers(self) -> list[Any]:
+        connection = unwrapped(self._connection)
+        if _client_of(connection) != "sqlalchemy":
+            return [connection]
+        from postroom.connections.sqlalchemy import driver_connections
+
+        with suppress(Exception):
+            return [unwrapped(driver) for driver in driver_connections(connection)]
+        return []
+
+
+def _client_of(connection: object) -> str:
+    cls: type = type(connection)
+    return client_name(cls)
+
+
+async def interrupt_async(connection: Any) -> None:
+    """Stop a statement of aiosqlite, which keeps running after its task is cancelled."""
+    connection = unwrapped(connection)
+    if _client_of(connection) == "aiosqlite":
+        with suppress(Exception):
+            await connection.interrupt()
