@@ -18,9 +18,9 @@ from postroom.broker import Broker, Introduced
 from postroom.connections.sqlstates import comes_back
 from postroom.consumer import Consumer
 from postroom.desk import Desk
-from postroom.doctor import Finding, at_start, elsewhere
+from postroom.doctor import Finding, at_start, elsewhere, grace_exceeded, implicit_broker
 from postroom.drivers import broker_of, store_of
-from postroom.errors import SettingsError, StoreUnavailable
+from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.events import Committed, ConsumerPaused, Event, Observer, Stopping, Subscribed, Warned
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
@@ -98,6 +98,7 @@ class Postroom:
         self.outbox = Outbox(self.store, routes=self.routes, limits=limits)
         self.sync_outbox = SyncOutbox(self.store, routes=self.routes, limits=limits)
         self.desk = Desk(self.store, actor=actor, observers=self.observers)
+        self._broker_given = broker is not None or DEFAULT_BROKER in (brokers or {})
         self._patient = patient
         self._opened = AsyncExitStack()
         self._stores: list[Writer] = [self.store]
@@ -157,6 +158,7 @@ class Postroom:
 
         A random part is added to `name`: two relays of one name would believe in the same lease.
         """
+        self._report(self.implicit_broker())
         return Relay(
             self.store,
             self.broker,
@@ -183,9 +185,13 @@ class Postroom:
         kept = self.settings.retention
         desk = Desk(self.store, actor="relay", observers=self.observers)
         while kept.automatic:
-            # While the database is away the relay says so; the next hour is soon enough.
-            with suppress(StoreUnavailable):
+            try:
                 await desk.prune_old(sent=kept.sent, inbox=kept.inbox)
+            except StoreUnavailable:
+                pass  # the relay reports it; the next hour is soon enough
+            except StoreError as error:
+                fix = "it is retried in an hour; check the relay's grants if it fails again"
+                self._report(Finding(about="pruning", problem=error.reason, cure=fix))
             await asyncio.sleep(_HOUR)
 
     async def run_consumer(self, consumer: Consumer, stop: asyncio.Event | None = None) -> None:
@@ -201,25 +207,54 @@ class Postroom:
 
         consumer = (await self.prepare(consumer)).within(observers=[observe])
         broker = self.broker_of(consumer)
+        if consumer.broker == DEFAULT_BROKER:
+            self._report(self.implicit_broker())
         looks = (at_start(consumer, broker, self.settings.retention), elsewhere(consumer, effect))
         async with task_group() as group:
             warnings = [group.create_task(self._warn(look)) for look in looks]
-            await consumer.run(broker, stop or asyncio.Event())
+            await self._consume(consumer, broker, stop or asyncio.Event())
             for warning in warnings:
                 warning.cancel()
+
+    async def _consume(
+        self, consumer: Consumer, broker: Broker | None, stop: asyncio.Event
+    ) -> None:
+        """Run the consumer, and cancel it if it still runs when the grace period is over."""
+        async with task_group() as group:
+            running = group.create_task(consumer.run(broker, stop))
+            if (grace := self.settings.grace) is not None:
+
+                async def enforce() -> None:
+                    await stop.wait()
+                    await asyncio.sleep(grace.total_seconds())
+                    self._report(grace_exceeded(consumer.name, grace))
+                    running.cancel()
+
+                timer = group.create_task(enforce())
+                running.add_done_callback(lambda _: timer.cancel())
+
+    def implicit_broker(self) -> Finding | None:
+        """Return a warning if a database server is paired with the default local broker file."""
+        return (
+            None if self._broker_given else implicit_broker(self.settings, self.store, self.broker)
+        )
+
+    def _report(self, found: Finding | None) -> None:
+        if found is not None:
+            warning = Warned(about=found.about, problem=found.problem, cure=found.cure)
+            Observers(self.observers).emit(warning)
 
     async def _warn(self, found: AsyncIterator[Finding]) -> None:
         """Say what will go wrong with a consumer that has just started.
 
         Whatever this meets, such as a database that is away, the consumer meets and tells too.
         """
-        emit = Observers(self.observers).emit
         with suppress(Exception):
             async for one in found:
-                emit(Warned(about=one.about, problem=one.problem, cure=one.cure))
+                self._report(one)
 
     async def prepare(self, consumer: Consumer) -> Consumer:
-        """Return the consumer with the observers, and the routes of the settings unless it has own.
+        """Return the consumer with the observers, and with the settings' routes and limits.
 
         Where it has a store of its own, that is opened, and closed at the end of this object.
         """
@@ -230,7 +265,7 @@ class Postroom:
                 await self._open(store)
                 self._opened.push_async_callback(store.close)
                 self._stores.append(store)
-        return consumer.within(self.routes, self.observers)
+        return consumer.within(self.routes, self.observers, self.settings.limits)
 
     def broker_of(self, consumer: Consumer) -> Broker | None:
         """Return the broker that this consumer consumes from; None if it needs none."""

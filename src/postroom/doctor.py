@@ -1,6 +1,7 @@
 """The doctor: what will go wrong though everything runs, and what to do about it."""
 
 import asyncio
+import math
 import shutil
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from dataclasses import dataclass
@@ -12,9 +13,12 @@ from postroom.broker import Broker, Builder, Compacting, Keeper, QueueStatus, Re
 from postroom.connections.outages import disk_full
 from postroom.consumer import Consumer
 from postroom.consumer.sighting import APART, TOGETHER, at_work, is_apart
-from postroom.errors import PostroomError, StoreUnavailable
+from postroom.consumer.subscription_checks import split_keys
+from postroom.diagnostics import Diagnosable, SubscriptionChecker
+from postroom.errors import BrokerUnavailable, PostroomError, StoreUnavailable
 from postroom.message import State, made_at
-from postroom.settings import Retention
+from postroom.route import DEFAULT_BROKER, Routes
+from postroom.settings import Retention, Settings
 from postroom.store import InboxStatus, Query, Store, inbox_route
 
 SETTLED = timedelta(seconds=30)
@@ -24,6 +28,9 @@ _AT_ONCE = timedelta(hours=1)
 
 _SCARCE = 16 * 2**20
 """Four times what the log of a SQLite file grows to before it is written back."""
+
+_MAX_SCANNED = 1000
+"""RabbitMQ has to read all dead letters of a group to find the oldest."""
 
 _AWAY = "start the database of its `begin`, or correct the address there"
 _FULL = "free space on the disk of the database of its `begin`"
@@ -152,8 +159,13 @@ async def old_letters(broker: Broker, kept: Retention) -> AsyncIterator[Finding]
     if not isinstance(broker, Keeper):
         return
     now = datetime.now(UTC)
-    for group in sorted({queue.group for queue in await broker.queues() if queue.dead}):
-        for one in await broker.dead_letters(group, limit=1):
+    most = _MAX_SCANNED if broker.name == "rabbitmq" else math.inf
+    for group in sorted({queue.group for queue in await broker.queues() if 0 < queue.dead <= most}):
+        try:
+            oldest = await broker.dead_letters(group, limit=1)
+        except BrokerUnavailable:
+            continue  # a monitoring user may not read them; their count is reported anyway
+        for one in oldest:
             age = now - (made_at(one.message.id) or one.died_at)
             if age > kept.inbox:
                 yield Finding(
@@ -190,6 +202,48 @@ async def unpruned(store: Store, kept: Retention) -> Finding | None:
                 cure="run `postroom prune` once a day, or write automatic = true under [retention]",
             )
     return None
+
+
+def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding | None:
+    """Report a database server whose messages go to a local file that nobody asked for."""
+    used = any(
+        one.broker == DEFAULT_BROKER and not one.consumers for one in Routes(settings.routes)
+    )
+    if not (used and settings.broker_is_implicit) or store.name in {"sqlite", "memory"}:
+        return None
+    return Finding(
+        about="broker",
+        problem=f"no broker is configured, so messages go to the local file {file_of(broker)}, "
+        "which other machines cannot read",
+        cure="set POSTROOM_BROKER or `broker` in postroom.toml; to keep the file, set it to "
+        f"{settings.broker}",
+    )
+
+
+def grace_exceeded(consumer: str, grace: timedelta) -> Finding:
+    """Return the warning for a consumer that is cancelled at shutdown."""
+    return Finding(
+        about=f"consumer {consumer}",
+        problem=f"still running after the grace period of {span(grace)}; its handlers are rolled "
+        "back and their messages will be delivered again",
+        cure="raise `grace` if handlers need longer",
+    )
+
+
+async def diagnosed(about: str, driver: Store | Broker) -> AsyncIterator[Finding]:
+    """Yield the problems that a driver finds on its own server."""
+    if isinstance(driver, Diagnosable):
+        for one in await driver.diagnose():
+            yield Finding(about=about, problem=one.problem, cure=one.fix)
+
+
+async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Finding]:
+    """Yield why the consumer may miss messages or receive them out of order."""
+    found = list(split_keys(consumer, broker))
+    if isinstance(broker, SubscriptionChecker) and consumer.topics:
+        found += await broker.check_subscription(consumer.name, consumer.topics, repair=False)
+    for one in found:
+        yield Finding(about=f"consumer {consumer.name}", problem=one.problem, cure=one.fix)
 
 
 def linked(about: str, place: Store | Broker) -> Finding | None:

@@ -7,6 +7,7 @@ PostroomError
 │   └── MessageTooLarge         over the byte limit of a message or of a call
 ├── Undecodable                 bytes at rest or on the wire that the codec cannot read
 ├── HandlerNeverEnded           each start of the handler ended the process instead
+├── HandlerTimeout              the handler ran longer than its timeout
 ├── UnknownType                 a type, or a revision of it, that this consumer does not know
 ├── StoreError
 │   ├── StoreUnavailable        down, locked or read-only: wait and try again
@@ -77,6 +78,10 @@ class Undecodable(PostroomError):
 
 class HandlerNeverEnded(PostroomError):
     """The message was started several times, and each time the process ended before the handler."""
+
+
+class HandlerTimeout(PostroomError):
+    """The handler ran longer than its `timeout`; its transaction was rolled back."""
 
 
 class UnknownType(PostroomError):

@@ -230,6 +230,8 @@ class Subscribed(Event):
     """Messages arrive from now on; the broker, if there is one, knows of the subscription."""
 
     consumer: str
+    warnings: tuple[str, ...] = ()
+    """Why it may not receive all of its topics."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -244,6 +246,16 @@ class ConsumerStopped(Event):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Handling(Event):
     """The inbox row is written in the open transaction; the handler is about to run."""
+
+    consumer: str
+    message: Message
+    handler: str = field(default="", compare=False)
+    """The name of the function."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RolledBack(Event):
+    """The transaction in which the handler ran has failed, or its commit was not confirmed."""
 
     consumer: str
     message: Message

@@ -1,7 +1,7 @@
 """A handler that commits a part by itself and then fails: the rest is not lost without a word."""
 
 import sqlite3
-from contextlib import closing
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from typing import Any
 
@@ -16,7 +16,7 @@ from postroom.statement import Statement
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
 from tests.consumer.postgresql import BEGUN_ANEW, KINDS, SERVERS, postgresql_billing
 from tests.consumer.test_stored import QUICK
-from tests.servers import Server
+from tests.servers import Server, needed, postgresql_servers
 
 PART = Statement(
     "insert into effect (consumer, customer, number) values ('billing', 'ann', 2)", [{}]
@@ -161,3 +161,77 @@ async def test_an_effect_that_commits_and_fails_comes_again(simple: Billing) -> 
     begin.close()
 
     assert len(simple.effects()) == 4
+
+
+DEFERRED = (
+    "create table node "
+    "(id int primary key, parent int references node deferrable initially deferred)"
+)
+ORPHAN = Statement("insert into node values (1, 2)", [{}])
+EVERY_VERSION = needed(postgresql_servers(), "PostgreSQL", all_versions=True)
+
+
+def spoiling_the_rest(last):
+    """Return a handler that commits and returns, once with a rest that cannot be committed."""
+    tries = []
+
+    def invoke(order, context):
+        if order.customer != "ann":
+            return
+        tries.append(1)
+        if len(tries) == 1:
+            context.connection.commit()
+            if isinstance(context.connection, sqlite3.Connection):
+                context.connection.execute("begin")
+        run(context.connection, PART)
+        if len(tries) == 1:
+            with suppress(Exception):
+                run(context.connection, last)
+
+    return invoke
+
+
+@pytest.mark.parametrize("last", [ORPHAN, WRONG], ids=["deferred constraint", "swallowed error"])
+@pytest.mark.parametrize("kind", BEGUN_ANEW)
+@pytest.mark.parametrize("server", EVERY_VERSION)
+async def test_a_failed_final_commit_is_retried_on_postgresql(server, kind, last):
+    async with postgresql_billing(kind, server) as billing:
+        billing.query(DEFERRED)
+        billing.invoke = spoiling_the_rest(last)
+        await finish(billing, mode="direct")
+
+
+class WithForeignKeys(sqlite3.Connection):
+    def __init__(self, *args, **kwargs):
+        super().__init__(*args, **kwargs)
+        self.execute("pragma foreign_keys = on")
+
+
+@pytest.mark.parametrize(("mode", "batch"), [("direct", 1), ("store-first", 1), ("broker", 10)])
+async def test_a_failed_final_commit_is_retried_on_sqlite(simple, mode, batch):
+    simple.query(DEFERRED)
+    simple._transactions = lambda: (
+        sqlite3_transactions(simple.path, factory=WithForeignKeys),
+        False,
+    )
+    simple.invoke = spoiling_the_rest(ORPHAN)
+    await simple.publish(OrderPlaced("bob", 1))
+    await finish(simple, mode=mode, batch=batch)
+
+
+@pytest.mark.parametrize("server", EVERY_VERSION)
+async def test_an_error_after_a_good_commit_does_not_repeat_the_effect(server):
+    async with postgresql_billing("psycopg2", server) as billing:
+        inbox = Inbox(billing.store, "billing")
+
+        @contextmanager
+        def begin():
+            with billing.begin() as connection:
+                yield connection
+            raise ConnectionError("the commit was not confirmed")
+
+        with pytest.raises(ConnectionError):
+            inbox.apply(begin, "1", lambda connection: run(connection, PART))
+
+        assert not inbox.apply(billing.begin, "1", lambda connection: run(connection, PART))
+        assert billing.effects() == [("ann", 2)]

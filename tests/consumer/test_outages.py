@@ -85,9 +85,17 @@ async def test_who_may_store_nothing_gives_nothing_up(simple: Billing, late: boo
 
     await simple.publish(OrderPlaced("ann", 1), OrderPlaced("bob", 2))
 
-    with pytest.raises(SchemaMismatch, match="not authorized"):
-        async with asyncio.timeout(10):
-            await replace(consumer, begin=begin).run(simple.broker, asyncio.Event())
+    def paused() -> bool:
+        pauses = (one for one in simple.events if isinstance(one, events.ConsumerPaused))
+        return any("not authorized" in one.error and not one.stored for one in pauses)
+
+    consumer = replace(consumer, begin=begin)
+    if late:
+        await simple.consume(consumer, until=paused)
+        assert paused()
+    else:
+        with pytest.raises(SchemaMismatch, match="not authorized"):
+            await consumer.run(simple.broker, asyncio.Event())
 
     assert not await simple.broker.dead_letters()
 

@@ -52,14 +52,15 @@ async def test_a_handler_that_waits_for_its_transaction_does_not_begin(
     running = asyncio.ensure_future(consumer.run(None if stored else simple.broker, stop))
     await begun.wait()
     stop.set() if told else running.cancel()
-    await asyncio.sleep(0)  # it hears of that before the handler ends
+    # It hears of that before the handler ends; a cancellation does not wait for the handler.
+    await (asyncio.sleep(0) if told else asyncio.wait((running,)))
     go_on.set()
     await asyncio.wait((running,))
 
-    assert len(simple.effects()) == simple.count(events.Handling) == 1
+    assert simple.count(events.Handling) == 1
+    assert len(simple.effects()) == (1 if told else 0)
     assert simple.count(events.HandlerFailed) == simple.count(events.ConsumerPaused) == 0
-    # One that was cancelled may have left what it handled, for its mark to drop.
-    assert await left(simple) >= len(ORDERS) - 1
+    assert await left(simple) >= len(ORDERS) - told
 
 
 @pytest.mark.parametrize("stored", [False, True], ids=["delivered", "stored"])

@@ -10,6 +10,7 @@ import pytest
 
 from postroom import events
 from postroom.consumer import stored
+from postroom.consumer.active import ActiveTasks
 from postroom.consumer.applying import Applying
 from postroom.consumer.shelving import Shelving
 from postroom.consumer.telling import Telling
@@ -256,7 +257,9 @@ async def test_nothing_is_stored_past_what_could_not_be(simple: Billing) -> None
     made = simple.consumer(mode="store-first")
     told, trouble = Observers(()), Trouble()
     applying = Applying(replace(made, begin=begin), Versions(made.store, made.name), observers=told)
-    shelving = Shelving(made, applying, Telling(made.name, observers=told, trouble=trouble))
+    shelving = Shelving(
+        made, applying, Telling(made.name, observers=told, trouble=trouble), ActiveTasks()
+    )
     topics = [orders[0].topic]
 
     async with simple.broker.subscribe(topics, group=made.name, prefetch=2) as deliveries:

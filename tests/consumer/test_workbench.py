@@ -6,6 +6,7 @@ from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any, cast
 
+from postroom.consumer.active import ActiveTasks
 from postroom.consumer.applying import Applied
 from postroom.consumer.stored import Workbench
 from postroom.errors import NotAttempted
@@ -48,9 +49,7 @@ async def carried(workbench: Workbench, *, epoch: int) -> Sequence[Answer]:
 
 def bench(trying: Slow, *, room: asyncio.Semaphore | None = None) -> Workbench:
     """Return a workbench where only the handler matters."""
-    declared = cast(
-        "Any", SimpleNamespace(name="billing", failures=None, lease=timedelta(seconds=1))
-    )
+    declared = cast("Any", SimpleNamespace(name="billing", failures=None, stalled_after=1.0))
     nothing = cast("Any", None)
     return Workbench(
         declared,
@@ -58,6 +57,7 @@ def bench(trying: Slow, *, room: asyncio.Semaphore | None = None) -> Workbench:
         cast("Any", trying),
         nothing,
         room=room or asyncio.Semaphore(4),
+        active=ActiveTasks(),
         observers=Observers(()),
     )
 

@@ -151,14 +151,13 @@ def test_a_loop_that_hangs_is_told_and_in_the_end_only_a_new_start_helps() -> No
         events.HandlerFailed(
             consumer="billing", message=MESSAGE, error="", attempt=1, delay=SECONDS
         ),
-        events.ConsumerPaused(consumer="billing", error="", delay=SECONDS),
-        events.ConsumerPaused(consumer="billing", error="", delay=SECONDS, stored=True),
+        events.RolledBack(consumer="billing", message=MESSAGE),
     ],
 )
 def test_a_handler_that_does_not_end_is_told(end: events.Event) -> None:
     watch = Watch(events.ConsumerStarted(consumer="billing", topics=("t",)))
     watch.see(events.Subscribed(consumer="billing"))
-    watch.see(events.Handling(consumer="billing", message=MESSAGE))
+    watch.see(events.Handling(consumer="billing", message=MESSAGE, handler="pay"))
 
     assert watch.after(599, events.Handled(consumer="billing", message=MESSAGE)).ready
     hanging = watch.after(2)
@@ -166,7 +165,7 @@ def test_a_handler_that_does_not_end_is_told(end: events.Event) -> None:
     ended = watch.see(end, events.Subscribed(consumer="billing"), *back)
 
     assert hanging.reasons == (
-        "consumer billing has a handler that does not end: it began 601 s ago",
+        f"consumer billing has a handler that does not end: pay began 601 s ago, on t {MESSAGE.id}",
     )
     assert ended.ready
 
@@ -221,6 +220,7 @@ async def test_probes_are_answered_with_the_whole_report() -> None:
         "ready": False,
         "live": True,
         "reasons": ["route mail cannot use its broker: refused"],
+        "warnings": [],
         "parts": {
             "relay r": [],
             "route mail": ["cannot use its broker: refused"],

@@ -135,6 +135,8 @@ async def _findings(
     for consumer in ready.reached:
         if (found := await doctors.apart(consumer)) is not None:
             yield found
+    if (found := postroom.implicit_broker()) is not None:
+        yield found
     for name in postroom.brokers:
         variable = f"{PREFIX}BROKER" + ("" if name == DEFAULT_BROKER else f"S__{name.upper()}")
         findings = _of_broker(postroom, name, [one for one in ready.every if one.broker == name])
@@ -177,6 +179,8 @@ async def _of_store(postroom: Postroom, store: Store) -> AsyncIterator[Finding]:
     for look in (doctors.linked, doctors.cramped):
         if (found := look("store", store)) is not None:
             yield found
+    async for one in doctors.diagnosed("store", store):
+        yield one
     now, inboxes = await store.now(), await store.inboxes(window=SETTLED)
     postroom.know(each.consumer for each in inboxes)
     for one in doctors.successors(inboxes, now):
@@ -199,7 +203,11 @@ async def _of_broker(
         yield found
     if (found := await doctors.compacted(name, broker, topics)) is not None:
         yield found
-    async for one in doctors.idle_queues(broker, [consumer.name for consumer in consumers]):
-        yield one
-    async for one in doctors.old_letters(broker, kept):
-        yield one
+    for check in (
+        doctors.idle_queues(broker, [consumer.name for consumer in consumers]),
+        *(doctors.subscription(consumer, broker) for consumer in consumers),
+        doctors.diagnosed(f"broker {name}", broker),
+        doctors.old_letters(broker, kept),
+    ):
+        async for one in check:
+            yield one

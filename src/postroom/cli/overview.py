@@ -44,6 +44,8 @@ class Overview:
     """Why messages wait for another try, by route."""
     apart: Sequence[Finding] = ()
     """Consumers whose transactions are not in the database of their store."""
+    warnings: Sequence[str] = ()
+    """Shown like problems, but `--check` does not fail for them."""
 
     def problems(self, max_age: timedelta | None = None) -> list[str]:
         """Return what a person should look at, as sentences.
@@ -160,6 +162,7 @@ async def overview(
             if consumer_of(route) is None
         },
         apart=apart,
+        warnings=[told(found)] if (found := postroom.implicit_broker()) else [],
     )
 
 
@@ -190,6 +193,7 @@ def as_document(seen: Overview, problems: Sequence[str]) -> dict[str, Any]:
         "broker": seen.brokers[0].document(),
         "brokers": {broker.name: broker.document() for broker in seen.brokers[1:]},
         "problems": list(problems),
+        "warnings": list(seen.warnings),
         "notes": [broker.unseen for broker in seen.brokers if broker.unseen],
     }
 
@@ -210,6 +214,7 @@ def as_screen(seen: Overview, problems: Sequence[str]) -> RenderableType:
         parts += [inbox_table(seen.inboxes, seen.at), Text()]
     if queues := [queue for broker in seen.brokers for queue in broker.queues or ()]:
         parts += [queue_table(queues), Text()]
+    problems = [*problems, *(f"warning: {each}" for each in seen.warnings)]
     parts += [Text(printable(f"! {problem}", kept=""), style="yellow") for problem in problems]
     unseen = [broker.unseen for broker in seen.brokers if broker.unseen]
     if not problems:

@@ -32,7 +32,8 @@ from postroom.cli.start import (
 )
 from postroom.cli.tally import Tally
 from postroom.consumer import Consumer
-from postroom.errors import BrokerUnavailable
+from postroom.consumer.stored import STILL_RUNNING
+from postroom.errors import BrokerUnavailable, StoreError
 from postroom.message import State
 from postroom.relay import Relay
 from postroom.store import Query, Store, inbox_route
@@ -228,7 +229,10 @@ async def _stopping(runs: Runs, stop: asyncio.Event) -> None:
 
 
 async def _wait_until(empty: Empty, stop: asyncio.Event) -> None:
-    while not stop.is_set() and not await empty():
+    while not stop.is_set():
+        with suppress(StoreError):  # the relay or consumer reports it and retries
+            if await empty():
+                return
         with suppress(TimeoutError):
             async with asyncio.timeout(_LOOK):
                 await stop.wait()
@@ -300,7 +304,12 @@ async def _left_now(consumer: Consumer) -> bool:
     store = consumer.store
     if not isinstance(store, Store):
         return False
-    return await _to_do(store, inbox_route(consumer.name))
+    route = inbox_route(consumer.name)
+    soon = await store.now() + 2 * STILL_RUNNING.delay
+    waiting = await store.find(
+        Query(states=(State.WAITING,), route=route, due_before=soon), limit=100
+    )
+    return any(one.error == STILL_RUNNING.error for one in waiting) or await _to_do(store, route)
 
 
 async def _stored(consumers: Sequence[Consumer]) -> int:

@@ -4,6 +4,7 @@ import asyncio
 from contextlib import suppress
 
 from postroom import events
+from postroom.consumer.active import ActiveTasks
 from postroom.consumer.applying import Applying
 from postroom.consumer.declaration import Declaration
 from postroom.consumer.gaps import Gaps
@@ -29,6 +30,7 @@ class Backlog:
         versions: Versions,
         *,
         room: asyncio.Semaphore,
+        active: ActiveTasks,
         observers: Observers,
     ) -> None:
         """Try each message as one that arrives, while there is room."""
@@ -40,7 +42,7 @@ class Backlog:
             )
         self._gaps = Gaps(name, store, applying, versions, observers=observers)
         self._workbench = Workbench(
-            declared, applying, trying, self._gaps, room=room, observers=observers
+            declared, applying, trying, self._gaps, room=room, active=active, observers=observers
         )
         self._relay = Relay(
             store,

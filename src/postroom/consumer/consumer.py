@@ -28,6 +28,7 @@ class Consumer(Declaration):
 
         Without a broker it works off what stands in its inbox. Broker and store have to be open.
         While one of them cannot be used it pauses and tries again, without spending deliveries.
+        Cancelling it rolls back the handlers that are running.
         """
         await Running(self, stop).run(broker)
 

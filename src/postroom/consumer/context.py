@@ -7,6 +7,7 @@ from typing import Generic, TypeVar, Unpack
 from postroom.chain import caused_by
 from postroom.codecs import PutOptions
 from postroom.connections import AsyncConnection, SyncConnection
+from postroom.connections.unawaited import must_await
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
 
@@ -59,6 +60,7 @@ class AsyncContext(_Facts, Generic[A]):
     """In the transaction that commits the effect together with the inbox row."""
     outbox: Outbox
 
+    @must_await
     async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         """Put messages that this one caused into the same transaction.
 

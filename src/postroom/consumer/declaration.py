@@ -9,12 +9,13 @@ from typing import Any, Literal, Self, TypeVar
 from postroom._arguments import check_fields
 from postroom._clock import Clock, SystemClock, check_span
 from postroom.consumer.failing import BEGIN, Action, Failures
-from postroom.consumer.handlers import Handlers, require_types
+from postroom.consumer.handlers import SHORTEST_TIMEOUT, Handlers, require_types
 from postroom.consumer.many import ForMany
 from postroom.consumer.versions import IgnoreStale, ParkGaps
 from postroom.errors import SettingsError
 from postroom.events import Observer
 from postroom.ids import Ids, own
+from postroom.limits import Limits
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import Writer
@@ -47,6 +48,11 @@ class Declaration:
     routes: Routes | None = None
     """Say where its types arrive and which way goes what its handlers put; without them those of
     the `Postroom` that runs it."""
+    limits: Limits | None = None
+    """For what its handlers put and for decompressed payloads; by default those of the `Postroom`
+    that runs it."""
+    timeout: timedelta | None = None
+    """A handler that runs longer is rolled back and fails with `HandlerTimeout`."""
     ids: Ids = own
     """By what a message is known, see `postroom.ids`: by default by its own id, and one without an
     id is given up."""
@@ -107,6 +113,18 @@ class Declaration:
             )
         check_span("lease", self.lease, least=timedelta(milliseconds=100))
         check_span("poll", self.poll, least=timedelta(milliseconds=1))
+        if self.timeout is not None:
+            check_span("timeout", self.timeout, least=SHORTEST_TIMEOUT)
+
+    @property
+    def stalled_after(self) -> float:
+        """Seconds after which other work stops waiting for a handler."""
+        return self.lease.total_seconds() / 5
+
+    @property
+    def max_payload_bytes(self) -> int:
+        """How large a payload may be after decompression."""
+        return (self.limits or Limits()).max_payload_bytes
 
     @property
     def topics(self) -> tuple[str, ...]:
@@ -119,25 +137,34 @@ class Declaration:
         return Failures(retry=self.retry, errors=self.errors, on_dead=self.on_dead)
 
     def on(
-        self, *types: type | str, into: type | None = None, topic: str | None = None
+        self,
+        *types: type | str,
+        into: type | None = None,
+        topic: str | None = None,
+        timeout: timedelta | None = None,
     ) -> Callable[[H], H]:
         """Register a handler for classes that bear `@message`, or for names.
 
         It takes the event and a `Context` (an `AsyncContext` if it is a coroutine function).
         For a name the event is the `Message` itself, unless `into` says what to decode it to.
         `topic` is where such messages arrive, if that is not a topic named like the type.
+        `timeout` overrides the consumer's for this handler.
         """
         require_types(types)
 
         def register(handler: H) -> H:
             for kind in types:
-                self.handlers.add(kind, handler, into=into, topic=topic)
+                self.handlers.add(kind, handler, into=into, topic=topic, timeout=timeout)
             return handler
 
         return register
 
     def on_batch(
-        self, *types: type | str, into: type | None = None, topic: str | None = None
+        self,
+        *types: type | str,
+        into: type | None = None,
+        topic: str | None = None,
+        timeout: timedelta | None = None,
     ) -> Callable[[H], H]:
         """Register a handler that takes many events at once, in the order of their arrival.
 
@@ -145,7 +172,7 @@ class Declaration:
         function). How many there are depends on `batch` and on what has arrived; whatever was
         tried before comes alone.
         """
-        register_one = self.on(*types, into=into, topic=topic)
+        register_one = self.on(*types, into=into, topic=topic, timeout=timeout)
 
         def register(handler: H) -> H:
             register_one(ForMany(handler))
@@ -153,10 +180,20 @@ class Declaration:
 
         return register
 
-    def within(self, routes: Routes | None = None, observers: Sequence[Observer] = ()) -> Self:
+    def within(
+        self,
+        routes: Routes | None = None,
+        observers: Sequence[Observer] = (),
+        limits: Limits | None = None,
+    ) -> Self:
         """Return the same consumer as a part of something that has routes and observers.
 
-        It keeps its own routes, if it was made with some, and tells these observers too.
+        It keeps its own routes and limits, if it has any, and tells these observers too.
         """
         others = (one for one in observers if one not in self.observers)
-        return replace(self, routes=self.routes or routes, observers=(*self.observers, *others))
+        return replace(
+            self,
+            routes=self.routes or routes,
+            limits=self.limits or limits,
+            observers=(*self.observers, *others),
+        )

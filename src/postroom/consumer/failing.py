@@ -7,6 +7,7 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Literal
 
+from postroom.connections import outage
 from postroom.connections.discretion import words_of
 from postroom.consumer.excuses import AGAIN, UnclearError
 from postroom.consumer.versions import EarlyError
@@ -102,6 +103,13 @@ def reason_of(error: BaseException) -> str:
     if isinstance(error, PostroomError):
         return error.reason
     return printable(f"{type(error).__name__}: {words_of(error)}")
+
+
+def pause_reason(error: Exception) -> str:
+    """Return why the consumer pauses after one of its own statements failed, in whatever way."""
+    if isinstance(error, SettingsError):
+        raise error
+    return printable(outage(error) or reason_of(error))
 
 
 def traced(error: BaseException) -> str:

@@ -3,11 +3,11 @@
 import asyncio
 import math
 from collections.abc import Awaitable
+from contextlib import suppress
 from datetime import timedelta
 
 from postroom import events
 from postroom._tasks import task_group
-from postroom.connections import outage
 from postroom.consumer.applying import Applying
 from postroom.consumer.versions import SOON, EarlyError, Versions, waits
 from postroom.message import Entry, Message, State
@@ -61,12 +61,8 @@ class Gaps:
     async def _look_after(self) -> None:
         while True:
             message = await self._stored.get()
-            try:
+            with suppress(Exception):  # the row has its own retry time
                 await self._call(message)
-            except Exception as error:
-                # It looks by itself when the database is back.
-                if outage(error) is None:
-                    raise
 
     async def _call(self, message: Message) -> None:
         key, version = message.key, message.version

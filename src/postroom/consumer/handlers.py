@@ -1,27 +1,46 @@
 """Which handler takes which type: a small table, filled by a decorator."""
 
 import inspect
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from datetime import timedelta
+from typing import Any, NamedTuple
 
 from postroom._arguments import check_arguments, check_run
+from postroom._clock import check_span
 from postroom.codecs import decode
+from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message_type
 from postroom.route import Routes
 
 Handler = Callable[[Any, Any], Any]
+SHORTEST_TIMEOUT = timedelta(milliseconds=1)
+
+_UNEVALUATED: dict[str, Any] = {}
+if sys.version_info >= (3, 14):
+    from annotationlib import Format
+
+    # Annotations may use names that are imported only under TYPE_CHECKING.
+    _UNEVALUATED = {"annotation_format": Format.FORWARDREF}
 
 
 @dataclass(frozen=True, slots=True)
 class _Registration:
     handler: Handler
     into: type | None
+    name: str
+    timeout: timedelta | None
 
-    def read(self, message: Message) -> object:
-        """Return the event that the handler takes."""
-        return message if self.into is None else decode(message, self.into)
+
+class KeyedType(NamedTuple):
+    """A handled type that declares a key."""
+
+    key: str
+    topic: str
+    explicit: bool
+    """Whether somebody chose the topic."""
 
 
 class Handlers:
@@ -33,6 +52,7 @@ class Handlers:
         self._topics: list[tuple[str | None, tuple[str, ...]]] = []
         self._untyped: dict[str, _Registration | None] = {}
         """What a message without a type is, by its topic; None where several types arrive."""
+        self._keyed: list[tuple[str, str, str | None]] = []
         self.complete = False
         """Whether a consumer runs with them, which asks for their topics and their kind once."""
 
@@ -52,13 +72,31 @@ class Handlers:
                 found[topic or (route and route.topic) or name] = None
         return tuple(found)
 
+    def keyed(self, routes: Routes) -> Iterator[KeyedType]:
+        """Yield the types that declare a key."""
+        for name, key, topic in self._keyed:
+            route = routes.of_type(name)
+            if route is None or not route.consumers:
+                chosen = topic or (route.topic if route else None)
+                yield KeyedType(key, chosen or name, explicit=bool(chosen))
+
     def add(
-        self, kind: type | str, handler: Handler, *, into: type | None, topic: str | None
+        self,
+        kind: type | str,
+        handler: Handler,
+        *,
+        into: type | None,
+        topic: str | None,
+        timeout: timedelta | None = None,
     ) -> None:
         """Let the handler take a class, by its name and aliases, or a name."""
         if self.complete:
             raise SettingsError("the consumer runs already: register all its handlers before")
-        check_arguments(Handlers.add, SettingsError, kind=kind, into=into, topic=topic)
+        check_arguments(
+            Handlers.add, SettingsError, kind=kind, into=into, topic=topic, timeout=timeout
+        )
+        if timeout is not None:
+            check_span("timeout", timeout, least=SHORTEST_TIMEOUT)
         require_context(handler)
         names: tuple[str, ...]
         if isinstance(kind, str):
@@ -73,7 +111,11 @@ class Handlers:
             names = stamp.names
             into = into or kind
             topic = topic or stamp.topic or None
-        registration = _Registration(handler, into)
+            if stamp.key is not None:
+                self._keyed.append((stamp.name, stamp.key, topic))
+        function = getattr(handler, "func", handler)  # a partial has no name of its own
+        label = getattr(function, "__name__", type(function).__name__)
+        registration = _Registration(handler, into, label, timeout)
         for name in names:
             if name in self._table:
                 raise SettingsError(f"two handlers take {name}; one consumer has one for a type")
@@ -82,21 +124,40 @@ class Handlers:
             self._untyped[topic] = None if topic in self._untyped else registration
         self._topics.append((topic, names))
 
-    def of(self, message: Message) -> tuple[Handler, object]:
+    def of(self, message: Message, max_bytes: int = MAX_DECOMPRESSED) -> tuple[Handler, object]:
         """Return the handler of a message and the event for it.
 
         One without a type is what was registered for its topic, if that is one type alone.
         Raises UnknownType for what a newer worker may know, a type or a revision of it, and
         Undecodable for what no worker can read.
         """
+        registration = self._find(message)
+        if registration is None:
+            raise UnknownType(
+                f"no handler takes {message.type or ', '.join(envelope_types(message))}"
+            )
+        if registration.into is None:
+            return registration.handler, message
+        return registration.handler, decode(message, registration.into, max_bytes=max_bytes)
+
+    def name_of(self, message: Message) -> str:
+        """Return the name of the message's handler."""
+        registration = self._find(message)
+        return "" if registration is None else registration.name
+
+    def timeout_of(self, message: Message) -> timedelta | None:
+        """Return the timeout with which the message's handler was registered."""
+        registration = self._find(message)
+        return None if registration is None else registration.timeout
+
+    def _find(self, message: Message) -> _Registration | None:
         kind = message.type or message.topic
         registration = self._table.get(kind)
-        if registration is None and kind == message.topic:
-            # Drivers name a message without a type after its topic.
-            registration = self._untyped.get(message.topic)
-        if registration is None:
-            raise UnknownType(f"no handler takes {message.type}")
-        return registration.handler, registration.read(message)
+        if registration is not None or kind != message.topic:
+            return registration
+        # Drivers name a message without a type after its topic.
+        listed = (self._table[name] for name in envelope_types(message) if name in self._table)
+        return self._untyped.get(message.topic) or next(listed, None)
 
 
 def require_types(types: Sequence[object]) -> None:
@@ -111,7 +172,7 @@ def require_context(handler: Handler) -> None:
         raise SettingsError(f"{handler.__name__} yields, and would never run: leave `yield` out")
     try:
         # A decorator may give more than it is given, so what it wraps is not asked.
-        signature = inspect.signature(handler, follow_wrapped=False)
+        signature = inspect.signature(handler, follow_wrapped=False, **_UNEVALUATED)
     except ValueError:  # some functions written in C do not tell
         return
     try:

@@ -18,6 +18,7 @@ from postroom.errors import Undecodable, printable
 from postroom.ids import Ids, every_delivery
 from postroom.message import Message, new_id
 
+_POSITION = "postroom-broker-position"
 _MAX_ID_BYTES = 255
 _LARGEST = 2**63
 _MISSING = (
@@ -104,6 +105,11 @@ class Named:
         """As the broker says."""
         return self._delivery.native_id
 
+    @property
+    def broker_position(self) -> str:
+        """As the broker says; empty if it does not."""
+        return _position(self._delivery)
+
     async def ack(self) -> None:
         """Tell the broker that the message is done."""
         await self._delivery.ack()
@@ -176,6 +182,17 @@ def refused(delivery: Delivery) -> Undecodable | None:
     if isinstance(delivery, Named) and delivery.refusal is not None:
         return NamelessError(delivery.refusal)
     return None
+
+
+def with_position(delivery: Delivery) -> Message:
+    """Return the message to store: with a header that says where the broker has it."""
+    message, position = delivery.message, _position(delivery)
+    return message.with_headers({**message.headers, _POSITION: position}) if position else message
+
+
+def _position(delivery: Delivery) -> str:
+    # See `Positioned`; an isinstance check of a protocol is slow.
+    return getattr(delivery, "broker_position", "")
 
 
 def lasting_name(delivery: Delivery) -> str | None:

@@ -8,6 +8,9 @@ from typing import Any, Protocol
 from postroom import events
 from postroom.broker import Delivery, Subscriber
 from postroom.consumer.declaration import Declaration
+from postroom.consumer.keys import KeyedWork
+from postroom.consumer.stalls import StallRelief
+from postroom.consumer.subscription_checks import SubscriptionChecks
 from postroom.consumer.trouble import Trouble
 from postroom.errors import BrokerUnavailable
 from postroom.observers import Observers
@@ -20,8 +23,8 @@ class Worker(Protocol):
         """Take a delivery."""
         ...
 
-    async def end(self) -> None:
-        """Begin nothing more and wait for what has begun."""
+    async def end(self, *, within: float | None = None) -> None:
+        """Begin nothing more; wait for what has begun, for handlers at most `within` seconds."""
         ...
 
 
@@ -36,6 +39,7 @@ class Receiving:
         named: Callable[[Delivery], Delivery],
         away: Callable[[], Coroutine[Any, Any, str | None]],
         trouble: Trouble,
+        relief: StallRelief,
         observers: Observers,
     ) -> None:
         """Give the deliveries of each subscription to a new worker, as `named` returns them.
@@ -45,7 +49,9 @@ class Receiving:
         """
         self._consumer = declared.name
         self._topics = declared.topics
-        self._prefetch = declared.prefetch or declared.concurrency * max(8, declared.batch * 2)
+        self._relief = relief
+        self._stalled_after = declared.stalled_after
+        self._declared = declared
         self._between_probes = declared.probe
         self._worker = worker
         self._named = named
@@ -57,10 +63,11 @@ class Receiving:
     async def run(self, broker: Subscriber, stop: asyncio.Event) -> None:
         """Consume until `stop` is set; what has begun is ended, the rest is given back."""
         failures = 0
+        checks = SubscriptionChecks(self._declared, broker, self._observers)
         if (reason := await self._away_before(stop)) is not None:
             failures = await self._pause(reason, 1, stop)
         while not stop.is_set():
-            trouble, worked = await self._subscribed(broker, stop)
+            trouble, worked = await self._subscribed(broker, checks, stop)
             if trouble is None:
                 break
             failures = 1 if worked else failures + 1
@@ -81,11 +88,13 @@ class Receiving:
                 task.cancel()
             await asyncio.wait((asking, stopping))
 
-    async def _subscribed(self, broker: Subscriber, stop: asyncio.Event) -> tuple[str | None, bool]:
+    async def _subscribed(
+        self, broker: Subscriber, checks: SubscriptionChecks, stop: asyncio.Event
+    ) -> tuple[str | None, bool]:
         """Consume until told to stop or something is away; return why, and if any was done."""
         trouble = self._trouble
         trouble.over()
-        receiving = asyncio.ensure_future(self._receive(broker))
+        receiving = asyncio.ensure_future(self._receive(broker, checks, stop))
         stopping = asyncio.ensure_future(stop.wait())
         try:
             await asyncio.wait(
@@ -105,20 +114,33 @@ class Receiving:
             return error.reason, trouble.worked
         return (None if stop.is_set() else "the subscription ended"), trouble.worked
 
-    async def _receive(self, broker: Subscriber) -> None:
-        worker = self._worker()
-        subscription = broker.subscribe(self._topics, group=self._consumer, prefetch=self._prefetch)
+    async def _receive(
+        self, broker: Subscriber, checks: SubscriptionChecks, stop: asyncio.Event
+    ) -> None:
+        warnings = await checks.before_subscribing()
+        prefetch = self._relief.prefetch
+        subscription = broker.subscribe(self._topics, group=self._consumer, prefetch=prefetch)
         async with subscription as deliveries:
-            self._observers.emit(events.Subscribed(consumer=self._consumer))
+            self._observers.emit(events.Subscribed(consumer=self._consumer, warnings=warnings))
             if self._paused:
                 self._paused = False
                 self._observers.emit(events.ConsumerResumed(consumer=self._consumer))
+            worker = self._worker()
+            watching = asyncio.create_task(self._watch(worker))
             try:
                 async for delivery in deliveries:
+                    checks.received(delivery.message)
                     worker.add(self._named(delivery))
             finally:
-                # Within the subscription: handlers that have begun still acknowledge.
-                await worker.end()
+                watching.cancel()
+                # Within the subscription, so that running handlers can acknowledge. A hung one
+                # must not hold up the next subscription.
+                await worker.end(within=None if stop.is_set() else self._stalled_after)
+
+    async def _watch(self, worker: Worker) -> None:
+        if isinstance(worker, KeyedWork):
+            with suppress(Exception), self._trouble.watching():  # `run` raises it
+                await self._relief.watch(worker)
 
     async def _pause(self, trouble: str, failures: int, stop: asyncio.Event) -> int:
         """Wait until the database can be used again; return the number of failures so far.

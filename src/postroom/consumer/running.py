@@ -5,6 +5,7 @@ import asyncio
 from postroom import events
 from postroom._tasks import task_group
 from postroom.broker import Delivery, Subscriber
+from postroom.consumer.active import ActiveTasks
 from postroom.consumer.applying import Applying
 from postroom.consumer.backlog import Backlog, left_over
 from postroom.consumer.declaration import Declaration
@@ -16,6 +17,7 @@ from postroom.consumer.receiving import Receiving, Worker
 from postroom.consumer.redelivering import Redelivering
 from postroom.consumer.result import Result
 from postroom.consumer.shelving import Shelving
+from postroom.consumer.stalls import StallRelief
 from postroom.consumer.storing import Storing
 from postroom.consumer.telling import Telling
 from postroom.consumer.together import Together
@@ -24,6 +26,9 @@ from postroom.consumer.trying import Trying
 from postroom.consumer.versions import Versions
 from postroom.errors import SettingsError
 from postroom.observers import Observers
+
+_WIND_DOWN = 3.0
+"""Seconds that a cancelled consumer has to finish a stop that was already under way."""
 
 
 class Running:
@@ -40,18 +45,21 @@ class Running:
         self._stop = stop
         self._observers = Observers(declared.observers)
         self._room = asyncio.Semaphore(declared.concurrency)
+        self._active = ActiveTasks()
         self._named = Naming(declared.ids)
         self._trouble = Trouble()
         self._telling = Telling(declared.name, observers=self._observers, trouble=self._trouble)
         self._versions = Versions(declared.store, declared.name, declared.versions)
         self._applying = Applying(declared, self._versions, observers=self._observers)
-        self._trying = Trying(declared, self._applying, self._versions, observers=self._observers)
+        self._trying = Trying(
+            declared, self._applying, self._versions, active=self._active, observers=self._observers
+        )
         self._handling = Handling(
             self._trying,
             self._telling,
             Redelivering(declared.failures, self._telling)
             if declared.mode == "broker"
-            else Storing(declared, self._applying, self._telling, self._versions),
+            else Storing(declared, self._applying, self._telling, self._versions, self._active),
             in_turn=declared.mode == "broker",
         )
 
@@ -61,6 +69,23 @@ class Running:
 
     async def run(self, broker: Subscriber | None) -> None:
         """Consume; see `Consumer.run`."""
+        # In its own task, so that a cancellation reaches the handlers before the cleanup.
+        running = asyncio.create_task(self._run(broker))
+        try:
+            await asyncio.wait((running,))
+        except asyncio.CancelledError:
+            self._applying.stopping = True
+            self._active.cancel()
+            try:
+                if self._stop.is_set():
+                    await asyncio.wait((running,), timeout=_WIND_DOWN)
+            finally:
+                running.cancel()
+                await asyncio.gather(running, return_exceptions=True)
+            raise
+        running.result()
+
+    async def _run(self, broker: Subscriber | None) -> None:
         declared, emit = self._declared, self._observers.emit
         emit(events.ConsumerStarted(consumer=declared.name, topics=declared.topics))
         ended_by: str | None = None
@@ -81,6 +106,7 @@ class Running:
             raise
         finally:
             try:
+                await self._active.wait()
                 # A thread may still wait for a connection: others have to stop meanwhile.
                 await asyncio.to_thread(self.close)
             finally:
@@ -102,6 +128,7 @@ class Running:
             self._trying,
             self._versions,
             room=self._room,
+            active=self._active,
             observers=self._observers,
         )
 
@@ -112,17 +139,19 @@ class Running:
             named=self._named,
             away=self._applying.away,
             trouble=self._trouble,
+            relief=StallRelief(self._declared, self._applying, self._telling, self._active),
             observers=self._observers,
         )
 
     def _worker(self) -> Worker:
         declared = self._declared
         if declared.mode == "store-first":
-            return Shelving(declared, self._applying, self._telling)
+            return Shelving(declared, self._applying, self._telling, self._active)
         together = Together(declared, self._applying, self._trying, self._telling)
         return KeyedWork(
             self._handling.work,
             room=self._room,
+            active=self._active,
             leave=self._trouble.leave,
             batch=declared.batch,
             together=together.handle,

@@ -7,13 +7,13 @@ from collections.abc import Sequence
 from postroom import events
 from postroom.broker import Delivery
 from postroom.connections import outage
+from postroom.consumer.active import ActiveTasks
 from postroom.consumer.applying import Applying
 from postroom.consumer.declaration import Declaration
 from postroom.consumer.failing import reason_of
-from postroom.consumer.naming import refused
+from postroom.consumer.naming import refused, with_position
 from postroom.consumer.sighting import Sighting
 from postroom.consumer.telling import Telling
-from postroom.errors import StoreUnavailable
 from postroom.store import Kept
 
 _MOST = 500
@@ -23,10 +23,12 @@ _MOST = 500
 class Shelving:
     """Puts deliveries into the inbox, one transaction after the other, and acknowledges them."""
 
-    def __init__(self, declared: Declaration, applying: Applying, telling: Telling) -> None:
+    def __init__(
+        self, declared: Declaration, applying: Applying, telling: Telling, active: ActiveTasks
+    ) -> None:
         """Have the subscription left when nothing can be written."""
-        self._store = declared.store
-        self._failures = declared.failures
+        self._declared = declared
+        self._active = active
         self._applying = applying
         self._telling = telling
         self._sighting = Sighting(declared, telling)
@@ -38,10 +40,11 @@ class Shelving:
         """Take a delivery."""
         self._arrived.append(delivery)
         if self._work is None:
-            self._work = asyncio.ensure_future(self._store_all())
+            self._work = self._active.start(self._store_all())
 
-    async def end(self) -> None:
+    async def end(self, *, within: float | None = None) -> None:
         """Begin no other transaction; the rest is given back by the broker."""
+        del within  # the next subscription's messages must not be stored before these
         self._stopping = True
         if self._work is not None:
             await asyncio.wait((self._work,))
@@ -72,8 +75,6 @@ class Shelving:
                 for delivery in deliveries:
                     await self._store_some([delivery])
                 return
-            if (reason := await self._applying.away()) is not None:
-                raise StoreUnavailable(reason) from error
             # Others can be stored, but no row can hold this one: the broker has to.
             await self._reject(deliveries[0], error)
             return
@@ -81,7 +82,7 @@ class Shelving:
             await self._sighting.look(deliveries[0].message)
         for delivery in deliveries:
             self._telling.trouble.worked = True
-            self._telling.observers.emit(self._report(delivery))
+            self._telling.observers.emit(event_of(self._declared.name, delivery))
             await self._telling.done(delivery)
 
     async def _reject(self, delivery: Delivery, error: Exception) -> None:
@@ -97,20 +98,22 @@ class Shelving:
             )
 
     async def _keep(self, deliveries: Sequence[Delivery]) -> int:
-        kept = [self._kept(delivery) for delivery in deliveries]
-        return await self._applying.write(self._store.keep(kept))
+        kept = [row_of(self._declared, delivery) for delivery in deliveries]
+        return await self._applying.store_messages(kept)
 
-    def _kept(self, delivery: Delivery) -> Kept:
-        """Return the row of a delivery; what has no id is given up before anybody handles it."""
-        refusal = refused(delivery)
-        outcome = None if refusal is None else self._failures.store(refusal, 1)
-        return Kept(self._telling.consumer, delivery.message, outcome)
 
-    def _report(self, delivery: Delivery) -> events.Event:
-        consumer, message = self._telling.consumer, delivery.message
-        refusal = refused(delivery)
-        if refusal is None:
-            return events.Stored(consumer=consumer, message=message)
-        return events.DeadLettered(
-            consumer=consumer, message=message, error=refusal.reason, exception=refusal
-        )
+def row_of(declared: Declaration, delivery: Delivery) -> Kept:
+    """Return the row of a delivery that has not been tried; one without an id is dead."""
+    refusal = refused(delivery)
+    outcome = None if refusal is None else declared.failures.store(refusal, 1)
+    return Kept(declared.name, with_position(delivery), outcome)
+
+
+def event_of(consumer: str, delivery: Delivery) -> events.Event:
+    """Return the event for a delivery that was stored as `row_of` says."""
+    refusal = refused(delivery)
+    if refusal is None:
+        return events.Stored(consumer=consumer, message=delivery.message)
+    return events.DeadLettered(
+        consumer=consumer, message=delivery.message, error=refusal.reason, exception=refusal
+    )

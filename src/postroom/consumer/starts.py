@@ -12,14 +12,15 @@ message is allowed waits until it is alone: nothing is given up for what another
 """
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 
-from postroom.connections import outage
 from postroom.consumer.applying import Applied, Applying
 from postroom.consumer.declaration import Declaration
+from postroom.consumer.failing import pause_reason
 from postroom.consumer.outcome import Away, Failed, Tried
 from postroom.consumer.remembered import Remembered
 from postroom.consumer.turns import Turns
-from postroom.errors import HandlerNeverEnded, printable
+from postroom.errors import HandlerNeverEnded
 
 _FIRST = 1
 _NONE_OPEN = 0
@@ -66,10 +67,8 @@ class Starts:
             )
             try:
                 started = await self._applying.write_each(starts) if fresh else 0
-            except Exception as error:
-                if outage(error) is None:
-                    raise
-                return next(iter(names))
+            except Exception:
+                return next(iter(names))  # alone, it reports the error
             self._counted.update(dict.fromkeys(list(fresh.values())[:started]))
             if started < len(fresh):
                 return list(fresh)[started]
@@ -94,9 +93,7 @@ class Starts:
                         name, attempt, most=self._most if alone else self._most - 1
                     )
                 except Exception as error:
-                    if (reason := outage(error)) is None:
-                        raise
-                    return Away(printable(reason))
+                    return Away(pause_reason(error))
                 if may:
                     return await self._tried(name, work, marked=marked)
         return Failed(
@@ -118,11 +115,8 @@ class Starts:
         return tried
 
     async def _take_back_if_possible(self) -> None:
-        try:
+        with suppress(Exception):  # repeated before the next start
             await self._take_back()
-        except Exception as error:
-            if outage(error) is None:
-                raise
 
     async def _take_back(self) -> None:
         for message_id in tuple(self._ended):

@@ -6,19 +6,21 @@ broker, this one has the consumer's handlers.
 """
 
 import asyncio
+import math
+import time
 from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
 
-from postroom.connections import outage
+from postroom.consumer.active import ActiveTasks
 from postroom.consumer.applying import Applying
 from postroom.consumer.declaration import Declaration
 from postroom.consumer.excuses import UnclearError
-from postroom.consumer.failing import failed
+from postroom.consumer.failing import failed, pause_reason
 from postroom.consumer.gaps import Gaps
 from postroom.consumer.outcome import Away, Failed
 from postroom.consumer.trying import Trying
 from postroom.consumer.versions import EarlyError
-from postroom.errors import BrokerUnavailable, NotAttempted, printable
+from postroom.errors import BrokerUnavailable, NotAttempted
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.observers import Observers
@@ -28,6 +30,10 @@ from postroom.relay import Answer
 _PATIENCE = 1.0
 """Seconds after which a batch is settled without those whose handlers still run."""
 _LATER = NotAttempted("its handler has not ended, or not begun")
+STILL_RUNNING = Retry(
+    delay=timedelta(milliseconds=500), error="its handler is still running", attempted=False
+)
+"""Makes the relay hold the later rows of the key, which would otherwise fill the lane's reads."""
 
 
 class Workbench:
@@ -47,6 +53,7 @@ class Workbench:
         gaps: Gaps,
         *,
         room: asyncio.Semaphore,
+        active: ActiveTasks,
         observers: Observers,
     ) -> None:
         """Run as many handlers at once as there is room."""
@@ -56,6 +63,10 @@ class Workbench:
         self._trying = trying
         self._gaps = gaps
         self._room = room
+        self._active = active
+        self._stalled_after = declared.stalled_after
+        self._started: dict[int, float] = {}
+        """By seq: when the running handlers began."""
         self._observers = observers
         self._running: dict[tuple[Lane, int], asyncio.Task[Answer]] = {}
         """By lane and seq: what was begun before a lane went and came back answers for nobody."""
@@ -71,13 +82,20 @@ class Workbench:
         """
         self._forget_answers_of_lost(lanes)
         suspects = {
-            entry.seq for entry in entries if self._known.get(entry.lane) != lanes[entry.lane].epoch
+            entry.seq
+            for entry in entries
+            if self._known.get(entry.lane) != lanes[entry.lane].epoch
+            or entry.error == STILL_RUNNING.error
         }
         answers: dict[int, Answer] = {}
         queues: dict[str | int, list[Entry]] = {}
         for entry in entries:
             key = entry.message.key
             queues.setdefault(entry.seq if key is None else key, []).append(entry)
+        if len(entries) > 1:
+            answers |= {
+                one[0].seq: STILL_RUNNING for one in queues.values() if self._stalls(one[0])
+            }
         work = [
             asyncio.ensure_future(self._in_order(queue, lanes, suspects, answers))
             for queue in queues.values()
@@ -105,6 +123,10 @@ class Workbench:
         if self._running:
             await asyncio.wait(self._running.values())
 
+    def _stalls(self, entry: Entry) -> bool:
+        running = time.monotonic() - self._started.get(entry.seq, math.inf)
+        return running > self._stalled_after or entry.message.id in self._active.stored
+
     def _forget_answers_of_lost(self, lanes: Mapping[int, Lane]) -> None:
         for lane, seq in [name for name, task in self._running.items() if task.done()]:
             if lanes.get(lane.number, lane) != lane:
@@ -117,12 +139,14 @@ class Workbench:
         suspects: Collection[int],
         answers: dict[int, Answer],
     ) -> None:
+        if queue[0].seq in answers:
+            return
         for entry in queue:
             name = lanes[entry.lane], entry.seq
             task = self._running.get(name)
             if task is None:
                 work = self._when_there_is_room(entry, suspect=entry.seq in suspects)
-                task = self._running[name] = asyncio.ensure_future(work)
+                task = self._running[name] = self._active.start(work)
             try:
                 answers[entry.seq] = answer = await asyncio.shield(task)
             finally:
@@ -136,10 +160,16 @@ class Workbench:
 
         Else what arrives would always be there before it, as long as there is more than enough.
         """
+        if (direct := self._active.stored.get(entry.message.id)) is not None:
+            await asyncio.wait((direct,))
         async with self._room:
             if self._applying.stopping:
                 return _LATER
-            return await self._handle(entry, suspect)
+            self._started[entry.seq] = time.monotonic()
+            try:
+                return await self._handle(entry, suspect)
+            finally:
+                self._started.pop(entry.seq, None)
 
     async def _handle(self, entry: Entry, suspect: bool) -> Answer:
         message, attempt = entry.message, entry.attempts + 1
@@ -161,6 +191,4 @@ class Workbench:
         try:
             return await self._gaps.wait(entry, early)
         except Exception as error:
-            if (reason := outage(error)) is None:
-                raise
-            return BrokerUnavailable(printable(reason))
+            return BrokerUnavailable(pause_reason(error))

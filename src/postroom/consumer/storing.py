@@ -1,11 +1,15 @@
 """Keep a failed message in the inbox, where it waits without a broker."""
 
+from datetime import timedelta
+
 from postroom import events
 from postroom.broker import Delivery
 from postroom.connections import outage
+from postroom.consumer.active import ActiveTasks
 from postroom.consumer.applying import Applying
 from postroom.consumer.declaration import Declaration
 from postroom.consumer.failing import failed, reason_of
+from postroom.consumer.naming import with_position
 from postroom.consumer.redelivering import Redelivering
 from postroom.consumer.result import Result
 from postroom.consumer.sighting import Sighting
@@ -20,10 +24,15 @@ class Storing:
     """What follows a failure in the mode `direct`."""
 
     def __init__(
-        self, declared: Declaration, applying: Applying, telling: Telling, versions: Versions
+        self,
+        declared: Declaration,
+        applying: Applying,
+        telling: Telling,
+        versions: Versions,
+        active: ActiveTasks,
     ) -> None:
         """Decide by the rules of that declaration."""
-        self._store = declared.store
+        self._active = active
         self._failures = declared.failures
         self._applying = applying
         self._telling = telling
@@ -39,15 +48,18 @@ class Storing:
         """
         consumer, message = self._telling.consumer, delivery.message
         outcome = self._failures.store(error, attempt)
-        kept = Kept(consumer, message, outcome, attempt - 1 + outcome.attempted)
+        kept = Kept(consumer, with_position(delivery), outcome, attempt - 1 + outcome.attempted)
         try:
-            stored = await self._applying.write(self._store.keep([kept]))
+            stored = await self._applying.store_messages([kept])
         except Exception as failure:
             if (reason := outage(failure)) is None:
                 return await self._otherwise.failed(delivery, error, attempt)
             await self._telling.give_back(delivery, printable(reason))
             return Result.RETURNED
-        if not stored:
+        if not stored and message.id in self._active.stored:
+            # It was stored while it ran, so the inbox worker makes the next attempt at once.
+            outcome = Retry(delay=timedelta(0), error=outcome.error)
+        elif not stored:
             if isinstance(error, NoTransaction):
                 self._telling.observers.emit(
                     events.Warned(

@@ -24,6 +24,7 @@ class Together:
     ) -> None:
         """Handle as declared, with or without a look at what is stored of their keys."""
         self._handlers = declared.handlers
+        self._max_bytes = declared.max_payload_bytes
         self._clock = declared.clock
         self._in_turn = declared.mode == "broker"
         self._applying = applying
@@ -84,7 +85,7 @@ class Together:
         if self._trying.versions.minds(delivery.message):
             return None
         try:
-            handler, event = self._handlers.of(delivery.message)
+            handler, event = self._handlers.of(delivery.message, self._max_bytes)
         except Exception:
             return None
         return Call(handler, event, delivery.message, 1)

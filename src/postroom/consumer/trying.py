@@ -5,6 +5,7 @@ from collections.abc import Awaitable
 
 from postroom import events
 from postroom.connections import outage, persistently_async
+from postroom.consumer.active import ActiveTasks
 from postroom.consumer.applying import Applied, Applying, NotBegunError
 from postroom.consumer.declaration import Declaration
 from postroom.consumer.excuses import Excuses, UnclearError
@@ -21,13 +22,21 @@ class Trying:
     """Runs the handler of a message in a transaction, and tells failures from outages."""
 
     def __init__(
-        self, declared: Declaration, applying: Applying, versions: Versions, *, observers: Observers
+        self,
+        declared: Declaration,
+        applying: Applying,
+        versions: Versions,
+        *,
+        active: ActiveTasks,
+        observers: Observers,
     ) -> None:
         """Try the handlers of that declaration."""
         self._consumer = declared.name
         self._handlers = declared.handlers
+        self._max_bytes = declared.max_payload_bytes
         self._failures = declared.failures
         self._clock = declared.clock
+        self._active = active
         self._applying = applying
         self.starts = Starts(declared, applying)
         self.versions = versions
@@ -64,6 +73,8 @@ class Trying:
         # Not what is Away: to pass over an outage would lose the effect.
         if isinstance(tried, Failed) and self._failures.action(tried.error) == "ignore":
             tried = await self._apply(message, attempt, in_turn, ignored=True)
+        if tried is Applied.BEFORE and message.id in self._active.stored:
+            tried = Applied.STORED  # stored while it waited for its transaction
         if isinstance(tried, Applied):
             self.committed(tried, message, self._clock.elapsed() - began)
         return tried
@@ -76,7 +87,9 @@ class Trying:
         self, message: Message, attempt: int, in_turn: bool, *, ignored: bool = False
     ) -> Tried:
         try:
-            handler, event = (None, None) if ignored else self._handlers.of(message)
+            handler, event = (
+                (None, None) if ignored else self._handlers.of(message, self._max_bytes)
+            )
             return await persistently_async(
                 lambda: self._applying.apply(handler, event, message, attempt, in_turn=in_turn),
                 self._clock,

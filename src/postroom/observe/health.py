@@ -15,11 +15,15 @@ from postroom.observe.pages import Page, served
 _LOST = 3
 """A loop that takes so many times longer than it should will not come back by itself."""
 
+_SLOW = 3.0
+"""Seconds after which a running handler is listed as a warning."""
+
 _OF_RELAYS = (events.RelayStarted, events.RelayStopped, events.Renewed, events.Turned)
 _OF_OUTAGES = (
     *(events.StoreLost, events.StoreBack),
     *(events.Paused, events.Resumed, events.Reached),
 )
+_OF_HANDLERS = (events.Handling, events.Committed, events.RolledBack, events.HandlerFailed)
 _OF_CONSUMERS = (
     *(events.ConsumerStarted, events.ConsumerStopped),
     *(events.ConsumerPaused, events.ConsumerResumed, events.Subscribed),
@@ -36,6 +40,8 @@ class Report:
     """Whether the process was told to end."""
     live: bool
     """False where only a new start can help: a part has failed, or hangs."""
+    warnings: tuple[str, ...] = ()
+    """What holds up some messages while the process stays ready, such as a slow handler."""
 
     @property
     def reasons(self) -> tuple[str, ...]:
@@ -56,6 +62,7 @@ class Report:
             "ready": self.ready,
             "live": self.live,
             "reasons": list(self.reasons),
+            "warnings": list(self.warnings),
             "parts": {name: list(reasons) for name, reasons in self.parts.items()},
         }
 
@@ -71,9 +78,10 @@ class _Part:
     """When it was renewed, and until when it holds."""
     loops: dict[str, tuple[float, float]] = field(default_factory=dict)
     """When each went round, and within what time it should again."""
-    handlers: dict[str, float] = field(default_factory=dict)
+    handlers: dict[str, tuple[float, events.Handling]] = field(default_factory=dict)
     """When each began that has not ended, by the message's id."""
     failed: bool = False
+    warnings: tuple[str, ...] = ()
 
     def reasons(self, now: float, longest_handler: float) -> Iterator[str]:
         """Go through what is wrong."""
@@ -84,9 +92,25 @@ class _Part:
         for name, (since, within) in self.loops.items():
             if now - since > within:
                 yield f"hangs: its loop {name} last went round {now - since:.0f} s ago"
-        oldest = min(self.handlers.values(), default=now)
-        if now - oldest > longest_handler:
-            yield f"has a handler that does not end: it began {now - oldest:.0f} s ago"
+        for running in self.slow_handlers(now, longest_handler):
+            yield f"has a handler that does not end: {running}"
+
+    def slow_handlers(self, now: float, seconds: float) -> Iterator[str]:
+        """Describe the oldest call of each handler that has been running for longer."""
+        seen: set[str] = set()
+        for began, event in self.handlers.values():
+            if now - began > seconds and event.handler not in seen:
+                seen.add(event.handler)
+                yield (
+                    f"{event.handler or 'it'} began {now - began:.0f} s ago, on "
+                    f"{event.message.type} {event.message.id}"
+                )
+
+    def notes(self, now: float) -> Iterator[str]:
+        """Go through the warnings."""
+        yield from self.warnings
+        for running in self.slow_handlers(now, _SLOW):
+            yield f"a handler is still running: {running}"
 
     def is_lost(self, now: float) -> bool:
         """Whether it will not work again by itself."""
@@ -122,7 +146,7 @@ class Health:
         self._notes: dict[type[events.Event], Callable[[Any], None]] = {
             **dict.fromkeys(_OF_RELAYS, self._note_relay),
             **dict.fromkeys(_OF_OUTAGES, self._note_outage),
-            **dict.fromkeys(_of_messages(), self._note_message),
+            **dict.fromkeys(_OF_HANDLERS, self._note_message),
             **dict.fromkeys(_OF_CONSUMERS, self._note_consumer),
             events.Stopping: self._note_stopping,
         }
@@ -153,6 +177,11 @@ class Health:
                 },
                 stopping=self._stopping,
                 live=not any(part.is_lost(now) for part in self._parts.values()),
+                warnings=tuple(
+                    redacted(f"{name}: {note}")
+                    for name, part in self._parts.items()
+                    for note in part.notes(now)
+                ),
             )
 
     def served(self, address: str) -> AbstractAsyncContextManager[str]:
@@ -212,28 +241,26 @@ class Health:
         match event:
             case events.ConsumerStarted(consumer=name):
                 self._parts[f"consumer {name}"] = _Part({"broker": "has not subscribed yet"})
-            case events.Subscribed(consumer=name):
-                self._part(f"consumer {name}").trouble.pop("broker", None)
+            case events.Subscribed(consumer=name, warnings=warnings):
+                part = self._part(f"consumer {name}")
+                part.trouble.pop("broker", None)
+                part.warnings = warnings
             case events.ConsumerPaused(consumer=name, error=error, stored=True):
                 part = self._part(f"consumer {name}")
                 part.trouble["inbox"] = f"cannot work off its inbox: {error}"
-                # What was interrupted may go on elsewhere, and nobody would tell of its end here.
-                part.handlers.clear()
             case events.ConsumerResumed(consumer=name, stored=True):
                 self._part(f"consumer {name}").trouble.pop("inbox", None)
             case events.ConsumerPaused(consumer=name, error=error):
                 part = self._part(f"consumer {name}")
                 part.trouble["broker"] = f"is paused: {error}"
-                part.handlers.clear()
             case events.ConsumerStopped(consumer=name, error=error):
                 self._end(f"consumer {name}", error)
 
     def _note_message(self, event: Any) -> None:
-        """Whatever is told of a message after its handler began says that it has ended."""
         handlers = self._part(f"consumer {event.consumer}").handlers
         if isinstance(event, events.Handling):
-            handlers[event.message.id] = self._elapsed()
-        elif not isinstance(event, events.Handled):
+            handlers[event.message.id] = self._elapsed(), event
+        else:
             handlers.pop(event.message.id, None)
 
     def _note_stopping(self, _: events.Event) -> None:
@@ -244,10 +271,3 @@ class Health:
             self._parts.pop(name, None)
         elif name in self._parts:
             self._parts[name] = _Part({"end": f"has failed: {error}"}, failed=True)
-
-
-def _of_messages() -> Iterator[type[events.Event]]:
-    """Go through the events that tell of one message in a consumer's hands."""
-    for kind in vars(events).values():
-        if isinstance(kind, type) and {"consumer", "message"} <= vars(kind).keys():
-            yield kind

@@ -1,30 +1,44 @@
 """Let messages take effect, once."""
 
 import asyncio
-from collections.abc import Awaitable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+import time
+from collections.abc import AsyncIterator, Awaitable, Iterable, Sequence
+from contextlib import asynccontextmanager, nullcontext, suppress
+from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Any, TypeVar
 
 from postroom.chain import caused_by
 from postroom.connections import outage
+from postroom.connections.control import discard_if_read_only
+from postroom.connections.outages import code_of, read_only
 from postroom.connections.sealing import sealed
 from postroom.connections.standing import Standing
-from postroom.consumer.applying.calls import AtFault, Call, turns
+from postroom.consumer.applying.calls import AtFault, Call, Turn, turns
 from postroom.consumer.applying.ways import way_of
 from postroom.consumer.declaration import Declaration
 from postroom.consumer.failing import reason_of, unusable
 from postroom.consumer.handlers import Handler
 from postroom.consumer.remembered import Remembered
+from postroom.consumer.timeouts import Timeout
 from postroom.consumer.versions import EarlyError, Versions
 from postroom.errors import SettingsError, StoreUnavailable, printable
-from postroom.events import Handled, Handling, Warned
+from postroom.events import Handled, Handling, RolledBack, Warned
 from postroom.inbox import Inbox, SeenBefore
 from postroom.message import Message
 from postroom.observers import Observers
 from postroom.statement import Statement
+from postroom.store import Kept
+
+T = TypeVar("T")
 
 _PROBE = Message(id="postroom-probe", type="postroom.probe", payload=b"")
 _COMMITTED = "a handler committed by itself and failed then; what it committed happens again"
+_COMMITS = "a handler commits by itself; a crash after that commit loses the rest of its work"
+_SERVER_ERRORS = ("XX", "53", "55", "57")
+"""SQLSTATE classes that are about the server or a pooler, not about the schema or the grants."""
+_MAX_DISCARDS, _DISCARD_SECONDS = 32, 0.5
+"""How many read-only connections one probe removes from the pool, and for how long."""
 _LEAVE = "leave the commit to the consumer; for parts that may fail use a savepoint"
 _UNKNOWN = "nobody can tell whether a handler that failed had committed by itself: "
 _GRANT = "give the consumer the right to delete from its inbox"
@@ -59,6 +73,15 @@ class _Undo(Exception):
     """Rolls a transaction back that did what it was for."""
 
 
+@dataclass(slots=True)
+class _Progress:
+    """How far a transaction got; the loop can read it while a handler's thread is stuck."""
+
+    started: list[tuple[Standing | None, Sequence[Message]]] = field(default_factory=list)
+    place: int = 0
+    """Which message to take out of a batch that fails now."""
+
+
 class Applying:
     """Writes inbox row and effect in one transaction of the user's."""
 
@@ -76,6 +99,10 @@ class Applying:
         self._patience = declared.lease.total_seconds() / 4
         self._left = Remembered[str, Statement]()
         """By message: what may stand in the inbox although the handler has failed."""
+        self._handlers = declared.handlers
+        self._timeout = declared.timeout
+        self._has_worked = False
+        self._warned_of_commit = False
         self.stopping = False
         """Whether no handler is to be called any more; set it at any time."""
 
@@ -95,16 +122,19 @@ class Applying:
         is missing, or NotBegunError from what else was raised before the handler ran; then
         nothing is committed.
         """
+        progress = _Progress()
 
         async def work() -> Applied:
             with caused_by(message):
-                return await self._apply(handler, event, message, attempt, in_turn)
+                return await self._apply(
+                    handler, event, message, attempt, progress, in_turn=in_turn
+                )
 
         try:
             await self.take_back(message)
         except Exception as error:
             raise NotBegunError from error
-        return await self._way.run(work)
+        return await self._tracked(self._way.run(work), progress)
 
     async def take_back(self, message: Message) -> None:
         """Forget that a message was seen if its handler committed that, and then failed.
@@ -121,6 +151,8 @@ class Applying:
         except Exception as error:
             if outage(error) is not None:
                 raise
+            if (reason := await self.away()) is not None:
+                raise StoreUnavailable(reason) from error
             self._warn(_UNKNOWN + reason_of(error), _GRANT)
         self._left.pop(message.id, None)
 
@@ -130,16 +162,64 @@ class Applying:
         Returns False, with nothing done, where `apply` would not have run every handler. Raises
         AtFault from what was raised; then nothing is committed.
         """
-        return await self._way.run(lambda: self._apply_all(calls, in_turn))
+        progress = _Progress()
+        try:
+            work = self._way.run(lambda: self._apply_all(calls, in_turn, progress))
+            await self._tracked(work, progress)
+        except SeenBefore:
+            return False
+        except BaseException as error:
+            raise AtFault(progress.place) from error
+        return True
+
+    async def _tracked(self, transaction: Awaitable[T], progress: _Progress) -> T:
+        """Await it; if it fails, remember the inbox rows that a handler may have committed."""
+        try:
+            result = await transaction
+        except BaseException:
+            for standing, messages in progress.started:
+                for message in messages:
+                    if standing is not None and standing.exposed:
+                        self._left[message.id] = standing.mark
+                self._tell(RolledBack, messages)
+            raise
+        self._has_worked = True
+        if not self._warned_of_commit and any(one and one.exposed for one, _ in progress.started):
+            self._warned_of_commit = True
+            self._warn(_COMMITS, _LEAVE)
+        return result
+
+    @asynccontextmanager
+    async def _transaction(self) -> AsyncIterator[Any]:
+        async with self._way.entered(self._begin()) as connection:
+            try:
+                yield connection
+            except Exception as error:
+                await discard_if_read_only(connection, error)
+                raise
 
     async def write(self, statement: Statement) -> int:
         """Run a statement in a transaction of its own; return the rows affected."""
 
         async def work() -> int:
-            async with self._way.entered(self._begin()) as connection:
+            async with self._transaction() as connection:
                 return await self._way.join(connection).run(statement)
 
         return await self._way.run(work)
+
+    async def store_messages(self, kept: Sequence[Kept]) -> int:
+        """Store messages in the inbox; return how many were new.
+
+        An error that is no outage is about the messages: it came again after a successful probe.
+        """
+        try:
+            return await self.write(self._store.keep(kept))
+        except Exception as error:
+            if outage(error) is not None:
+                raise
+            if (reason := await self.away()) is not None:
+                raise StoreUnavailable(reason) from error
+        return await self.write(self._store.keep(kept))
 
     async def write_each(self, statements: Iterable[Statement]) -> int:
         """Run statements in one transaction, up to the first that affects no row.
@@ -148,7 +228,7 @@ class Applying:
         """
 
         async def work() -> int:
-            async with self._way.entered(self._begin()) as connection:
+            async with self._transaction() as connection:
                 transaction, done = self._way.join(connection), 0
                 for statement in statements:
                     if not await transaction.run(statement):
@@ -161,16 +241,21 @@ class Applying:
     async def away(self) -> str | None:
         """Return why the database cannot be used now, or None if it can.
 
-        Raises what to tell where waiting does not help.
+        Until the database has worked once, a wrong schema or `begin` is raised instead.
         """
         try:
             await self._probe()
         except SettingsError:
             raise
         except Exception as error:
-            if (reason := outage(error)) is None:
-                raise unusable(self._consumer, error) from error
-            return printable(reason)
+            if (reason := outage(error)) is not None:
+                return printable(reason)
+            if (code_of(error) or "").startswith(_SERVER_ERRORS):
+                return reason_of(error)
+            if self._has_worked:
+                return unusable(self._consumer, error).reason
+            raise unusable(self._consumer, error) from error
+        self._has_worked = True
         return None
 
     async def in_time(self, asking: Awaitable[str | None]) -> str | None:
@@ -186,14 +271,22 @@ class Applying:
 
         async def work() -> None:
             with suppress(_Undo):
-                async with self._way.entered(self._begin()) as connection:
+                async with self._transaction() as connection:
                     transaction = self._way.join(connection)
                     await self._inbox.mark(transaction, _PROBE.id)
                     if self._stores_first:
                         await self._inbox.keep(transaction, _PROBE)
                     raise _Undo
 
-        await self._way.run(work)
+        # After a failover the whole pool may be read-only, and each try discards one connection.
+        deadline = time.monotonic() + _DISCARD_SECONDS
+        for remaining in reversed(range(_MAX_DISCARDS)):
+            try:
+                await self._way.run(work)
+                break
+            except Exception as error:
+                if not (read_only(error) and remaining and time.monotonic() < deadline):
+                    raise
 
     def close(self) -> None:
         """End the threads, if there are any."""
@@ -205,11 +298,13 @@ class Applying:
         event: object,
         message: Message,
         attempt: int | None,
+        progress: _Progress,
+        *,
         in_turn: bool,
     ) -> Applied:
         way, begun, handled = self._way, False, False
         try:
-            async with way.entered(self._begin()) as connection:
+            async with self._transaction() as connection:
                 self._require_time()
                 transaction = way.join(connection)
                 key = None if in_turn else message.key
@@ -223,10 +318,8 @@ class Applying:
                     await self._versions.leave(transaction, message)
                     return Applied.NOW
                 begun = True
-                self._tell(Handling, [message])
-                with self._noting(standing, [message]):
-                    await way.call(handler, event, way.context(connection, message, attempt))
-                await standing.require()
+                turn = Turn(0, [message], handler, event, way.context(connection, message, attempt))
+                await self._call(turn, connection, standing, progress)
                 await self._versions.leave(transaction, message)
                 handled = True
                 self._tell(Handled, [message])
@@ -238,48 +331,44 @@ class Applying:
             raise NotBegunError from error
         return Applied.NOW
 
-    async def _apply_all(self, calls: Sequence[Call], in_turn: bool) -> bool:
-        way, mark, place = self._way, self._inbox.mark_many, 0
-        try:
-            async with way.entered(self._begin()) as connection:
-                self._require_time()
-                transaction = way.join(connection)
-                async with sealed(transaction) as whole:
-                    messages = [call.message for call in calls]
-                    contexts = [way.context(connection, one.message, one.attempt) for one in calls]
-                    if whole:
-                        await mark(transaction, messages, in_turn=in_turn)
-                    for turn in turns(calls, contexts):
-                        standing = None
-                        if not whole:
-                            # A handler that commits must not take the marks of others along.
-                            standing = await mark(transaction, turn.messages, in_turn=in_turn)
-                        place = turn.place
-                        self._tell(Handling, turn.messages)
-                        with turn.tied(), self._noting(standing, turn.messages):
-                            await way.call(turn.handler, turn.event, turn.context)
-                        if standing is not None:
-                            await standing.require()
-                        # Before the next one writes outside of any transaction.
-                        await transaction.require()
-                    place = len(calls) // 2
-                    self._tell(Handled, messages)
-        except SeenBefore:
-            return False
-        except BaseException as error:
-            raise AtFault(place) from error
-        return True
+    async def _apply_all(self, calls: Sequence[Call], in_turn: bool, progress: _Progress) -> None:
+        way, mark = self._way, self._inbox.mark_many
+        async with self._transaction() as connection:
+            self._require_time()
+            transaction = way.join(connection)
+            async with sealed(transaction) as whole:
+                messages = [call.message for call in calls]
+                contexts = [way.context(connection, one.message, one.attempt) for one in calls]
+                if whole:
+                    await mark(transaction, messages, in_turn=in_turn)
+                for turn in turns(calls, contexts):
+                    standing = None
+                    if not whole:
+                        # A handler that commits must not take the marks of others along.
+                        standing = await mark(transaction, turn.messages, in_turn=in_turn)
+                    progress.place = turn.place
+                    with turn.tied():
+                        await self._call(turn, connection, standing, progress)
+                    # Before the next one writes outside of any transaction.
+                    await transaction.require()
+                progress.place = len(calls) // 2
+                self._tell(Handled, messages)
 
-    @contextmanager
-    def _noting(self, standing: Standing | None, messages: Sequence[Message]) -> Iterator[None]:
-        """Remember what a handler may have committed before it failed."""
-        try:
-            yield
-        except BaseException:
-            if standing is not None and standing.may_be_left():
-                for message in messages:
-                    self._left[message.id] = standing.mark
-            raise
+    async def _call(
+        self, turn: Turn, connection: Any, standing: Standing | None, progress: _Progress
+    ) -> None:
+        """Call the handler within its timeout, and check that it left the transaction open."""
+        name = self._handlers.name_of(turn.messages[0])
+        limit = self._handlers.timeout_of(turn.messages[0]) or self._timeout
+        timeout = None if limit is None else Timeout(name, limit.total_seconds())
+        async with self._way.guard(connection, timeout):
+            progress.started.append((standing, turn.messages))
+            for one in turn.messages:
+                self._observers.emit(Handling(consumer=self._consumer, message=one, handler=name))
+            with nullcontext() if standing is None else standing.effect():
+                await self._way.call(turn.handler, turn.event, turn.context)
+            if standing is not None:
+                await standing.require()
 
     def _warn(self, problem: str, cure: str) -> None:
         self._observers.emit(Warned(about=f"consumer {self._consumer}", problem=problem, cure=cure))
@@ -289,6 +378,6 @@ class Applying:
         if self.stopping:
             raise StoreUnavailable("the consumer is stopping")
 
-    def _tell(self, event: type[Handling | Handled], messages: Sequence[Message]) -> None:
+    def _tell(self, event: type[Handled | RolledBack], messages: Sequence[Message]) -> None:
         for message in messages:
             self._observers.emit(event(consumer=self._consumer, message=message))

@@ -5,16 +5,18 @@ of a plain function runs `at_once`, in one thread from the first statement to th
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Protocol, TypeVar
 
 from postroom.connections.at_once import Awaited, at_once
+from postroom.connections.control import interrupt_async
 from postroom.connections.joined import Joined, joined, joined_async
+from postroom.consumer.applying.threads import HandlerThreads, guard
 from postroom.consumer.context import AsyncContext, Context
 from postroom.consumer.declaration import Declaration
 from postroom.consumer.handlers import Handler, is_async, require_run
+from postroom.consumer.timeouts import Timeout
 from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
@@ -43,6 +45,10 @@ class Way(Protocol):
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
         """Call the handler."""
+        ...
+
+    def guard(self, connection: Any, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
+        """Interrupt the block, and make it raise, at the timeout or on cancellation."""
         ...
 
     def close(self) -> None:
@@ -96,6 +102,22 @@ class OnLoop:
         if error is not None:
             raise error
 
+    @asynccontextmanager
+    async def guard(self, connection: Any, timeout: Timeout | None) -> AsyncIterator[None]:
+        """Cancel the block at the timeout; raise even if the handler swallows a cancellation."""
+        limit = asyncio.timeout(None if timeout is None else timeout.seconds)
+        try:
+            async with limit:
+                yield
+        finally:
+            task = asyncio.current_task()
+            if task is not None and task.cancelling():
+                await interrupt_async(connection)
+                raise asyncio.CancelledError
+            if timeout is not None and limit.expired():
+                await interrupt_async(connection)
+                raise timeout.error() from None
+
     def close(self) -> None:
         """Nothing to end."""
 
@@ -107,23 +129,11 @@ class InThreads:
         """Let them put into that outbox."""
         self._consumer = consumer
         self._outbox = outbox
-        self._threads = ThreadPoolExecutor(threads, thread_name_prefix=f"postroom-{consumer}")
+        self._threads = HandlerThreads(threads, f"postroom-{consumer}")
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Do it in a thread."""
-
-        def caught() -> tuple[Any, BaseException | None]:
-            try:
-                return at_once(work()), None
-            except BaseException as error:
-                return None, error
-
-        # As a value: a GeneratorExit from a future would close whoever awaits it.
-        done, error = await asyncio.get_running_loop().run_in_executor(self._threads, caught)
-        if error is not None:
-            raise error
-        result: T = done
-        return result
+        return await self._threads.run(lambda: at_once(work()))
 
     def entered(self, transaction: Any) -> AbstractAsyncContextManager[Any]:
         """Return what enters it at once."""
@@ -156,9 +166,13 @@ class InThreads:
             # Python would say that a coroutine has raised it, and the user has written none.
             raise RuntimeError("the handler raised StopIteration") from error
 
+    def guard(self, connection: Any, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
+        """Let the event loop interrupt this thread's transaction during the block."""
+        return Awaited(guard(connection, timeout))
+
     def close(self) -> None:
         """End the threads."""
-        self._threads.shutdown(wait=True)
+        self._threads.close()
 
 
 async def _caught(handler: Handler, event: object, context: object) -> BaseException | None:
@@ -180,7 +194,9 @@ def way_of(declared: Declaration) -> Way:
             "all of them run in the same kind of transaction"
         )
     if True in awaits:
-        return OnLoop(name, Outbox(store, routes=routes))
+        return OnLoop(name, Outbox(store, routes=routes, limits=declared.limits))
     # Beside the handlers, however long they take, something may have to be written down.
     threads = declared.concurrency + 2
-    return InThreads(name, SyncOutbox(store, routes=routes), threads=threads)
+    return InThreads(
+        name, SyncOutbox(store, routes=routes, limits=declared.limits), threads=threads
+    )

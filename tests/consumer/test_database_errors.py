@@ -1,0 +1,92 @@
+"""A consumer that has started pauses on every database error, and resumes by itself."""
+
+from contextlib import contextmanager
+from datetime import timedelta
+
+import psycopg
+import pytest
+
+from postroom import Backoff, events
+from postroom.observe.health import Health
+from tests.consumer.conftest import OrderPlaced
+from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing
+from tests.consumer.test_hung_handlers import FAST, running
+from tests.postgresql import database
+from tests.servers import Server
+from tests.waiting import until
+
+pytestmark = pytest.mark.parametrize("server", SERVERS)
+PROBE = Backoff(initial=timedelta(milliseconds=20), factor=1)
+FAULTS = {
+    "key": (
+        "alter table postroom_inbox drop constraint postroom_inbox_pkey",
+        "alter table postroom_inbox add primary key (consumer, message_key)",
+    ),
+    "table": (
+        "alter table postroom_inbox rename to moved",
+        "alter table moved rename to postroom_inbox",
+    ),
+}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_read_only_connections_leave_the_pool(server, kind):
+    with database(server.url) as url:
+        async with postgresql_billing(kind, Server(server.name, url)) as billing:
+            name = url.rpartition("/")[2]
+            billing.query(f"alter database {name} set default_transaction_read_only = on")
+            billing.query(
+                "select pg_terminate_backend(pid) from pg_stat_activity "
+                "where datname = current_database() and pid <> pg_backend_pid()"
+            )
+            await billing.publish(OrderPlaced("ann", 1))
+            async with running(billing.consumer(probe=PROBE), billing.broker):
+                await until(
+                    lambda: any("read-only" in getattr(e, "error", "") for e in billing.events)
+                )
+                billing.query(f"alter database {name} reset default_transaction_read_only")
+                assert await until(billing.effects) == [("ann", 1)]
+            assert billing.count(events.HandlerFailed) == 0
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("mode", ["direct", "broker", "store-first"])
+async def test_a_schema_change_pauses_the_consumer(server, mode, fault):
+    damage, repair = FAULTS[fault]
+    health = Health()
+    async with postgresql_billing("psycopg", server) as billing:
+        consumer = billing.consumer(mode=mode, probe=PROBE, observers=[health], **FAST)
+        async with running(consumer, billing.broker) as task:
+            await until(lambda: billing.count(events.Subscribed))
+            billing.query(damage)
+            await billing.publish(OrderPlaced("ann", 1), OrderPlaced("ann", 2))
+            await until(lambda: task.done() or "cannot write" in str(health.report().reasons))
+            assert health.report().live
+            billing.query(repair)
+            await until(lambda: len(billing.effects()) == 2)
+        assert billing.effects() == [("ann", 1), ("ann", 2)]
+        assert billing.count(events.HandlerFailed) == billing.count(events.DeadLettered) == 0
+
+
+@pytest.mark.parametrize("at_start", [True, False])
+async def test_a_full_pooler_pauses_the_consumer(server, at_start):
+    async with postgresql_billing("psycopg", server) as billing:
+        real, full = billing.begin, at_start
+
+        @contextmanager
+        def begin():
+            if full:
+                raise psycopg.errors.InternalError_("Max client connections reached")
+            with real() as connection:
+                yield connection
+
+        billing.begin = begin
+        async with running(billing.consumer(probe=PROBE), billing.broker) as task:
+            await until(lambda: at_start or billing.count(events.Subscribed))
+            full = True
+            await billing.publish(OrderPlaced("ann", 1))
+            await until(lambda: task.done() or billing.count(events.ConsumerPaused) > 3)
+            assert not task.done()
+            full = False
+            assert await until(billing.effects) == [("ann", 1)]
+        assert billing.count(events.HandlerFailed) == 0

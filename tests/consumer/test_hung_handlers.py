@@ -1,0 +1,294 @@
+"""A hung handler holds up only its own key, and a timeout or a cancellation rolls it back."""
+
+import asyncio
+import threading
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from postroom import Message, Postroom, Settings, events
+from postroom.connections import run
+from postroom.drivers import open_broker
+from postroom.errors import BrokerUnavailable
+from postroom.lane import lane_of
+from postroom.observe.health import Health
+from postroom.route import Route, Routes
+from postroom.statement import Statement
+from tests import servers
+from tests.consumer.conftest import SHORT, OrderPlaced, _message, numbers
+from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing, ran
+from tests.matrix.brokers import place
+from tests.waiting import until
+
+LEASE = timedelta(seconds=2)
+FAST = {"lease": LEASE, "poll": timedelta(milliseconds=50)}
+SLEEP = Statement("select pg_sleep(600)", [{}])
+ENDLESS = Statement(
+    "with recursive n(i) as (select 1 union all select i + 1 from n) select count(*) from n", [{}]
+)
+LATE = Statement("insert into effect (consumer, customer, number) values ('billing', 'x', 0)", [{}])
+TIMEOUT = timedelta(milliseconds=500)
+BROKERS = [
+    pytest.param(kind, *one.values, marks=one.marks, id=one.id)
+    for kind, found in {
+        "rabbitmq": servers.rabbitmq_servers(),
+        "kafka": servers.kafka_servers(),
+        "nats": servers.nats_servers(),
+        "redis": servers.redis_servers(),
+    }.items()
+    for one in servers.needed(found[:1], kind)
+]
+
+
+@asynccontextmanager
+async def running(consumer, broker):
+    stop = asyncio.Event()
+    task = asyncio.create_task(consumer.run(broker, stop))
+    try:
+        yield task
+    except BaseException:
+        task.cancel()
+        await asyncio.wait((task,), timeout=10)
+        raise
+    stop.set()
+    await task
+
+
+class Hang:
+    """Makes the first call for ann's order 0 wait until it is released."""
+
+    def __init__(self, then=None):
+        self.began, self.release, self.then = asyncio.Event(), asyncio.Event(), then
+
+    async def __call__(self, order, _context):
+        if (order.customer, order.number) == ("ann", 0) and not self.began.is_set():
+            self.began.set()
+            await self.release.wait()
+            if self.then is not None:
+                raise self.then
+
+
+def beside_ann():
+    """Return another key in the same lane."""
+    keys = (f"bob{number}" for number in range(10_000))
+    return next(key for key in keys if lane_of(key, "") == lane_of("ann", ""))
+
+
+async def flood(billing, consumer, broker, topic, hang):
+    """Send more of the hung key than the prefetch, then another key."""
+    billing.invoke, other = hang, beside_ann()
+    orders = [*(OrderPlaced("ann", number) for number in range(71)), OrderPlaced(other, 1)]
+    messages = [replace(_message(order), topic=topic) for order in orders]
+    async with running(consumer, broker):
+        assert not any(await broker.publish(messages[:1], timeout=timedelta(seconds=60)))
+        await until(hang.began.is_set)
+        assert not any(await broker.publish(messages[1:], timeout=timedelta(seconds=60)))
+        assert await until(billing.effects) == [(other, 1)]
+        hang.release.set()
+        await until(lambda: len(billing.effects()) >= len(orders))
+    assert numbers(billing.effects(), "ann") == list(range(71))
+
+
+@pytest.mark.parametrize(
+    ("mode", "fails"), [("direct", False), ("direct", True), ("broker", False)]
+)
+@pytest.mark.parametrize(("kind", "broker_server"), BROKERS)
+@pytest.mark.parametrize("server", SERVERS[:1])
+def test_other_keys_pass_a_full_prefetch_window(
+    *, server, kind, broker_server, mode, fails, tmp_path
+):
+    async def main(where):
+        broker = open_broker(where.url)
+        await broker.open()
+        try:
+            async with postgresql_billing("async asyncpg", server) as billing:
+                routes = Routes([Route(topic=where.topic)])
+                consumer = billing.consumer(mode=mode, routes=routes, **FAST)
+                await flood(
+                    billing, consumer, broker, where.topic, Hang(ValueError() if fails else None)
+                )
+                assert billing.count(events.HandlerFailed) == fails
+        finally:
+            await broker.close()
+
+    with place(kind, broker_server, tmp_path) as where:
+        asyncio.run(main(where))
+
+
+@pytest.mark.parametrize("server", SERVERS)
+async def test_stored_messages_of_the_same_lane_pass(server):
+    async with postgresql_billing("async asyncpg", server) as billing:
+        consumer = billing.consumer(mode="store-first", **FAST)
+        billing.invoke = hang = Hang()
+        async with running(consumer, billing.broker):
+            await billing.publish(*(OrderPlaced("ann", number) for number in range(71)))
+            await until(billing.done(71))
+            await billing.publish(OrderPlaced(beside_ann(), 1))
+            assert await until(billing.effects) == [(beside_ann(), 1)]
+            hang.release.set()
+            await until(lambda: len(billing.effects()) >= 72)
+        assert numbers(billing.effects(), "ann") == list(range(71))
+
+
+@pytest.mark.parametrize("mode", ["direct", "broker", "store-first"])
+@pytest.mark.parametrize("server", SERVERS)
+async def test_other_keys_go_on_after_a_broker_outage_and_health_names_the_handler(server, mode):
+    now = [0.0]
+    health = Health(elapsed=lambda: now[0])
+    async with postgresql_billing("async asyncpg", server) as billing:
+        billing.invoke = hang = Hang()
+        # With two slots: the redelivery must not take the second one.
+        consumer = billing.consumer(mode=mode, concurrency=2, observers=[health], **FAST)
+        async with running(consumer, billing.broker):
+            first, _ = await billing.publish(OrderPlaced("ann", 0), OrderPlaced("ann", 1))
+            await until(hang.began.is_set)
+            for subscription in tuple(billing.broker._subscriptions):
+                subscription.fail(BrokerUnavailable("lost"))
+            await until(lambda: billing.count(events.Subscribed) >= 2)
+            await billing.publish(OrderPlaced("bob", 1))
+            await until(lambda: billing.count(events.Committed))
+            assert billing.effects() == [("bob", 1)]
+
+            now[0] = 5
+            (warning,) = health.report().document()["warnings"]
+            assert f"handle_async began 5 s ago, on shop.order-placed {first.id}" in warning
+            now[0] = 601
+            assert any("handle_async began 601 s" in one for one in health.report().reasons)
+            hang.release.set()
+            await until(lambda: billing.count(events.Committed) == 3)
+            now[0] = 2000
+            assert health.report().warnings == ()
+        assert numbers(billing.effects(), "ann") == [0, 1]
+
+
+def first_call(action):
+    """Return a handler part that runs the action on ann's first call only."""
+    calls = []
+
+    def invoke(order, context):
+        if order.customer == "ann" and not calls:
+            calls.append(1)
+            return action(context.connection)
+        return None
+
+    return invoke
+
+
+async def times_out_and_is_retried(billing, action, **options):
+    billing.invoke = first_call(action)
+    await billing.publish(OrderPlaced("ann", 1), OrderPlaced("ann", 2), OrderPlaced("bob", 1))
+    retry = replace(SHORT, max_attempts=50)  # a busy machine may time out other calls too
+    consumer = billing.consumer(
+        **{"mode": "direct", **options}, timeout=TIMEOUT, retry=retry, **FAST
+    )
+    await billing.consume(consumer, until=lambda: billing.count(events.Committed) == 3)
+    assert numbers(billing.effects(), "ann") == [1, 2]
+    told = events.HandlerFailed | events.BatchDivided
+    assert any(isinstance(one, told) and "timeout of 0.5 s" in one.error for one in billing.events)
+
+
+def open_transactions(billing):
+    sql = "select count(*) from pg_locks where relation = 'effect'::regclass"
+    return billing.query(sql)[0][0]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("server", SERVERS)
+async def test_a_timeout_cancels_the_statement(server, kind):
+    async with postgresql_billing(kind, server) as billing:
+        await times_out_and_is_retried(billing, ran(billing, SLEEP))
+        assert open_transactions(billing) == 0
+
+
+@pytest.mark.parametrize(
+    "options", [{}, {"mode": "broker"}, {"mode": "store-first"}, {"batch": 10}], ids=str
+)
+async def test_a_timeout_interrupts_sqlite_in_every_mode(simple, options):
+    await times_out_and_is_retried(simple, lambda one: run(one, ENDLESS), **options)
+
+
+async def stuck_outside_the_database(billing, before=lambda _connection: None):
+    release, threads = threading.Event(), []
+
+    def block(connection):
+        threads.append(threading.current_thread())
+        _kept = before(connection)
+        release.wait()
+        run(connection, LATE)
+
+    async def swallow(_connection):
+        with suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+
+    try:
+        await times_out_and_is_retried(billing, swallow if billing.kind[0] == "a" else block)
+    finally:
+        release.set()
+    await until(lambda: not any(thread.is_alive() for thread in threads))
+    assert len(billing.effects()) == 3, "the handler's late write must not commit"
+
+
+async def test_a_handler_that_ignores_its_timeout_commits_nothing_on_sqlite(billing):
+    await stuck_outside_the_database(billing)
+
+
+async def test_an_open_cursor_does_not_prevent_the_rollback(simple):
+    await stuck_outside_the_database(simple, lambda one: one.execute("select * from sqlite_master"))
+
+
+@pytest.mark.parametrize("kind", ["psycopg", "psycopg2", "connection psycopg", "session psycopg2"])
+@pytest.mark.parametrize("server", SERVERS)
+async def test_a_handler_that_ignores_its_timeout_commits_nothing_on_postgresql(server, kind):
+    async with postgresql_billing(kind, server) as billing:
+        await stuck_outside_the_database(billing)
+
+
+async def test_the_timeout_of_a_handler_overrides_the_consumers(simple):
+    consumer = simple.consumer(timeout=timedelta(hours=1), errors={Exception: "dead"})
+
+    @consumer.on("slow", timeout=timedelta(milliseconds=10))
+    def export(_message, context):
+        run(context.connection, ENDLESS)
+
+    await simple.publish(Message(type="slow", topic="slow", payload=b""))
+    await simple.consume(consumer, until=lambda: simple.count(events.DeadLettered))
+
+    (letter,) = await simple.broker.dead_letters()
+    assert letter.reason == "handler export exceeded its timeout of 0.01 s"
+
+
+@pytest.mark.parametrize(
+    ("kind", "mode", "graceful"),
+    [
+        *((kind, "direct", False) for kind in KINDS),
+        ("psycopg", "store-first", False),
+        ("psycopg", "broker", True),
+        ("async asyncpg", "store-first", True),
+    ],
+)
+@pytest.mark.parametrize("server", SERVERS)
+async def test_cancellation_and_the_grace_period_roll_back(server, kind, mode, graceful):
+    sleeping = (
+        "select 1 from pg_stat_activity join pg_locks using (pid) "
+        "where wait_event = 'PgSleep' and relation = 'effect'::regclass"
+    )
+    async with postgresql_billing(kind, server) as billing:
+        billing.invoke = first_call(ran(billing, SLEEP))
+        settings = Settings(grace=timedelta(milliseconds=50)) if graceful else Settings()
+        app = Postroom(settings, store=billing.store, broker=billing.broker, observers=())
+        await billing.publish(OrderPlaced("ann", 1))
+        stop = asyncio.Event()
+        task = asyncio.create_task(app.run_consumer(billing.consumer(mode=mode, **FAST), stop))
+        await until(lambda: billing.query(sleeping))
+
+        stop.set() if graceful else task.cancel()
+        await until(task.done)
+
+        assert task.result() is None if graceful else task.cancelled()
+        await until(lambda: open_transactions(billing) == 0)
+        assert billing.effects() == []
+        await billing.consume(billing.consumer(mode=mode, **FAST), until=billing.effects)
+        assert billing.effects() == [("ann", 1)]
+        assert billing.count(events.HandlerFailed) == 0
