@@ -159,7 +159,7 @@ async def old_letters(broker: Broker, kept: Retention) -> AsyncIterator[Finding]
     if not isinstance(broker, Keeper):
         return
     now = datetime.now(UTC)
-    most = _MAX_SCANNED if broker.name == "rabbitmq" else math.inf
+    most = _MAX_SCANNED if broker.name == "amqp" else math.inf
     for group in sorted({queue.group for queue in await broker.queues() if 0 < queue.dead <= most}):
         try:
             oldest = await broker.dead_letters(group, limit=1)

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from postroom.codecs import decode, flaw, received
+from postroom.codecs.foreign import envelope_types
 from postroom.errors import Undecodable
 from postroom.message import Message
 
@@ -15,7 +16,7 @@ SEEDS = [
     _EVENT + b'"data":%s}' % _DATA,
     _EVENT + b'"data_base64":"e30="}',
     _EVENT + b'"datacontenttype":"text/plain; charset=utf-16","data":"{}"}',
-    b'application/vnd.masstransit+json\n\n\xef\xbb\xbf{"message":%s}' % _DATA,
+    b'application/vnd.masstransit+json\n\n\xef\xbb\xbf{"messageType":["t"],"message":%s}' % _DATA,
     b"application/json\ngzip:UTF-8\n" + gzip.compress(_DATA, mtime=0),
     b"text/plain; charset=latin-1\ndeflate\n\xab\xae\x05\x00",
     b"\n\n" + b'{"parts":[' * 2000 + _DATA + b"]}" * 2000,
@@ -37,6 +38,7 @@ def check(data: bytes) -> None:
         content_type=content_type.decode("latin-1"),
         headers={"content-encoding": encoding.decode("latin-1")},
     )
+    assert all(isinstance(name, str) for name in envelope_types(message))
     opened = received(message, typed=False)
     assert bool(opened.id) == (flaw(message) is None)
     with suppress(Undecodable):

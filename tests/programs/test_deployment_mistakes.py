@@ -12,8 +12,10 @@ import pytest
 from postroom import Consumer, Message, Postroom, Settings, events, message
 from postroom.connections import sqlite3_transactions
 from postroom.drivers import open_broker
+from postroom.errors import StoreError
 from postroom.route import Route, Routes
 from postroom.store import Query
+from postroom.stores.sqlite import SqliteStore
 from tests import servers
 from tests.matrix.brokers import place
 from tests.waiting import until
@@ -190,3 +192,18 @@ def test_sigterm_ends_a_process_whose_handler_never_returns(shop):
     assert "Traceback" not in log
     (queue,) = shop.cli("status", "--json").json["broker"]["queues"]
     assert queue["ready"] == 1
+
+
+def test_until_empty_outlives_a_database_error(shop, monkeypatch):
+    shop.put(shop.order())
+    find, errors = SqliteStore.find, [StoreError("max client connections reached")]
+
+    async def failing_once(*args, **kwargs):
+        if errors:
+            raise errors.pop()
+        return await find(*args, **kwargs)
+
+    monkeypatch.setattr(SqliteStore, "find", failing_once)
+
+    assert shop.cli("relay", "--until-empty", "--json").json["sent"] == 1
+    assert not errors

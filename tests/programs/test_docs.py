@@ -183,6 +183,7 @@ def test_the_tests_of_a_guide_pass(page: str, tmp_path: Path) -> None:
         "docs/guides/drivers.md",
         "docs/guides/foreign-messages.md",
         "docs/guides/own-loop.md",
+        "docs/guides/slow-handlers.md",
         "docs/guides/sqlalchemy.md",
         "docs/guides/testing.md",
         "docs/reference/api.md",
