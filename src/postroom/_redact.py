@@ -1,6 +1,7 @@
 """Keep secrets out of everything that is printed: addresses, errors, log lines."""
 
 import re
+from collections.abc import Iterator
 
 _USERINFO = re.compile(
     r"(?<=://)(?P<user>[^\s:/@'\"]*)"
@@ -10,11 +11,18 @@ _USERINFO = re.compile(
 )
 _FIELD = re.compile(
     # Each word is looked at once: errors may quote very long ones.
-    r"(?<![\w.-])(?=[\w.-]*?(?:pass|pwd|secret|token|key|sig|credential))(?P<name>[\w.-]++)="
-    # A quote before a letter is in the value, any other ends it.
-    r"(?P<value>(?:[^&;\s'\"]|['\"](?=\w))+)",
+    r"(?<![\w.-])(?=[\w.-]*?(?:pass|pwd|secret|token|key|sig|credential|jwt|jaas|bearer\.config))"
+    # A quote before a letter is in the value, and so is a semicolon unless another field follows.
+    r"[\w.-]++=(?P<value>(?:[^&;\s'\"]|['\"](?=\w)|;(?![\w.-]++=|\s|$))+)",
     re.IGNORECASE,
 )
+_QUOTED_PASSWORD = re.compile(r"password ?= ?(?P<value>'(?:\\.|[^'\\\n])*+')", re.IGNORECASE)
+"""As libpq's keyword syntax writes it."""
+_ENCODED_USERINFO = re.compile(
+    r"=\w++(?::|%3A)(?://|%2F%2F)(?P<value>[^&\s=]+)%40(?![^&\s=]*@)", re.IGNORECASE
+)
+"""Of a URL that is the value of an option."""
+_NEXT_URL = re.compile(r"(?=[,;](?:amqps?|nats|tls|kafka(?:\+ssl)?|rediss?)://)", re.IGNORECASE)
 _HIDDEN = "***"
 _OF_USERS = ("postgresql://", "postgres://", "amqp://", "amqps://")
 """Addresses in which a name without a colon is a user; in others it may be a token."""
@@ -29,14 +37,29 @@ def redacted(text: str) -> str:
         >>> redacted("amqp://ann:s3/cret@host/vhost?heartbeat=5")
         'amqp://ann:***@host/vhost?heartbeat=5'
     """
-    return _FIELD.sub(rf"\g<name>={_HIDDEN}", _USERINFO.sub(_hide, text))
+    # All patterns see the original text: hiding one secret may remove the start of another.
+    spans = [
+        match.span("value")
+        for pattern in (_FIELD, _QUOTED_PASSWORD, _ENCODED_USERINFO)
+        for match in pattern.finditer(text)
+    ]
+    visible, position = [], 0
+    for start, end in sorted([*spans, *_userinfo_spans(text)]):
+        if start > position:
+            visible.append(text[position:start])
+        position = max(position, end)
+    return _HIDDEN.join([*visible, text[position:]])
 
 
-def _hide(match: re.Match[str]) -> str:
-    user, rest = match["user"], match["rest"]
-    if not user and rest.startswith("/"):
-        # `sqlite:////srv/a@b.db`: a path, and nobody to have a password.
-        return match[0]
-    if not rest and match.string[: match.start()].endswith(_OF_USERS):
-        return match[0]
-    return f"{user}:{_HIDDEN}@" if user and rest.startswith(":") else f"{_HIDDEN}@"
+def _userinfo_spans(text: str) -> Iterator[tuple[int, int]]:
+    """Yield where each URL has its password, or a token in place of a user."""
+    end = 0
+    for url in _NEXT_URL.split(text):
+        start, end = end, end + len(url)
+        for match in _USERINFO.finditer(text, start, end) if "@" in url else ():
+            user, rest = match["user"], match["rest"]
+            is_path = not user and rest.startswith("/")  # sqlite:////srv/a@b.db
+            is_user = not rest and text.endswith(_OF_USERS, 0, match.start())
+            if not (is_path or is_user):
+                named = user and rest.startswith(":")
+                yield match.end("user") + 1 if named else match.start(), match.end("rest")

@@ -9,7 +9,7 @@ from importlib.metadata import EntryPoint, entry_points
 from typing import Any, cast
 from urllib.parse import parse_qsl, unquote
 
-from postroom._document import duration, size, suggestion
+from postroom._document import duration, flag, size, suggestion
 from postroom._redact import redacted
 from postroom.broker import Broker
 from postroom.errors import SettingsError
@@ -30,18 +30,14 @@ class _Driver:
     """Its address is the path of a file."""
     server: bool = False
     """Its address names a server."""
-    client_options: bool = False
-    """It may carry options of the client library as well."""
+    client_options: str = ""
+    """A pattern for the names of options that stay in the URL, for the driver to parse."""
+    normalizer: str = ""
+    """A module whose function `normalized` first rewrites the URL conventions of other clients."""
     extra: str = ""
     """What has to be installed for it, as in `postroom[...]`."""
     options: Mapping[str, Callable[[str], object]]
     """What may follow the `?` of its address, and how it is read."""
-
-
-def _flag(text: str) -> bool:
-    if text not in {"true", "false"}:
-        raise ValueError(f"{text!r} is not true or false")
-    return text == "true"
 
 
 def _names(text: str) -> tuple[str, ...]:
@@ -58,7 +54,7 @@ _POSTGRESQL = _Driver(
     module="postroom.stores.postgresql",
     name="PostgresqlStore",
     server=True,
-    client_options=True,
+    client_options=".*",
     extra="postgresql",
     options={"schema": str, "prefix": str, "connections": _count},
 )
@@ -77,12 +73,13 @@ _RABBITMQ = _Driver(
     module="postroom.brokers.rabbitmq",
     name="RabbitmqBroker",
     server=True,
+    normalizer="postroom.brokers.rabbitmq.address",
     extra="rabbitmq",
     options={
         "exchange": str,
         "queue_type": str,
-        "single_active_consumer": _flag,
-        "declare": _flag,
+        "single_active_consumer": flag,
+        "declare": flag,
         "groups": _names,
         "max_message_bytes": size,
         "max_in_flight": _count,
@@ -91,29 +88,33 @@ _RABBITMQ = _Driver(
         "cacertfile": str,
         "certfile": str,
         "keyfile": str,
-        "verify": _flag,
-        "external": _flag,
+        "verify": flag,
+        "external": flag,
+        "server_name_indication": str,
+        "management": str,
     },
 )
 _KAFKA = _Driver(
     module="postroom.brokers.kafka",
     name="KafkaBroker",
     server=True,
+    client_options=r".+\..+|acks|debug|partitioner|retries",
     extra="kafka",
     options={
         "group_prefix": str,
-        "declare": _flag,
+        "declare": flag,
         "partitions": int,
         "replication": int,
         "max_message_bytes": size,
         "session_timeout": duration,
         "connect_timeout": duration,
-        "tls": _flag,
+        "tls": flag,
         "cacertfile": str,
         "certfile": str,
         "keyfile": str,
-        "verify": _flag,
+        "verify": flag,
         "sasl": str,
+        "compression": str,
     },
 )
 _NATS = _Driver(
@@ -124,7 +125,7 @@ _NATS = _Driver(
     options={
         "stream": str,
         "subjects": _names,
-        "declare": _flag,
+        "declare": flag,
         "replicas": _count,
         "max_age": duration,
         "duplicate_window": duration,
@@ -137,32 +138,38 @@ _NATS = _Driver(
         "cacertfile": str,
         "certfile": str,
         "keyfile": str,
-        "verify": _flag,
-        "tls_first": _flag,
+        "verify": flag,
+        "tls_first": flag,
+        "creds": str,
+        "max_bytes": size,
     },
 )
 _REDIS = _Driver(
     module="postroom.brokers.redis",
     name="RedisBroker",
     server=True,
+    client_options=(
+        "db|username|password|ssl.*|socket_.*|client_name|decode_responses|encoding|protocol"
+        "|health_check_interval|max_connections|retry_on_timeout"
+    ),
     extra="redis",
     options={
         "prefix": str,
-        "declare": _flag,
+        "declare": flag,
         "missing_stream": str,
         "max_message_bytes": size,
         "max_in_flight": _count,
         "maxlen": _count,
         "replicas": _count,
-        "fsync": _flag,
-        "delete_acked": _flag,
-        "single_active_consumer": _flag,
+        "fsync": flag,
+        "delete_acked": flag,
+        "single_active_consumer": flag,
         "lease": duration,
         "connect_timeout": duration,
         "cacertfile": str,
         "certfile": str,
         "keyfile": str,
-        "verify": _flag,
+        "verify": flag,
     },
 )
 _BROKERS = {
@@ -181,12 +188,19 @@ _BROKERS = {
     "amqp": _RABBITMQ,
     "amqps": _RABBITMQ,
     "kafka": _KAFKA,
+    "kafka+ssl": _KAFKA,
     "nats": _NATS,
     "tls": _NATS,
     "redis": _REDIS,
     "rediss": _REDIS,
+    "valkey": _REDIS,
+    "valkeys": _REDIS,
     MEMORY: _Driver(module="postroom.brokers.memory", name="MemoryBroker", options={}),
 }
+_SQLALCHEMY_SCHEME = re.compile(r"postgres(?:ql)?\+\w+|sqlite\+(?:aiosqlite|pysqlite)")
+"""Schemes that name a client. Postroom uses its own, which could not open `sqlite+pysqlcipher`."""
+_ALIASES = frozenset({"kafka+ssl", "valkey", "valkeys"})
+"""Schemes for which a third party's driver takes precedence."""
 _NOT_YET = frozenset(
     {
         *("cockroachdb", "mysql", "mariadb", "mssql", "sqlserver"),
@@ -245,17 +259,29 @@ def scheme_of(url: str) -> str:
 
 def _make(what: str, own: Mapping[str, _Driver], url: str, options: Mapping[str, object]) -> Any:
     scheme = scheme_of(url)
-    if scheme in own:
+    if scheme in own and scheme not in _ALIASES:
         return _build(what, own[scheme], url, options)
     others = {point.name: point for point in entry_points(group=f"postroom.{what}s")}
     if scheme in others:
         return _load(what, others[scheme])(url, **options)
+    if _SQLALCHEMY_SCHEME.fullmatch(scheme):
+        scheme = scheme.partition("+")[0]
+    if scheme in own:
+        return _build(what, own[scheme], f"{scheme}:{url.partition(':')[2]}", options)
     raise SettingsError(_refusal(what, url, [*own, *others]))
 
 
 def _build(what: str, driver: _Driver, url: str, options: Mapping[str, object]) -> Any:
+    if driver.normalizer:
+        _imported(what, driver)  # explains a missing client library
+        try:
+            url = import_module(driver.normalizer).normalized(url.strip())
+        except ValueError as error:
+            raise SettingsError(f"{what}: {error}") from None
     if driver.server:
-        _check_server(what, url)
+        url = url.strip()
+        for one in _NEXT_URL.split(url):
+            _check_server(what, one)
     rest, _, query = url.partition(":")[2].partition("?")
     query, foreign = _divided(driver, query)
     given = {**_query(what, driver, query), **options}
@@ -294,12 +320,13 @@ def _check_server(what: str, url: str) -> None:
         )
 
 
+_NEXT_URL = re.compile(r", *(?=(?:nats|tls|kafka(?:\+ssl)?|rediss?)://)", re.IGNORECASE)
 _HOST = r"(?:\[[^\[\]/?#@]+\]|[^\[\]/?#@:,\s]+)(?::[0-9]{1,5})?"
 _PORT = re.compile(r":([0-9]{1,5})(?=,|$)")
 _LAST_PORT = 65535
 _SERVER = re.compile(
     r"//(?:[^/?#@\[\]\x00-\x1f]*@)?"
-    rf"(?P<hosts>{_HOST}(?:,{_HOST})*)?"
+    rf"(?P<hosts>{_HOST}(?:, *{_HOST})*|:[0-9]{{1,5}})?"
     r"(?:/[^?#@\x00-\x1f]*)?(?:\?(?P<query>[^#\x00-\x1f]*))?"
 )
 
@@ -324,8 +351,12 @@ def _divided(driver: _Driver, query: str) -> tuple[str, str]:
     if not driver.client_options:
         return query, ""
     parts = [part for part in query.split("&") if part]
-    ours = [part for part in parts if unquote(part.partition("=")[0]) in driver.options]
-    return "&".join(ours), "&".join(part for part in parts if part not in ours)
+    ours, foreign = list[str](), list[str]()
+    for part in parts:
+        name = unquote(part.partition("=")[0])
+        passed_on = name not in driver.options and re.fullmatch(driver.client_options, name)
+        (foreign if passed_on else ours).append(part)
+    return "&".join(ours), "&".join(foreign)
 
 
 def _query(what: str, driver: _Driver, query: str) -> dict[str, object]:

@@ -74,7 +74,7 @@ def test_options_in_the_address_and_by_name() -> None:
         ("sqlite:///:memory:", "memory: keeps everything in this process"),
         ("memory:shop", "store: nothing follows 'memory:'"),
         (
-            "sqlite+aiosqlite:///shop.db",
+            "sqlite+pysqlcipher:///shop.db",
             "store: Postroom brings its own client: write sqlite:///shop.db, without '+...'",
         ),
         (
@@ -143,7 +143,7 @@ def test_a_client_library_that_does_not_fit_is_refused(monkeypatch: pytest.Monke
         "ann:s3cr3t@host",
         "x://ann:s3cr3t@h",
         "sqlite://a:s3cr3t@h/x",
-        "postgresql+asyncpg://ann:s3cr3t@h",
+        "postgresql+asyncpg://ann:s3cr3t@h:x",
     ],
 )
 def test_no_refusal_repeats_a_password(url: str) -> None:

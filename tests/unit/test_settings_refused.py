@@ -258,7 +258,7 @@ def test_no_error_repeats_a_password(tmp_path: Path) -> None:
         (f"no amqp://u:a b{HUSH}@h, nats://v:{HUSH} c@k", "no amqp://u:***@h, nats://v:***@k"),
         ("amqp://h:5672/v, see\nann@x and nats://k", "amqp://h:5672/v, see\nann@x and nats://k"),
         ("amqp://h/v was told to ann@x", "amqp://h/v was told to ann@x"),
-        (f"host=h password='{HUSH}' x=1", "host=h password=***' x=1"),
+        (f"host=h password='{HUSH}' x=1", "host=h password=*** x=1"),
         (f"'nats://h?token=a'{HUSH}'", "'nats://h?token=***'"),
     ],
 )
