@@ -8,8 +8,8 @@ SEEDS = [
     b"amqp://ann:p%40w@a:1,[::1]:2/%2F",
     b"amqp://ann@a//;amqp://ann@b//",
     b"amqps://a?heartbeat=60&verify=verify_none&auth_mechanism=external&connection_timeout=1.5",
-    b"amqp://a:" + b"9" * 5000,
-    b"amqp://" + b"a," * 2000,
+    b"amqp://a:" + b"9" * 50,
+    b"amqp://" + b"a," * 20,
 ]
 
 

@@ -25,6 +25,8 @@ from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable
 
 _SUCCESS = 200
+_START = 0x0A000A
+_NOT_AMQP = (StructError, IndexError, ValueError, RecursionError, exceptions.UnmarshalingException)
 
 
 class Connection(asyncio.Protocol):
@@ -52,7 +54,7 @@ class Connection(asyncio.Protocol):
         self._free: deque[int] = deque()
         self._highest = 0
         self._channel_max = 1
-        self._start: asyncio.Future[commands.Connection.Start] = self._loop.create_future()
+        self._start: asyncio.Future[tuple[str, str]] = self._loop.create_future()
         self._start.add_done_callback(look)
         self._beat: asyncio.TimerHandle | None = None
 
@@ -61,13 +63,12 @@ class Connection(asyncio.Protocol):
     async def shake_hands(self, *, external: bool, name: str, oldest: tuple[int, int]) -> None:
         """Log in and agree on the limits. Raises BrokerUnavailable."""
         self.write(ProtocolHeader(0, 9, 1).marshal())
-        start = await self._start
-        self.version = _version(start)
-        server = start.server_properties or {}
+        product, version = await self._start
+        self.version = _version(version)
         # Other AMQP servers have their own version numbers.
-        if server.get("product") == "RabbitMQ" and (0, 0) < self.version < oldest:
+        if product == "RabbitMQ" and (0, 0) < self.version < oldest:
             raise BrokerUnavailable(
-                f"{self._address.place} runs RabbitMQ {server['version']!s}, but Postroom needs "
+                f"{self._address.place} runs RabbitMQ {version}, but Postroom needs "
                 f"{oldest[0]}.{oldest[1]} or newer for this queue_type: upgrade the server"
             )
         response = "" if external else f"\0{self._address.username}\0{self._address.password}"
@@ -163,7 +164,7 @@ class Connection(asyncio.Protocol):
                     raise frames.Malformed("a frame without its end")
                 self._frame(kind, number, view[at + 7 : end], data, at)
                 at = end + 1
-        except (StructError, IndexError, ValueError, exceptions.UnmarshalingException) as error:
+        except _NOT_AMQP as error:
             self.abort(f"the broker sent what is not AMQP: {error}")
             return
         self._rest = data[at:]
@@ -174,7 +175,10 @@ class Connection(asyncio.Protocol):
             return
         if kind == frames.METHOD:
             index = frames.METHOD_ID.unpack_from(content)[0]
-            if number == 0:
+            if index == _START:
+                if not self._start.done():
+                    self._start.set_result(_product_and_version(content))
+            elif number == 0:
                 self._control(codec.unmarshal(data[at : at + 8 + len(content)])[2])
             else:
                 channel.method(index, content, data[at : at + 8 + len(content)])
@@ -185,9 +189,6 @@ class Connection(asyncio.Protocol):
 
     def _control(self, method: object) -> None:
         match method:
-            case commands.Connection.Start():
-                if not self._start.done():
-                    self._start.set_result(method)
             case commands.Connection.Close():
                 self.write(codec.marshal(commands.Connection.CloseOk(), 0))
                 self._end(closed_by(method))
@@ -274,10 +275,17 @@ def _refused(address: Address, lost: ChannelLost) -> NoReturn:
     raise BrokerUnavailable(f"{address.place} refused the connection: {lost.reason}") from lost
 
 
-def _version(start: commands.Connection.Start) -> tuple[int, int]:
-    said = (start.server_properties or {}).get("version")
+def _product_and_version(start: memoryview) -> tuple[str, str]:
+    """Read `connection.start` with our table parser; pamqp's has no limit on nesting."""
+    size = frames.LONG.unpack_from(start, 6)[0]
+    table = frames.read_table(bytes(start[10 : 10 + size]))
+    product, version = (table.get(name, frames.VOID) for name in (b"product", b"version"))
+    return frames.as_text(product), frames.as_text(version)
+
+
+def _version(text: str) -> tuple[int, int]:
     try:
-        major, minor, *_ = str(said).split(".")
+        major, minor, *_ = text.split(".")
         return int(major), int(minor)
     except ValueError:
         return 0, 0
