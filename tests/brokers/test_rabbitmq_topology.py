@@ -153,6 +153,15 @@ async def test_a_dropped_binding_is_reported(broker, topics):
     assert await broker.check_subscription("billing", [TOPIC], repair=False)
 
 
+async def test_bindings_lost_with_their_exchange_are_reported(broker, rabbit, exchange):
+    await do(rabbit.url, commands.Exchange.Delete(exchange=exchange))
+    await broker.apply_topology({"audit": [TOPIC]})
+
+    assert await broker.check_subscription("billing", [TOPIC], repair=False)
+    assert not await broker.check_subscription("billing", [TOPIC], repair=True)
+    assert not await broker.check_subscription("billing", [TOPIC], repair=False)
+
+
 @pytest.mark.usefixtures("broker")
 async def test_the_management_api_shows_bindings_changed_by_hand(client, rabbit, exchange):
     ends = {"queue": f"{exchange}.billing", "exchange": exchange}

@@ -2,7 +2,8 @@
 
 AMQP cannot list bindings, but it can test whether an exchange exists. So each binding that Postroom
 creates is recorded by a marker: an internal exchange that carries no messages, and that RabbitMQ
-deletes together with the queue. The management API, if configured, is asked instead.
+deletes together with the queue. One more marker per group is deleted together with the exchange.
+The management API, if configured, is asked instead.
 """
 
 import asyncio
@@ -73,29 +74,28 @@ class Bindings:
         methods: list[Frame] = []
         for topic in topics:
             marker = self._names.marker(group, topic)
-            methods += (
-                commands.Exchange.Declare(
-                    exchange=marker, durable=True, auto_delete=True, internal=True
-                ),
-                commands.Queue.Bind(queue=queue, exchange=marker, routing_key=topic),
-            )
-        await self._succeed(*methods)
+            bind = commands.Queue.Bind(queue=queue, exchange=marker, routing_key=topic)
+            methods += (_declare_marker(marker), bind)
+        marker = self._names.marker(group, None)
+        await self._succeed(
+            *methods,
+            _declare_marker(marker),
+            commands.Exchange.Bind(destination=self._names.exchange, source=marker),
+        )
 
-    async def unmark(self, group: str, topics: Sequence[str]) -> None:
-        """Remove the markers of these topics; RabbitMQ deletes a marker once it is unbound."""
-        queue = self._names.queue(group)
-        for topic in topics:
-            marker = self._names.marker(group, topic)
-            await self._succeed(
-                commands.Queue.Unbind(queue=queue, exchange=marker, routing_key=topic)
-            )
+    async def unmark(self, group: str, topics: Sequence[str] | None) -> None:
+        """Delete, if permitted, the markers of these topics, or the marker of the whole group."""
+        for topic in [None] if topics is None else topics:
+            await self._succeed(commands.Exchange.Delete(exchange=self._names.marker(group, topic)))
+
+    async def _is_marked(self, group: str, topic: str | None) -> bool:
+        marker = self._names.marker(group, topic)
+        return await self._succeed(commands.Exchange.Declare(exchange=marker, passive=True))
 
     async def _check_markers(self, group: str, topics: Sequence[str]) -> list[Problem]:
-        missing = []
-        for topic in topics:
-            marker = self._names.marker(group, topic)
-            if not await self._succeed(commands.Exchange.Declare(exchange=marker, passive=True)):
-                missing.append(topic)
+        missing = topics
+        if await self._is_marked(group, None):
+            missing = [topic for topic in topics if not await self._is_marked(group, topic)]
         if not missing:
             return []
         return [
@@ -120,3 +120,7 @@ class Bindings:
         finally:
             await channel.close()
         return True
+
+
+def _declare_marker(name: str) -> Frame:
+    return commands.Exchange.Declare(exchange=name, durable=True, auto_delete=True, internal=True)

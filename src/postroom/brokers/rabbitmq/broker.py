@@ -292,8 +292,7 @@ class RabbitmqBroker:
         """
         if topics is None:
             self._groups.discard(group)
-        else:
-            await self._bindings.unmark(group, topics)
+        await self._bindings.unmark(group, topics)
         return await self._keeping.drop(group, topics)
 
     @asynccontextmanager

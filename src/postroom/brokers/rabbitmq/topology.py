@@ -61,8 +61,8 @@ class Names:
         """
         return f"{self.exchange}.gate.{_word(repr(sorted(routes)))}"
 
-    def marker(self, group: str, topic: str) -> str:
-        """Return the name of the exchange that records a binding; see `bindings`."""
+    def marker(self, group: str, topic: str | None) -> str:
+        """Return the name of the marker exchange of a binding, or of a group; see `bindings`."""
         return f"postroom.{group[:64]}.bound.{_word(repr((self.exchange, group, topic)))}"
 
     def delay(self, level: int) -> str:
