@@ -17,7 +17,7 @@ from postroom._clock import LONGEST_PATIENCE, Clock, SystemClock, check_span, to
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
 from postroom.brokers.sqlite import delivering, inspecting, publishing
 from postroom.brokers.sqlite.delivering import Consumer
-from postroom.brokers.sqlite.file import SCHEMA_VERSION
+from postroom.brokers.sqlite.file import SCHEMA_VERSION, check_library
 from postroom.brokers.sqlite.lives import Lives
 from postroom.brokers.sqlite.publishing import Horizon
 from postroom.brokers.sqlite.rows import refusal
@@ -134,6 +134,7 @@ class EmbeddedBroker:
 
     async def ping(self) -> None:
         """Raise BrokerUnavailable where the file cannot be written now; makes none."""
+        check_library(self.path)
         if not await self._is_unused():
             await self._change(_write_something)
 

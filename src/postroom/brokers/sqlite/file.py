@@ -8,12 +8,15 @@ from importlib.resources import files
 from pathlib import Path
 
 from postroom._forks import Forkable, InheritedTransaction, Place, check, place_of
+from postroom.brokers.versions import check_version
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
 
 APPLICATION_ID = 0x506F7374
 """Marks the file as ours in its header, so that no other database is taken for a broker."""
 SCHEMA_VERSION = 1
 
+_MINIMUM = (3, 9)
+"""For `json_each`."""
 _PRIMARY = 0xFF  # extended codes carry the primary one in their low byte
 _REASONS = {
     sqlite3.SQLITE_BUSY: "another process has it locked",
@@ -89,6 +92,7 @@ class BrokerFile(Forkable):
             return self._connection
         self.close()
         check(self.path)
+        check_library(self.path)
         connection = sqlite3.connect(
             self.path,
             timeout=0,
@@ -155,6 +159,11 @@ class BrokerFile(Forkable):
             return LockTimeout(reason)
         self.close()  # a connection opened while the file was read-only stays so
         return BrokerUnavailable(reason)
+
+
+def check_library(path: Path) -> None:
+    """Raise BrokerUnavailable if Python's SQLite library is too old."""
+    check_version(str(path), "SQLite", sqlite3.sqlite_version, _MINIMUM)
 
 
 def primary_code(error: sqlite3.Error) -> int | None:
