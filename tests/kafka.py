@@ -13,6 +13,14 @@ from postroom.lab.servers.kafka import KafkaServer, answers, any_server
 from postroom.lab.servers.proxy import Proxy
 
 _PATIENCE = 60.0
+_OAUTH = {
+    "sasl.enabled.mechanisms": "PLAIN,OAUTHBEARER",
+    "listener.name.password.oauthbearer.sasl.jaas.config": (
+        "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required "
+        'unsecuredLoginStringClaim_sub="admin";'
+    ),
+}
+"""The SASL port also accepts unsigned tokens."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +82,7 @@ def own(folder: Path) -> Iterator[OwnKafka]:
     certificates = folder if shutil.which("openssl") else None
     if certificates is not None:
         _certify(certificates)
-    server = any_server(certificates=certificates)
+    server = any_server(certificates=certificates, settings=_OAUTH)
     with Proxy("127.0.0.1", server.proxied_port) as proxy:
         server.advertise(proxy.port)
         try:

@@ -2,18 +2,22 @@
 
 import logging
 import os
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import parse_qsl, unquote
 
-from postroom.brokers.places import servers_of
+from postroom.brokers.places import cluster_of
 from postroom.brokers.tls import Tls
 
 USERNAME = "POSTROOM_KAFKA_USERNAME"
 PASSWORD = "POSTROOM_KAFKA_PASSWORD"  # noqa: S105 - the name of a variable
-MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
+MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
+_SCHEMES = ("kafka", "kafka+ssl")
 _PORT = 9092
+_QUERY = re.compile(r"\?[a-z0-9._]+=")
+"""A bare question mark may be part of a password."""
 _SHAPE = (
     "not an address such as kafka://host:9092 or kafka://user:password@one:9092,two:9092 "
     "(write / in a name or password as %2F, an at sign as %40)"
@@ -31,6 +35,9 @@ class Address:
     servers: tuple[str, ...]
     username: str | None
     password: str | None = field(repr=False)
+    secure: bool = False
+    properties: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """librdkafka properties from the query."""
 
     @property
     def place(self) -> str:
@@ -39,24 +46,21 @@ class Address:
 
 
 def parse(url: str, environ: Mapping[str, str] = os.environ) -> Address:
-    """Take an address apart; name and password come from the environment if it has none.
+    """Parse a URL or a list of URLs; the environment fills in missing credentials.
 
     Raises ValueError, which never repeats what could be a password.
     """
-    scheme, found, rest = url.partition("://")
-    userinfo, at, places = rest.rpartition("@")
-    places = places.removesuffix("/")
-    if scheme != "kafka" or not found or not places or any(sign in places for sign in "/?#"):
-        raise ValueError(_SHAPE)
-    name, _, password = userinfo.partition(":")
-    try:
-        servers = servers_of(places, port=_PORT)
-    except ValueError:
-        raise ValueError(_SHAPE) from None
+    urls, query = url, ""
+    if match := _QUERY.search(url):
+        urls, query = url[: match.start()], url[match.start() + 1 :]
+    schemes, userinfo, servers = cluster_of(urls, schemes=_SCHEMES, port=_PORT, hint=_SHAPE)
+    name, colon, password = map(unquote, (userinfo or "").partition(":"))
     return Address(
         servers=servers,
-        username=unquote(name) if at else environ.get(USERNAME),
-        password=unquote(password) if at else environ.get(PASSWORD),
+        username=environ.get(USERNAME) if userinfo is None else name,
+        password=password if colon else environ.get(PASSWORD),
+        secure="kafka+ssl" in schemes,
+        properties=dict(parse_qsl(query, keep_blank_values=True)),
     )
 
 
@@ -78,7 +82,7 @@ class Security(Tls):
             raise ValueError("certfile and keyfile go together")
         if self.sasl is not None and self.sasl not in MECHANISMS:
             raise ValueError(f"sasl must be one of {', '.join(MECHANISMS)}, not {self.sasl!r}")
-        if self.sasl is not None and not (address.username and address.password):
+        if self.sasl not in {None, "OAUTHBEARER"} and not (address.username and address.password):
             raise ValueError(
                 f"sasl needs a name and a password, in the address or in {USERNAME} and {PASSWORD}"
             )
@@ -103,7 +107,11 @@ def client_config(address: Address, security: Security) -> dict[str, Any]:
         "socket.nagle.disable": True,
         "socket.keepalive.enable": True,
     }
-    if sasl:
+    if sasl == "OAUTHBEARER":
+        config["sasl.mechanism"] = sasl
+        client = {"id": address.username, "secret": address.password}
+        config |= {f"sasl.oauthbearer.client.{name}": text for name, text in client.items() if text}
+    elif sasl:
         config |= {
             "sasl.mechanism": sasl,
             "sasl.username": address.username or "",

@@ -4,22 +4,24 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from postroom._clock import LONGEST_PATIENCE, check_span
-from postroom.broker import BrokerFeatures, Delivery, TopologyPart
-from postroom.brokers.kafka import topology
+from postroom.broker import APPLY, BrokerFeatures, Delivery, TopologyPart
+from postroom.brokers.kafka import properties, topology
 from postroom.brokers.kafka.address import Security, client_config, parse
+from postroom.brokers.kafka.dead_letters import DeadLetterWriter
 from postroom.brokers.kafka.mapping import Record, dead_letter
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.producing import Deadline, Producing
 from postroom.brokers.kafka.subscription import Subscription
 from postroom.brokers.kafka.topics import Topic, Topics
+from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, SettingsError
 from postroom.message import Message
 
-_BURYING = 10.0
 _LOOK = 5.0
 """Seconds between two looks whether the topics of a subscription are still the same."""
 
@@ -53,6 +55,8 @@ class KafkaBroker:
         keyfile: str | None = None,
         verify: bool = True,
         sasl: str | None = None,
+        compression: str | None = None,
+        config: Mapping[str, Any] | None = None,
     ) -> None:
         """Use the cluster at that address; nothing connects before it is needed.
 
@@ -60,16 +64,28 @@ class KafkaBroker:
         `partitions` and `replication` are for topics that are made; the broker's own without
         them. A payload over `max_message_bytes` is refused for good, and so is without it what
         the topic's `max.message.bytes` does not allow. The files are in PEM form and need `tls`.
-        Raises ValueError for what could not work.
+        `config` holds librdkafka properties for all clients, and `oauth_cb`.
+        Raises ValueError for what could not work or would void a guarantee.
         """
         address = parse(url)
+        given = {**address.properties, **(config or {})}
+        if compression is not None:
+            given["compression.type"] = compression
+        extra = properties.checked(given, session_timeout)
+        address = replace(
+            address,
+            username=extra.get("sasl.username", address.username),
+            password=extra.get("sasl.password", address.password),
+        )
+        if extra.get("sasl.mechanism") == "OAUTHBEARER" or "oauth_cb" in extra:
+            sasl = sasl or "OAUTHBEARER"
         security = Security(
-            tls=tls,
+            tls=tls or address.secure or extra.get("security.protocol", "").endswith("ssl"),
             cacertfile=cacertfile,
             certfile=certfile,
             keyfile=keyfile,
             verify=verify,
-            sasl=sasl,
+            sasl=sasl and sasl.upper(),
         )
         security.check(address)
         check_span(
@@ -89,7 +105,7 @@ class KafkaBroker:
             if number is not None and number < 1:
                 raise ValueError(f"{what} must be at least 1")
         self.place = address.place
-        self._config = client_config(address, security)
+        self._config = properties.merged(client_config(address, security), extra)
         self._names = topology.Names(group_prefix)
         self._declare = declare
         self._partitions = partitions
@@ -99,6 +115,7 @@ class KafkaBroker:
         self._patience = connect_timeout.total_seconds()
         self._topics: Topics | None = None
         self._producing: Producing | None = None
+        self._dead: DeadLetterWriter | None = None
         self._subscriptions: set[Subscription] = set()
         self._made: set[str] = set()
         """Topics that the option `declare` has made, or found."""
@@ -121,6 +138,7 @@ class KafkaBroker:
             dead_letters=True,
             reports_unroutable=False,
             max_message_bytes=self._limit,
+            ordered_across_topics=False,
         )
 
     async def open(self) -> None:
@@ -128,13 +146,17 @@ class KafkaBroker:
         if self._topics is None:
             self._topics = Topics(self._config, self.place)
             self._producing = Producing(self._config, self._topics, limit=self._limit)
+            self._dead = DeadLetterWriter(self._config, self._topics, self._producing)
 
     async def close(self) -> None:
         """Disconnect; what is out goes to other consumers of the group."""
         topics, self._topics = self._topics, None
         producing, self._producing = self._producing, None
+        dead, self._dead = self._dead, None
         for subscription in tuple(self._subscriptions):
             subscription.fail("the broker was closed")
+        if dead is not None:
+            await dead.close()
         if producing is not None:
             await producing.close()
         if topics is not None:
@@ -171,6 +193,26 @@ class KafkaBroker:
         if prefetch < 1:
             raise ValueError("prefetch must be at least 1")
         return self._subscribe(tuple(topics), group, prefetch)
+
+    async def check_subscription(
+        self, group: str, topics: Sequence[str], *, repair: bool
+    ) -> Sequence[Problem]:
+        """Report topics that are missing or may not be read.
+
+        There is nothing to repair: `subscribe` names its topics itself, and fails on such a one.
+        """
+        if repair or self._declare:
+            return []
+        found = await self._known().look(topics, self._patience, to_read=True)
+        return [
+            Problem(
+                problem=f"the group {group!r} cannot subscribe: "
+                + answer.reason.removesuffix(f"; {APPLY}"),
+                fix=APPLY if APPLY in answer.reason else f"grant read access to the topic {name}",
+            )
+            for name, answer in found.items()
+            if isinstance(answer, BrokerError)
+        ]
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return what these groups need, with the topics of each."""
@@ -269,6 +311,11 @@ class KafkaBroker:
     def _consumer_config(self, group: str, prefetch: int) -> dict[str, Any]:
         session = int(self._session * 1000)
         return {
+            "heartbeat.interval.ms": min(max(session // 10, 100), 500),
+            "fetch.wait.max.ms": 500,
+            "queued.min.messages": max(2 * prefetch, 1000),
+            "queued.max.messages.kbytes": 16_384,
+            "topic.metadata.refresh.interval.ms": 10_000,
             **self._config,
             "group.id": self._names.group(group),
             "partition.assignment.strategy": "cooperative-sticky",
@@ -277,18 +324,13 @@ class KafkaBroker:
             "auto.offset.reset": "earliest",
             "isolation.level": "read_committed",
             "session.timeout.ms": session,
-            "heartbeat.interval.ms": min(max(session // 10, 100), 500),
             # The thread polls whatever the handlers do; where it does not, we are frozen.
             "max.poll.interval.ms": session,
-            "fetch.wait.max.ms": 500,
-            "queued.min.messages": max(2 * prefetch, 1000),
-            "queued.max.messages.kbytes": 16_384,
-            "topic.metadata.refresh.interval.ms": 10_000,
         }
 
     async def _bury(self, group: str, partition: Partition, record: Received, reason: str) -> None:
         """Keep a dead letter. Raises BrokerUnavailable where it was not confirmed."""
-        if self._producing is None:
+        if self._dead is None:
             raise _closed()
         copy = dead_letter(
             Record(partition.topic, record.key, record.value, record.headers),
@@ -299,7 +341,7 @@ class KafkaBroker:
             reason=reason,
             at=datetime.now(UTC),
         )
-        [result] = await self._producing.send([copy], [None], Deadline.after(_BURYING))
+        result = await self._dead.write(copy)
         if result is not None:
             raise BrokerUnavailable(f"the dead letter was not kept: {result.reason}")
 

@@ -145,9 +145,9 @@ def message_of(
 
     A record without `postroom-type` has its topic for a type; one without an id has the empty
     id, which a consumer never takes for one; a tombstone has an empty payload. A CloudEvent has
-    what it says of itself.
+    what it says of itself. A header with a null value is absent.
     """
-    found = {name: data or b"" for name, data in headers}
+    found = {name: data for name, data in dict(headers).items() if data is not None}
     said = {name: found.pop(name) for name in OURS if name in found} if found else {}
     theirs = found.get(_EVENT_TYPE)
     if theirs is not None and _SPECVERSION in found:

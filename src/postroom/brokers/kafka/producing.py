@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from itertools import groupby
 from typing import Any, NamedTuple, Self
 
 from confluent_kafka import KafkaError, KafkaException
@@ -27,6 +28,9 @@ from postroom.message import Message
 
 _THREADS = 16
 _UNLIMITED = 2**31
+_COMPRESSIBLE = 64 * 2**20
+"""Larger records are not tried: Kafka closes the connection on a request over 100 MiB."""
+_TOO_LARGE = frozenset({KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE})
 _SENDING, _ANSWERING = 0.9, 0.97
 """The parts of a time-out after which nothing is sent, and after which there is an answer."""
 
@@ -58,6 +62,8 @@ class _Item(NamedTuple):
     place: int
     key: str | None
     record: Record
+    oversized: bool = False
+    """Whether it fits its topic only if it compresses well."""
 
 
 class Producing:
@@ -68,6 +74,7 @@ class Producing:
         self._config = config
         self._topics = topics
         self._limit = limit
+        self._compressed = config.get("compression.type", "none") != "none"
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="postroom-kafka")
         self._idle: list[Sender] = []
         self._lock = threading.Lock()
@@ -117,6 +124,14 @@ class Producing:
                 record.bound <= limits.get(record.topic, -1) or not _trouble(record, topics)
             ):
                 todo.append(_Item(place, key, record))
+            elif (
+                self._compressed
+                and isinstance(record, Record)
+                and record.topic in limits
+                and record.size <= _COMPRESSIBLE
+            ):
+                # The limit applies to the compressed size, which only the broker learns.
+                todo.append(_Item(place, key, record, oversized=True))
             else:
                 answers.put(place, key, _trouble(record, topics))
         # What is before a refusal in its key is on its way all the same.
@@ -162,6 +177,15 @@ class Producing:
     # In a thread of the call
 
     def _deliver(self, todo: Sequence[_Item], answers: "_Answers", bounds: _Bounds) -> None:
+        for oversized, items in groupby(todo, key=lambda item: item.oversized):
+            if oversized:
+                # In a batch, a refusal would leave the outcome of other records unknown.
+                self._one_by_one([(item, UNSENT) for item in items], answers, bounds)
+            else:
+                self._in_batches(list(items), answers, bounds)
+        self._doubtful = answers.unknown
+
+    def _in_batches(self, todo: Sequence[_Item], answers: "_Answers", bounds: _Bounds) -> None:
         for part in _parts(todo):
             items = part
             if answers.blocked:
@@ -181,7 +205,6 @@ class Producing:
                 else:
                     answers.put(item.place, item.key, _answer(report))
             self._one_by_one(left, answers, bounds)
-        self._doubtful = answers.unknown
 
     def _one_by_one(
         self, left: list[tuple[_Item, Report]], answers: "_Answers", bounds: _Bounds
@@ -338,7 +361,7 @@ def _answer(report: Report, *, alone: bool = False) -> BrokerError | None:
         return None
     if report is UNSENT or report.code() in _NO_ANSWER:
         return _late()
-    if alone and report.code() == KafkaError.MSG_SIZE_TOO_LARGE:
+    if alone and report.code() in _TOO_LARGE:
         return RefusedForGood(told(report))
     return judged(report)
 

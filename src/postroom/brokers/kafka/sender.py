@@ -61,25 +61,26 @@ class Sender:
         """Whether every report has reached us, so that silence is a confirm."""
         self._producer = Producer(
             {
+                "linger.ms": 5,
+                "partitioner": "murmur2_random",
+                # How much may wait is bounded; how large one may be is judged before.
+                "queue.buffering.max.kbytes": _BUFFER_KILOBYTES,
+                "request.timeout.ms": 10_000,
+                "topic.metadata.propagation.max.ms": 2_000,
+                "topic.metadata.refresh.interval.ms": 30_000,
                 **config,
                 # No `error_cb`: with one a fatal error is raised in whatever callback runs, whose
                 # report may be lost. The reports say what there is to know.
                 "delivery.report.only.error": True,
                 "enable.idempotence": True,  # and so acks=all, and order within a partition
                 "enable.gapless.guarantee": not careful,
-                "partitioner": "murmur2_random",
-                "linger.ms": 5,
-                "batch.size": min(batch_bytes, _BATCH),
-                "batch.num.messages": 1 if careful else 10_000,
-                # How much may wait is bounded; how large one may be is judged before.
-                "queue.buffering.max.kbytes": _BUFFER_KILOBYTES,
+                "batch.size": min(batch_bytes, int(config.get("batch.size", _BATCH))),
+                "batch.num.messages": 1 if careful else config.get("batch.num.messages", 10_000),
                 "message.max.bytes": _LARGEST,
                 # Each call purges what it leaves; this is for one that was frozen.
                 "delivery.timeout.ms": lifetime * 1000,
-                "request.timeout.ms": 10_000,
-                "log_level": 3,  # that there is no gap is called experimental, each time
-                "topic.metadata.propagation.max.ms": 2_000,
-                "topic.metadata.refresh.interval.ms": 30_000,
+                # At level 4, each producer warns that the gapless guarantee is experimental.
+                "log_level": 7 if "debug" in config else 3,
             }
         )
 

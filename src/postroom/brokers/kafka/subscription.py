@@ -216,6 +216,12 @@ class KafkaDelivery:
         place, record = self.partition, self.record
         return f"{place.topic}/{place.number}/{record.offset}@{record.stamp}"
 
+    @property
+    def broker_position(self) -> str:
+        """The topic, partition and offset."""
+        place = self.partition
+        return f"topic {place.topic}, partition {place.number}, offset {self.record.offset}"
+
     async def ack(self) -> None:
         """Let the offset pass it; it is committed within a fraction of a second."""
         self._subscription.end(self, lambda: self.partition.done(self.record))

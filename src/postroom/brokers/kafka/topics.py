@@ -86,12 +86,15 @@ class Topics:
         self._place = place
         self._config = config
         self._client: _Client | None = None
+        self._starting: asyncio.Task[str] | None = None
         self._ending: set[asyncio.Task[None]] = set()
         self._known: dict[str, Topic] = {}
 
     async def close(self) -> None:
         """Disconnect."""
         self._known.clear()
+        if self._starting is not None:
+            await self._starting
         self._drop()
         await asyncio.gather(*self._ending)
 
@@ -124,7 +127,7 @@ class Topics:
     async def kept_for(self, names: Iterable[str], timeout: float) -> timedelta | None:
         """Return the longest time for which one of them keeps messages; None without a limit."""
         until = time.monotonic() + timeout
-        found = await self._settings(self._hearing(), names, "retention.ms", until)
+        found = await self._settings(await self._hearing(timeout), names, "retention.ms", until)
         times = [int(value) for value in found.values()]
         if not times or min(times) < 0:
             return None
@@ -133,8 +136,16 @@ class Topics:
     async def compacted(self, names: Iterable[str], timeout: float) -> list[str]:
         """Return those that are compacted, as far as we may ask."""
         until = time.monotonic() + timeout
-        found = await self._settings(self._hearing(), names, "cleanup.policy", until)
+        found = await self._settings(await self._hearing(timeout), names, "cleanup.policy", until)
         return sorted(name for name, value in found.items() if "compact" in value)
+
+    async def largest(self, names: Sequence[str], timeout: float) -> int:
+        """Return the highest `max.message.bytes` of these topics; 0 if unknown."""
+        if not names:
+            return 0
+        until = time.monotonic() + timeout
+        found = await self._settings(await self._hearing(timeout), names, _LARGEST, until)
+        return max(map(int, found.values()), default=0)
 
     def forget(self, name: str) -> None:
         """Ask again the next time."""
@@ -146,7 +157,7 @@ class Topics:
         """Make these topics, with their settings; return what became of each."""
         if not names:
             return {}
-        client = self._hearing()
+        client = await self._hearing(10)
         wanted = [
             NewTopic(
                 name, num_partitions=partitions, replication_factor=replication, config=dict(how)
@@ -164,8 +175,8 @@ class Topics:
     async def _ask(
         self, names: Sequence[str], timeout: float, *, to_read: bool
     ) -> dict[str, Topic | BrokerError]:
-        client = self._hearing()
         until = time.monotonic() + timeout
+        client = await self._hearing(timeout)
         described: dict[str, Future[Any]] = await self._begun(
             lambda: client.admin.describe_topics(
                 TopicCollection(list(names)),
@@ -222,12 +233,31 @@ class Topics:
                     found[str(resource.name)] = str(entry.value)
         return found
 
-    def _hearing(self) -> _Client:
+    async def _hearing(self, timeout: float) -> _Client:
         """Return a client that may answer: another one where this one has not for long."""
         if self._client is not None and self._client.deaf:
             self._drop()
-        if self._client is None:
+        if self._client is None and "oauth_cb" not in self._config:
             self._client = _Client(self._config)
+        if self._client is not None:
+            return self._client
+        if self._starting is None or self._starting.done():
+            self._starting = asyncio.create_task(self._start())
+        return await self._started(self._starting, timeout)
+
+    async def _start(self) -> str:
+        """Create the client in a thread, as it waits for its first token; return any error."""
+        try:
+            self._client = await asyncio.to_thread(_Client, self._config)
+        except BrokerUnavailable as error:
+            return error.reason
+        return ""
+
+    async def _started(self, starting: "asyncio.Task[str]", timeout: float) -> _Client:
+        await asyncio.wait((starting,), timeout=timeout)
+        if self._client is None:
+            reason = starting.result() if starting.done() else ""
+            raise BrokerUnavailable(reason or f"{self._place}: oauth_cb returned no token in time")
         return self._client
 
     def _drop(self) -> None:

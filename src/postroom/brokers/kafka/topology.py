@@ -100,8 +100,12 @@ async def make(
                 f"the topic {name} has {answer.partitions} partitions, not {partitions}; more "
                 "of them would send keys elsewhere, out of their order"
             )
-    for dead in (True, False):
+    for dead in (False, True):
         some = {name: how for name, how in missing.items() if bool(how) is dead}
+        if dead and some:
+            largest = await topics.largest([name for name in wanted if not wanted[name]], timeout)
+            limit = str(max(largest, _LIMIT + _ROOM_FOR_REASON))
+            some = {name: {**how, "max.message.bytes": limit} for name, how in some.items()}
         made = await topics.create(
             some,
             partitions=_PARTITIONS_OF_DEAD if dead else partitions or -1,
@@ -110,7 +114,7 @@ async def make(
         for name, error in made.items():
             if error is not None and error.code() != KafkaError.TOPIC_ALREADY_EXISTS:
                 raise BrokerUnavailable(f"the topic {name} was not made: {told(error)}")
-    await _visible(topics, missing, timeout)
+        await _visible(topics, some, timeout)
 
 
 async def _visible(topics: Topics, names: Iterable[str], timeout: float) -> None:

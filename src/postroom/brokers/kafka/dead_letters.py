@@ -1,0 +1,82 @@
+"""Write dead letters, including those that exceed the size limit of their topic."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from postroom.brokers.kafka.mapping import OFFSET, OURS, PARTITION, TOPIC, Record
+from postroom.brokers.kafka.producing import Deadline, Producing
+from postroom.brokers.kafka.topics import Topics
+from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
+
+PART, PARTS = "postroom-part", "postroom-parts"
+TRUNCATED = "postroom-truncated"
+
+_TIMEOUT = 10.0
+_PART_SIZES = (900_000, 200_000, 50_000, 8_000, 500)
+"""Tried in turn, because a consumer may lack the right to read the topic's limit."""
+_SHORT = 255
+
+
+class DeadLetterWriter:
+    """Writes a record as it is, else compressed, else with its value split into parts."""
+
+    def __init__(self, config: Mapping[str, Any], topics: Topics, usual: Producing) -> None:
+        """Try `usual` first; the other producers connect when they are first needed."""
+        self._usual = usual
+        self._by_codec = {
+            codec: Producing({**config, "compression.type": codec}, topics, limit=None)
+            for codec in ("gzip", "none")
+        }
+        self._closed = False
+
+    async def close(self) -> None:
+        """Disconnect."""
+        self._closed = True
+        for producing in self._by_codec.values():
+            await producing.close()
+
+    async def write(self, letter: Record) -> BrokerError | None:
+        """Return None once the whole letter is confirmed, else the error."""
+        result = await self._whole(letter)
+        if not isinstance(result, RefusedForGood):
+            return result
+        for size in _PART_SIZES:
+            parts = _parts(letter, size)
+            result = await self._send(self._by_codec["none"], parts)
+            if not isinstance(result, RefusedForGood):
+                break
+        if result is not None:
+            return result
+        # The letter comes last, so that it never refers to parts that are missing.
+        count = (PARTS, b"%d" % len(parts))
+        result = await self._whole(letter._replace(value=b"", headers=[*letter.headers, count]))
+        if not isinstance(result, RefusedForGood):
+            return result
+        ours = {name: data and data[:_SHORT] for name, data in letter.headers if name in OURS}
+        key = letter.key and letter.key[:_SHORT]
+        return await self._whole(
+            Record(letter.topic, key, b"", [*ours.items(), count, (TRUNCATED, b"1")])
+        )
+
+    async def _whole(self, record: Record) -> BrokerError | None:
+        result = await self._send(self._usual, [record])
+        if isinstance(result, RefusedForGood):
+            return await self._send(self._by_codec["gzip"], [record])
+        return result
+
+    async def _send(self, producing: Producing, records: Sequence[Record]) -> BrokerError | None:
+        if self._closed:
+            return BrokerUnavailable("the broker was closed")
+        # With one ordering key for all, nothing is sent after a refusal.
+        results = await producing.send(records, [""] * len(records), Deadline.after(_TIMEOUT))
+        return next(filter(None, results), None)
+
+
+def _parts(letter: Record, size: int) -> list[Record]:
+    value, headers = letter.value or b"", dict(letter.headers)
+    key = b"/".join((headers[name] or b"")[:_SHORT] for name in (TOPIC, PARTITION, OFFSET))
+    starts = range(0, len(value), size)
+    return [
+        Record(letter.topic, key, value[at : at + size], [(PART, b"%d/%d" % (number, len(starts)))])
+        for number, at in enumerate(starts, 1)
+    ]
