@@ -157,14 +157,14 @@ def test_from_the_topology_to_the_effect(shop: Shop, jetstream: Ground) -> None:
     """Nothing is made before `--apply`; then a relay and a consumer do their work."""
     environ = {"POSTROOM_BROKER": f"{jetstream.url}?stream={jetstream.stream}"}
     early = shop.cli("init", **environ)
-    assert early.code == 3
+    assert early.code == 0
     assert "postroom topology MODULE:CONSUMER --apply" in early.err
 
     shown = shop.cli("topology", "billing:consumer", **environ)
     assert shown.code == 0
     assert f"{jetstream.stream} > billing" in shown.out
     assert "nothing was changed" in shown.out
-    assert shop.cli("init", **environ).code == 3
+    assert "does not exist" in shop.cli("init", **environ).err
 
     for _ in range(2):
         applied = shop.cli("topology", "billing:consumer", "--apply", "--json", **environ)

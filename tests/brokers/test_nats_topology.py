@@ -209,3 +209,4 @@ async def test_a_topic_that_no_group_wants_is_refused(broker: NatsBroker, topic:
     )
 
     assert kinds(results) == [None, RefusedForNow]
+    assert results[1].no_subscribers

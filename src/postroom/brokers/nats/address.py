@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from urllib.parse import unquote
 
-from postroom.brokers.places import servers_of
+from postroom.brokers.places import cluster_of
 
 USERNAME = "POSTROOM_NATS_USERNAME"
 PASSWORD = "POSTROOM_NATS_PASSWORD"  # noqa: S105 - the name of a variable
@@ -37,32 +37,26 @@ class Address:
 def parse(url: str, environ: Mapping[str, str] = os.environ) -> Address:
     """Take an address apart; who we are comes from the environment if it does not say.
 
-    A name without a password is a token. Raises ValueError, which never repeats what could be
-    a password.
+    A name without a password is a token, unless the environment has a password for it. One
+    `tls://` in a list requires TLS of all servers. Raises ValueError, which never repeats what
+    could be a password.
     """
-    scheme, found, rest = url.partition("://")
-    userinfo, at, places = rest.rpartition("@")
-    places = places.removesuffix("/")
-    if scheme not in {"nats", "tls"} or not found or not places:
-        raise ValueError(_SHAPE)
-    if any(sign in places for sign in "/?#"):
-        raise ValueError(_SHAPE)
-    name, colon, password = userinfo.partition(":")
+    schemes, userinfo, servers = cluster_of(url, schemes={"nats", "tls"}, port=_PORT, hint=_SHAPE)
     username, secret, token = environ.get(USERNAME), environ.get(PASSWORD), environ.get(TOKEN)
-    if at and colon:
-        username, secret, token = unquote(name), unquote(password), None
-    elif at:
-        username, secret, token = None, None, unquote(name)
+    if userinfo is not None:
+        name, colon, password = map(unquote, userinfo.partition(":"))
+        if colon:
+            username, secret, token = name, password, None
+        elif secret and username in {None, name}:
+            username, token = name, None
+        else:
+            username, secret, token = None, None, name
     if username is not None and token is not None:
         raise ValueError(f"{USERNAME} and {TOKEN} exclude each other: set one of them")
-    try:
-        servers = servers_of(places, port=_PORT)
-    except ValueError:
-        raise ValueError(_SHAPE) from None
     return Address(
         servers=servers,
         username=username,
         password=None if username is None else secret or "",
         token=token,
-        secure=scheme == "tls",
+        secure="tls" in schemes,
     )

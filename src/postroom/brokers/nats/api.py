@@ -14,6 +14,7 @@ from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing, p
 
 NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
 DIFFERENT = 10058
+MAX_BYTES_REQUIRED = 10113
 _BAD_REQUEST = 400
 
 

@@ -1,7 +1,7 @@
 """What a consumer writes down in JetStream: failed attempts, and dead letters."""
 
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from datetime import UTC, datetime
 
 from postroom._clock import to_micros
@@ -9,9 +9,13 @@ from postroom.brokers.nats import mapping
 from postroom.brokers.nats.api import Api
 from postroom.brokers.nats.delivery import Books, NatsDelivery
 from postroom.brokers.nats.headers import Lines, line, quoted
-from postroom.brokers.nats.mapping import Packed, around, to_subject
+from postroom.brokers.nats.mapping import around, to_subject
 from postroom.brokers.nats.topology import Names
-from postroom.errors import RefusedForGood
+from postroom.errors import BrokerUnavailable, RefusedForGood
+
+_LONGEST_NAME = 1024
+_SHORT = 100
+"""Characters that are kept of a reason that does not fit."""
 
 Reach = Callable[[], Awaitable[Api]]
 """Gives what asks JetStream; raises BrokerUnavailable."""
@@ -60,6 +64,8 @@ class Ledger:
         subject = self._names.tried(self._group, delivery.place.sequence)
         data = json.dumps(note).encode()
         api = await self._reach()
+        if len(data) > api.connection.max_payload // 2:
+            data = json.dumps({"stamp": delivery.place.stamp, "failed": failures}).encode()
         packed = around(to_subject(subject), subject, b"", data, limit=api.connection.max_payload)
         await api.store(packed, self._names.tries)
 
@@ -71,32 +77,47 @@ class Ledger:
     async def bury(self, delivery: NatsDelivery, failures: int, reason: str) -> None:
         """Keep a dead letter. Raises BrokerUnavailable."""
         api = await self._reach()
-        extra = [
-            (mapping.TOPIC, quoted(delivery.message.topic)),
-            (mapping.GROUP, quoted(self._group)),
-            (mapping.SEQUENCE, b"%d" % delivery.place.sequence),
-            (mapping.REASON, quoted(reason)),
-            (mapping.DIED_AT, b"%d" % to_micros(datetime.now(UTC))),
-            (mapping.ATTEMPTS, b"%d" % failures),
-        ]
-        # Told again after a lost answer, it is stored once.
-        name = f"{self._names.consumer(self._group)}.{delivery.place.sequence}"
-        native = (mapping.NATIVE_ID, f"{name}.{delivery.place.stamp}".encode())
-        letter = self._letter(delivery, [native, *extra], limit=api.connection.max_payload)
-        await api.store(letter, self._names.dead)
+        subject, limit = self._names.letters(self._group), api.connection.max_payload
+        for lines, payload in self._letters(delivery, failures, reason):
+            try:
+                letter = around(to_subject(subject), subject, joined(lines), payload, limit=limit)
+                await api.store(letter, self._names.dead)
+            except RefusedForGood:
+                continue
+            except BrokerUnavailable as error:
+                if not isinstance(error.__cause__, RefusedForGood):
+                    raise
+            else:
+                return
+        raise BrokerUnavailable(
+            f"no dead letter fits into the stream {self._names.dead!r}: raise the server's "
+            "max_payload or the stream's max_msg_size"
+        )
 
-    def _letter(self, delivery: NatsDelivery, extra: Lines, *, limit: int) -> Packed:
-        subject = self._names.letters(self._group)
-        payload, kept = delivery.message.payload, delivery.read.kept()
-        before = to_subject(subject)
-        try:
-            return around(before, subject, joined([*kept, *extra]), payload, limit=limit)
-        except RefusedForGood:
-            # A foreign message that leaves no room for a reason. It stays in the stream, and the
-            # letter says where.
-            ours = [(name, value) for name, value in kept if name == mapping.ID]
-            left_out = (mapping.LEFT_OUT, b"%d" % len(payload))
-            return around(before, subject, joined([*ours, *extra, left_out]), b"", limit=limit)
+    def _letters(
+        self, delivery: NatsDelivery, failures: int, reason: str
+    ) -> Iterator[tuple[Lines, bytes]]:
+        """Yield ever smaller forms of the dead letter, as headers and payload."""
+        message, payload, kept = delivery.message, delivery.arrived.data, delivery.read.kept()
+        name = f"{self._names.consumer(self._group)}.{delivery.place.sequence}"
+        extra = {
+            # Sent again after a lost answer, it is stored once.
+            mapping.NATIVE_ID: f"{name}.{delivery.place.stamp}".encode(),
+            mapping.TOPIC: quoted(message.topic),
+            mapping.GROUP: quoted(self._group),
+            mapping.SEQUENCE: b"%d" % delivery.place.sequence,
+            mapping.REASON: quoted(reason),
+            mapping.DIED_AT: b"%d" % to_micros(datetime.now(UTC)),
+            mapping.ATTEMPTS: b"%d" % failures,
+        }
+        yield [*kept, *extra.items()], payload
+        extra[mapping.REASON] = quoted(reason[:_SHORT])
+        yield [*kept, *extra.items()], payload
+        # No room for our headers: refer to the original, which stays in the stream.
+        extra[mapping.ID] = quoted(message.id[:_LONGEST_NAME])
+        extra[mapping.TOPIC] = quoted(message.topic[:_LONGEST_NAME])
+        extra[mapping.LEFT_OUT] = b"%d" % len(payload)
+        yield list(extra.items()), b""
 
 
 def joined(lines: Lines) -> bytes:

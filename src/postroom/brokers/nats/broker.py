@@ -6,7 +6,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
 
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
-from postroom.brokers.nats import keeping, topology
+from postroom.brokers.nats import checks, keeping, topology
 from postroom.brokers.nats.address import parse
 from postroom.brokers.nats.api import Api, taken
 from postroom.brokers.nats.connection import Options
@@ -17,6 +17,7 @@ from postroom.brokers.nats.refusals import Unrouted
 from postroom.brokers.nats.subscription import Subscription
 from postroom.brokers.nats.topology import Making, Names, check_stream_name
 from postroom.brokers.tls import Tls
+from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, RefusedForNow
 from postroom.message import Message
 
@@ -59,13 +60,16 @@ class NatsBroker:
         keyfile: str | None = None,
         verify: bool = True,
         tls_first: bool = False,
+        creds: str | None = None,
+        max_bytes: int | None = None,
     ) -> None:
         """Use the servers at that address; nothing connects before it is needed.
 
         `subjects`, `replicas`, `max_age`, `duplicate_window` and `ack_wait` are for what is made;
         the server's own without them. A payload over `max_message_bytes` is refused for good, and
         so is without it what the server's `max_payload` does not allow. The files are in PEM form
-        and need a `tls://` address. Raises ValueError for what could not work.
+        and need a `tls://` address. `creds` is the path of a credentials or NKey seed file.
+        `max_bytes` limits the size of a new stream. Raises ValueError for what could not work.
         """
         address = parse(url)
         check_stream_name(stream)
@@ -79,6 +83,7 @@ class NatsBroker:
         self._making = Making(
             replicas=replicas,
             max_age=max_age,
+            max_bytes=max_bytes,
             duplicate_window=duplicate_window,
             ack_wait=ack_wait,
             subjects=tuple(subjects),
@@ -90,6 +95,7 @@ class NatsBroker:
             heartbeat=heartbeat,
             connect_timeout=connect_timeout,
             inbox_prefix=inbox_prefix,
+            creds=creds,
         )
         self._declare = declare
         self._limit = max_message_bytes
@@ -196,12 +202,23 @@ class NatsBroker:
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
         """Receive what the consumer of this group has.
 
-        Which topics these are is said by its filter, not here: only with the option `declare`
-        are missing ones added.
+        The consumer's filter decides the topics. `check_subscription` and the option `declare`
+        add missing ones.
         """
         if prefetch < 1:
             raise ValueError("prefetch must be at least 1")
         return self._subscribe(tuple(topics), group, prefetch)
+
+    async def check_subscription(
+        self, group: str, topics: Sequence[str], *, repair: bool
+    ) -> Sequence[Problem]:
+        """Report topics that an existing group lacks; `repair` adds them and removes none."""
+        api = await self._consuming().api()
+        return await checks.check_subscription(api, self._names, group, topics, repair=repair)
+
+    async def diagnose(self) -> Sequence[Problem]:
+        """Report streams that are nearly full."""
+        return await checks.check_space(await self._consuming().api(), self._names)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return what these groups need, with the topics of each."""
@@ -333,4 +350,4 @@ def _judged(
         return BrokerUnavailable(
             f"nobody took {unrouted.subject!r}, though the stream does: it has no leader now"
         )
-    return RefusedForNow(unrouted.reason)
+    return RefusedForNow(unrouted.reason, no_subscribers=True)

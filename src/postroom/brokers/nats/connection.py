@@ -1,6 +1,7 @@
 """One connection to a NATS server: requests and their answers, subscriptions, and how it ends."""
 
 import asyncio
+import random
 import re
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,13 +15,17 @@ from nats import errors
 from postroom._clock import LONGEST_PATIENCE, check_span
 from postroom._redact import redacted
 from postroom.brokers.nats.address import Address
+from postroom.brokers.nats.credentials import login_options
 from postroom.brokers.nats.mapping import Packed, is_subject
 from postroom.brokers.nats.wire import NO_TLS, Arrived, RawClient, Wire
 from postroom.brokers.tls import Tls
+from postroom.brokers.versions import check_version
 from postroom.errors import BrokerUnavailable, printable
 
 NO_RESPONDERS = 503
 _DENIED = re.compile(r'permissions violation for (publish|subscription) to "([^"]*)"')
+_MINIMUM = (2, 10)
+"""Older servers ignore `filter_subjects`, so every group would receive every topic."""
 _ASKED = b"r"
 _HOUR = timedelta(hours=1)
 
@@ -35,6 +40,7 @@ class Options:
     heartbeat: timedelta
     connect_timeout: timedelta
     inbox_prefix: str
+    creds: str | None = None
 
     def __post_init__(self) -> None:
         """Raise ValueError for what could not work."""
@@ -47,6 +53,8 @@ class Options:
         )
         if not is_subject(self.inbox_prefix):
             raise ValueError(f"inbox_prefix {self.inbox_prefix[:40]!r} cannot be a subject")
+        if self.creds is not None:
+            login_options(self.creds)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,6 +79,10 @@ class ConnectionLost(BrokerUnavailable):
 
 class NobodyAnswers(BrokerUnavailable):
     """Nobody listens to the subject of a request: no such stream or consumer, or no leader."""
+
+
+class NotPermitted(BrokerUnavailable):
+    """The user may not publish to the subject of a request."""
 
 
 class Listener(Protocol):
@@ -123,31 +135,39 @@ class Connection:
     @property
     def max_payload(self) -> int:
         """The most bytes, headers included, that the server takes in a message."""
-        return self._client.max_payload
+        limit = int(self._client.info.get("max_payload", 0))
+        return limit if limit > 0 else self._client.max_payload
 
     @property
     def heard_at(self) -> float:
         """When something came last, in the time of the loop."""
         return self._wire.heard_at
 
-    async def open(self) -> None:
+    async def open(self, server: str) -> None:
         """Connect and log in; the caller limits the time. Raises BrokerUnavailable."""
         try:
-            await self._connect()
+            await self._connect(server)
         except (errors.Error, OSError, ValueError, TimeoutError) as error:
             self._wire.abort()
             reason = self._trouble if isinstance(error, errors.NoServersError) else None
             raise BrokerUnavailable(
-                f"cannot connect to {self.place}: {reason or _told(error)}"
+                f"cannot connect to {server}: {reason or _told(error)}"
             ) from error
         except BaseException:
             self._wire.abort()
             raise
+        try:
+            check_version(server, "NATS", str(self._client.info.get("version")), _MINIMUM)
+        except BrokerUnavailable:
+            await self.close()
+            raise
         self.write(b"SUB %b* 1\r\n" % self._inbox)
 
-    async def _connect(self) -> None:
+    async def _connect(self, server: str) -> None:
         address, tls = self._options.address, self._options.tls
-        patience = self._options.connect_timeout.total_seconds() / len(address.servers)
+        patience = self._options.connect_timeout.total_seconds()
+        # Read for each connection, so that a rotated file is picked up.
+        login = login_options(self._options.creds) if self._options.creds else {}
         # nats-py says whole seconds of what it gives to asyncio as it is.
         times: dict[str, Any] = {
             "connect_timeout": patience,
@@ -155,7 +175,7 @@ class Connection:
             "reconnect_time_wait": 0,
         }
         await self._client.connect(
-            [f"nats://{server}" for server in address.servers],
+            [f"nats://{server}"],
             name=self._name,
             error_cb=self._failed,
             closed_cb=self._closed,
@@ -168,6 +188,7 @@ class Connection:
             password=address.password,
             token=address.token,
             **times,
+            **login,
         )
 
     def write(self, data: bytes) -> None:
@@ -259,7 +280,7 @@ class Connection:
     def _denied(self, subject: str, words: str) -> None:
         for asked, future in self._asked.values():
             if asked.lower() == subject and not future.done():
-                future.set_exception(BrokerUnavailable(f"no permission: {words}"))
+                future.set_exception(NotPermitted(f"no permission: {words}"))
                 return
         if self.listener is not None:
             self.listener.denied(subject)
@@ -290,17 +311,27 @@ class Connection:
 
 
 async def open_connection(options: Options, name: str) -> Connection:
-    """Connect and log in. Raises BrokerUnavailable."""
-    connection = Connection(options, name)
-    patience = options.connect_timeout.total_seconds()
-    try:
-        async with asyncio.timeout(patience):
-            await connection.open()
-    except TimeoutError as error:
-        raise BrokerUnavailable(
-            f"{options.address.place} did not answer within {patience:g} s"
-        ) from error
-    return connection
+    """Try the servers in random order, sharing the connect timeout. Raises BrokerUnavailable."""
+    servers = random.sample(options.address.servers, len(options.address.servers))
+    loop = asyncio.get_running_loop()
+    until = loop.time() + options.connect_timeout.total_seconds()
+    reasons = []
+    cause: Exception | None = None
+    for tried, server in enumerate(servers):
+        connection = Connection(options, name)
+        timeout = max(round((until - loop.time()) / (len(servers) - tried), 1), 0.1)
+        try:
+            async with asyncio.timeout(timeout):
+                await connection.open(server)
+        except TimeoutError as error:
+            reasons.append(f"{server} did not answer within {timeout:g} s")
+            cause = error
+        except BrokerUnavailable as error:
+            reasons.append(error.reason)
+            cause = error
+        else:
+            return connection
+    raise BrokerUnavailable("; ".join(sorted(reasons))) from cause
 
 
 def _blame(words: str) -> str | None:

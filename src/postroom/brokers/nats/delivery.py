@@ -117,6 +117,11 @@ class NatsDelivery:
         return f"{self.place.stream}/{self.place.sequence}@{self.place.stamp}"
 
     @property
+    def broker_position(self) -> str:
+        """The stream and the sequence number in it."""
+        return f"stream {self.place.stream}, sequence {self.place.sequence}"
+
+    @property
     def expired(self) -> bool:
         """Whether it came too late to be of use."""
         at = self.message.expires_at

@@ -18,7 +18,7 @@ LARGEST = 65_535
 _TOKEN_SIGNS = "!#$&'*+-.^_`|~"  # noqa: S105 - the signs of a name, as RFC 9110 calls it
 _PLAIN_NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _PLAIN_VALUE = re.compile(r"(?:[^\x00-\x20\x7f](?:[^\x00-\x1f\x7f]*[^\x00-\x20\x7f])?)?")
-_AWKWARD = re.compile(rb"[\x00-\x1f\x7f%]|^ +| +$")
+_AWKWARD = re.compile(rb"[\x00-\x1f\x7f%]|^ +|(?<! ) +$")  # the lookbehind keeps it linear
 
 OWN = "postroom-header-"
 """Before a header whose name or value could not travel as it is: both are written with %XX."""

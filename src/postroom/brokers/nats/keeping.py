@@ -11,7 +11,7 @@ from postroom.brokers.nats.books import joined
 from postroom.brokers.nats.headers import Lines, quoted
 from postroom.brokers.nats.mapping import Read, around, to_subject
 from postroom.brokers.nats.topology import Names, filters
-from postroom.errors import BrokerUnavailable
+from postroom.errors import BrokerUnavailable, RefusedForGood
 
 _ALL = 2**31
 
@@ -135,10 +135,14 @@ class Keeping:
 
     async def _put_back(self, api: Api, letter: Letter, subject: str) -> None:
         read, payload = letter.read, letter.stored.data
+        name = f"dead letter {letter.stored.sequence}"
         if read.number(mapping.LEFT_OUT) is not None:
-            raise BrokerUnavailable(
-                f"dead letter {letter.stored.sequence} has no payload: {letter.told().reason}"
-            )
+            name += " has no payload of its own, and its original"
+            original = await api.message(self._names.stream, {"seq": read.number(mapping.SEQUENCE)})
+            # A recreated stream reuses sequence numbers.
+            if original is None or original.at > letter.stored.at:
+                raise BrokerUnavailable(f"{name} is no longer in the stream: discard the letter")
+            read, payload = Read(original.subject, original.headers, original.data), original.data
         # Stored once, also where the answer is lost and somebody tries again.
         native = f"{self._names.dead}.{letter.stored.sequence}.{letter.stored.at.timestamp()}"
         extra: Lines = [
@@ -147,7 +151,13 @@ class Keeping:
         ]
         lines = joined([*read.kept(), *extra])
         limit = api.connection.max_payload
-        packed = around(to_subject(subject), subject, lines, payload, limit=limit)
+        try:
+            packed = around(to_subject(subject), subject, lines, payload, limit=limit)
+        except RefusedForGood as error:
+            raise BrokerUnavailable(
+                f"{name} is too large to replay: {error.reason}; raise the server's max_payload, "
+                "or discard the letter"
+            ) from error
         await api.store(packed, self._names.stream)
 
     async def _each(self, api: Api, group: str | None) -> AsyncIterator[Letter]:

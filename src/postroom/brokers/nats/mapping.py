@@ -142,7 +142,7 @@ def _first(stream: bytes, kind: str, content_type: str) -> bytes:
 class Read:
     """A message that arrived, with the headers as they came."""
 
-    __slots__ = ("_found", "lines", "message")
+    __slots__ = ("_bare_envelope", "_found", "lines", "message")
 
     def __init__(self, subject: bytes, raw: bytes, payload: bytes) -> None:
         """Read it, whoever sent it and whatever is in it.
@@ -152,11 +152,13 @@ class Read:
         """
         self.lines = headers.parsed(raw)
         self._found = dict(self.lines)
+        # The released binding of CloudEvents for NATS knows no headers, only envelopes.
+        self._bare_envelope = not self.lines and b'"specversion"' in payload
         topic = self.text(TOPIC)
         if topic is None:
             topic = readable(subject)
         kind, others = self.text(TYPE), self._others()
-        content_type = self._content_type(others.pop(_EVENT_TYPE, None), payload)
+        content_type = self._content_type(others.pop(_EVENT_TYPE, None))
         message = Message(
             id=self._id(),
             type=topic if kind is None else kind,
@@ -199,16 +201,17 @@ class Read:
             for name, value in self.lines
             if not name.lower().startswith(_SERVERS) and name not in ADDED and name != ID
         ]
-        return [*found, (ID, quoted(self.message.id))]
+        if self._bare_envelope:
+            found.append((CONTENT_TYPE, ENVELOPE.encode()))
+        return [*found, (ID, quoted(self._id()))]
 
     def _id(self) -> str:
         own = self.text(ID)
         return own if own is not None else readable(self._found.get(NATIVE_ID, b""))
 
-    def _content_type(self, event_type: str | None, payload: bytes) -> str:
+    def _content_type(self, event_type: str | None) -> str:
         """Return what the payload is, by whichever header says it."""
-        if not self.lines and b'"specversion"' in payload:
-            # The released binding of CloudEvents for NATS knows no headers, only envelopes.
+        if self._bare_envelope:
             return ENVELOPE
         plain = (readable(value) for name, value in self.lines if name.lower() == _PLAIN_TYPE)
         return self.text(CONTENT_TYPE) or next(plain, None) or event_type or _UNKNOWN

@@ -1,7 +1,8 @@
 """Asking a pull consumer for messages: so many at once as there is room for."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from postroom.brokers.nats.connection import NO_RESPONDERS, Connection
 from postroom.brokers.nats.headers import parsed, readable
@@ -12,6 +13,8 @@ _EXPIRES = 30
 _HEARTBEAT = 5
 _SILENCE = 2 * _HEARTBEAT + 1
 """Seconds without message or heartbeat after which a request counts as lost."""
+_FEW_WAITING = 64
+"""Below this `max_waiting`, a subscription has only one request open at a time."""
 _IDLE, _NOTHING, _EXPIRED = 100, 404, 408
 _PENDING = b"Nats-Pending-Messages"
 _OVER = ("batch completed", "message size exceeds")
@@ -26,6 +29,7 @@ class Pulls:
         *,
         stream: str,
         consumer: str,
+        config: Mapping[str, Any],
         inbox: str,
         prefetch: int,
         lost: Callable[[str], None],
@@ -35,6 +39,10 @@ class Pulls:
         self._subject = f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}".encode()
         self._inbox = inbox.encode()
         self._prefetch = prefetch
+        # The server copies its own request limits into the consumer's configuration.
+        self._batch = min(prefetch, max(config.get("max_batch", 0), 0) or prefetch)
+        self._expires = min(_EXPIRES * _SECOND, config.get("max_expires") or _EXPIRES * _SECOND)
+        self._single = config.get("max_waiting", _FEW_WAITING) < _FEW_WAITING
         self._lost = lost
         self._asked = 0
         """Messages that were asked for and did not come yet."""
@@ -42,17 +50,17 @@ class Pulls:
 
     def ask(self, held: int, now: float) -> None:
         """Ask for what there is room for, where so many are held already."""
-        room = self._prefetch - held - self._asked
+        room = min(self._prefetch - held, self._batch) - self._asked
         # Not for each message that is done, unless nothing is asked for.
-        if room < 1 or (self._asked and room < self._prefetch // 4):
+        if room < 1 or (self._asked and (self._single or room < self._batch // 4)):
             return
         if not self._asked:
             self._heard_at = now
         self._asked += room
         question = {
             "batch": room,
-            "expires": _EXPIRES * _SECOND,
-            "idle_heartbeat": _HEARTBEAT * _SECOND,
+            "expires": self._expires,
+            "idle_heartbeat": min(_HEARTBEAT * _SECOND, self._expires // 3),
         }
         data = json.dumps(question).encode()
         line = b"PUB %b %b %d\r\n" % (self._subject, self._inbox, len(data))

@@ -70,6 +70,7 @@ class Subscription:
             api.connection,
             stream=self._names.stream,
             consumer=name,
+            config=found["config"],
             inbox=self._inbox,
             prefetch=self._prefetch,
             lost=self.fail,
@@ -189,6 +190,7 @@ class Subscription:
             return
         delivery = NatsDelivery(self, self._ledger.books, arrived, place)
         self._ready.append(delivery)
+        self._ask()  # one request may be limited to less than the prefetch
         if place.delivered > 1 and not self.left:
             self._unknown.add(delivery)
             self._spawn(self._tasks, self._look_up(delivery))

@@ -8,12 +8,13 @@ from urllib.parse import quote, unquote
 
 from postroom._clock import check_span
 from postroom.broker import TopologyPart
-from postroom.brokers.nats.api import Api, taken
+from postroom.brokers.nats.api import MAX_BYTES_REQUIRED, Api, Refused, taken
 from postroom.brokers.nats.mapping import is_subject
 from postroom.errors import SettingsError
 
 _LONGEST_NAME = 255
 _SECOND = 1_000_000_000
+_DEFAULT_BYTES = 2**30
 _NO_NAME = frozenset(" .*>/\\\t\r\n")
 
 
@@ -86,6 +87,7 @@ class Making:
     replicas: int | None = None
     max_age: timedelta | None = None
     """Messages are deleted after so long, done or not."""
+    max_bytes: int | None = None
     duplicate_window: timedelta | None = None
     ack_wait: timedelta | None = None
     subjects: Sequence[str] = ()
@@ -103,6 +105,8 @@ class Making:
             check_span("max_age", self.max_age, least=timedelta(seconds=1))
         if self.replicas is not None and self.replicas < 1:
             raise ValueError("replicas must be at least 1")
+        if self.max_bytes is not None and self.max_bytes < 1:
+            raise ValueError("max_bytes must be at least 1")
         for each in self.subjects:
             if not _is_pattern(each):
                 raise ValueError(f"subjects: {each[:40]!r} cannot be a subject")
@@ -114,6 +118,8 @@ class Making:
         config = self._stream(names.stream, wanted)
         if self.max_age is not None:
             config["max_age"] = _nanos(self.max_age)
+        if self.max_bytes is not None:
+            config["max_bytes"] = self.max_bytes
         if self.duplicate_window is not None:
             config["duplicate_window"] = _nanos(self.duplicate_window)
         return config
@@ -188,18 +194,52 @@ async def _stream(api: Api, wanted: Mapping[str, Any], subjects: Sequence[str]) 
     name = wanted["name"]
     found = await api.stream(name)
     if found is None:
-        await api.make_stream(wanted)
+        await _create_stream(api, wanted)
         return
     config = found["config"]
-    for option in ("num_replicas", "max_age", "duplicate_window", "max_msgs_per_subject"):
+    for option in (
+        "num_replicas",
+        "max_age",
+        "max_bytes",
+        "duplicate_window",
+        "max_msgs_per_subject",
+    ):
         if option in wanted and config.get(option) != wanted[option]:
             raise SettingsError(
                 f"stream {name!r} is there, but made differently: {option} is "
                 f"{config.get(option)}, not {wanted[option]}; change it or the settings"
             )
     ours = [each for each in wanted["subjects"] if each not in subjects]
+    await add_subjects(api, config, [*ours, *subjects])
+
+
+async def _create_stream(api: Api, config: Mapping[str, Any]) -> None:
+    try:
+        await api.make_stream(config)
+    except SettingsError as error:
+        cause = error.__cause__
+        if not isinstance(cause, Refused) or cause.number != MAX_BYTES_REQUIRED:
+            raise
+        size = _default_size(await api.ask("INFO"), config.get("num_replicas", 1))
+        await api.make_stream({**config, "max_bytes": size})
+
+
+def _default_size(account: Mapping[str, Any], replicas: int) -> int:
+    """Return a `max_bytes` within the account's limits that leaves space for other streams."""
+    tier = (account.get("tiers") or {}).get(f"R{replicas}", account)
+    limits, sizes = tier["limits"], [_DEFAULT_BYTES]
+    if limits.get("storage_max_stream_bytes", 0) > 0:
+        sizes.append(limits["storage_max_stream_bytes"])
+    if limits.get("max_storage", 0) > 0:
+        used = max(tier.get("reserved_storage", 0), tier.get("storage", 0))
+        sizes.append((limits["max_storage"] - used) // (4 * replicas))
+    return max(min(sizes), 1)
+
+
+async def add_subjects(api: Api, config: Mapping[str, Any], subjects: Sequence[str]) -> None:
+    """Extend an existing stream by the subjects that it lacks."""
     there = config.get("subjects") or []
-    missing = [each for each in (*ours, *subjects) if not taken(there, each)]
+    missing = [each for each in dict.fromkeys(subjects) if not taken(there, each)]
     if missing:
         kept = [each for each in there if not taken(missing, each)]
         await api.change_stream({**config, "subjects": [*kept, *missing]})
@@ -217,8 +257,15 @@ async def _consumer(api: Api, names: Names, wanted: Mapping[str, Any]) -> None:
             f"consumer {wanted['durable_name']!r} is there, but made differently: ack_wait is "
             f"{config.get('ack_wait')}, not {wanted['ack_wait']} ns; change it or the settings"
         )
+    await add_filters(api, names, config, wanted["filter_subjects"])
+
+
+async def add_filters(
+    api: Api, names: Names, config: Mapping[str, Any], subjects: Sequence[str]
+) -> None:
+    """Extend an existing consumer's filter by the subjects that it lacks."""
     there = filters(config)
-    missing = [each for each in wanted["filter_subjects"] if not taken(there, each)]
+    missing = [each for each in dict.fromkeys(subjects) if not taken(there, each)]
     if missing:
         kept = [each for each in there if not taken(missing, each)]
         changed = {name: value for name, value in config.items() if name != "filter_subject"}

@@ -9,7 +9,7 @@ import asyncio
 import ssl
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import ParseResult
 
 from nats import errors
@@ -18,7 +18,7 @@ from nats.aio.transport import Transport
 
 _PERMISSIONS = "permissions violation"
 NO_TLS = "the server offers no TLS, and the address asks for it"
-_INNER = ("_transport", "_process_msg", "_process_err")
+_INNER = ("_transport", "_process_msg", "_process_err", "_process_info")
 """What `RawClient` puts something of its own in the place of."""
 
 
@@ -155,6 +155,8 @@ class RawClient(Client):
         self._wire = wire
         self._arrived = arrived
         self._said = said
+        self.info: dict[str, Any] = {}
+        """The server's latest INFO. An account's own `max_payload` comes in a second one."""
         super().__init__()
 
     @property
@@ -169,6 +171,10 @@ class RawClient(Client):
         self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes
     ) -> None:
         self._arrived(sid, Arrived(subject, reply, headers or b"", data))
+
+    async def _process_info(self, info: dict[str, Any], *args: Any, **kwargs: Any) -> None:
+        self.info |= info
+        await super()._process_info(info, *args, **kwargs)
 
     async def _process_err(self, err_msg: str) -> None:
         self._said(err_msg.strip("'"))
