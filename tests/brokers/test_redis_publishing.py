@@ -269,7 +269,7 @@ async def test_a_disk_has_it_before_it_is_sent_or_the_server_cannot_promise(
     other = await opened(client, forgetful.url, fsync=True)
 
     if isinstance((await asyncio.to_thread(do, server.url, ("WAITAOF", 0, 0, 1)))[0], Exception):
-        with pytest.raises(BrokerUnavailable, match=r"unknown command.*WAITAOF"):
+        with pytest.raises(BrokerUnavailable, match=r"Redis \d.*fsync=true needs 7\.2"):
             await broker.ping()
         return
     await broker.ping()

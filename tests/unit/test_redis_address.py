@@ -85,7 +85,7 @@ def test_no_text_of_the_driver_holds_the_password() -> None:
         ("maxlen=0", "must be at least 1"),
         ("max_message_bytes=1000MiB", "max_message_bytes must be from 1 to 536870912"),
         ("replicas=one", "must be at least 1"),
-        ("fsync=yes", "'yes' is not true or false"),
+        ("fsync=maybe", "option 'fsync' in the address"),
         ("cacertfile=/tmp/ca.pem", "certificates need a rediss:// address"),
         ("verify=false", "certificates need a rediss:// address"),
     ],

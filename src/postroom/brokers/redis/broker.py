@@ -5,13 +5,14 @@ import os
 import socket
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from dataclasses import replace
 from datetime import timedelta
 from itertools import count
 from secrets import token_hex
 from typing import Literal
 
 from postroom._clock import LONGEST_PATIENCE, check_span
-from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
+from postroom.broker import APPLY, BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.redis import topology
 from postroom.brokers.redis.address import parse
 from postroom.brokers.redis.keeping import Keeping
@@ -22,6 +23,7 @@ from postroom.brokers.redis.roster import Roster
 from postroom.brokers.redis.sending import Publishing, Sending
 from postroom.brokers.redis.subscription import Subscription
 from postroom.brokers.tls import Tls
+from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable
 from postroom.message import Message
 
@@ -30,7 +32,7 @@ _ANSWER_EARLY = 0.98
 
 
 class RedisBroker:
-    """Topics are streams, groups are consumer groups of them; for Redis 7 and Valkey.
+    """Topics are streams, groups are consumer groups of them; for Redis and Valkey.
 
     Nothing is made unless asked: `postroom topology --apply`, `apply_topology`, or the option
     `declare`. Publishing, telling and each subscription have a connection of their own.
@@ -72,6 +74,7 @@ class RedisBroker:
         Raises ValueError for what could not work.
         """
         address = parse(url)
+        connect_timeout = address.connect_timeout or connect_timeout
         check_span("lease", lease, least=timedelta(seconds=1), most=timedelta(days=1))
         check_span(
             "connect_timeout", connect_timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE
@@ -81,7 +84,8 @@ class RedisBroker:
         if not prefix:
             raise ValueError("prefix must not be empty: keys of other programs are there too")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
-        if not address.secure and tls != Tls():
+        tls = replace(tls, **address.tls_options)
+        if not address.secure and (address.tls_options or tls != Tls()):
             raise ValueError("certificates need a rediss:// address")
         tls.check_files()
         self.place = address.place
@@ -129,13 +133,14 @@ class RedisBroker:
             dead_letters=True,
             reports_unroutable=not self._sending.create,
             max_message_bytes=self._sending.limit,
+            ordered_across_topics=False,
         )
 
     async def open(self) -> None:
         """Get ready; the connections are made when they are needed."""
         if self._in is None:
             self._in = Link(self._options, "postroom-consumer")
-            self._out = Link(self._options, "postroom-publisher")
+            self._out = Link(self._options, "postroom-publisher", fsync=self._sending.fsync)
             self._publishing = Publishing(self._out, self._names, self._sending)
 
     async def close(self) -> None:
@@ -175,6 +180,35 @@ class RedisBroker:
         if prefetch < 1:
             raise ValueError("prefetch must be at least 1")
         return self._subscribe(tuple(topics), group, prefetch)
+
+    async def check_subscription(
+        self, group: str, topics: Sequence[str], *, repair: bool
+    ) -> Sequence[Problem]:
+        """Report topics that a group lacks while it has others of them; `repair` adds them."""
+        member = self._member(self._telling(), group, "")
+        missing = []
+        for topic in topics:
+            try:
+                await member.check(topic)
+            except GroupGone:
+                missing.append(topic)
+        if self._declare or len(missing) == len(topics):
+            return []
+        problems = []
+        for topic in missing:
+            problem = f"the group {group!r} does not receive {topic}"
+            if repair:
+                if (group, topic) in self._joined:
+                    continue  # lost, not new: `subscribe` restores all groups of the stream
+                try:
+                    # Alone on a new stream, `delete_acked` would delete what other groups need.
+                    await member.create(topic, stream=not self._delete)
+                    await member.register(topic)
+                    continue
+                except BrokerUnavailable as error:
+                    problem += f", and the subscription could not be extended: {error.reason}"
+            problems.append(Problem(problem=problem, fix=APPLY))
+        return problems
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return what these groups need, with the topics of each."""

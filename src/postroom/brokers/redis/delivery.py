@@ -73,6 +73,11 @@ class RedisDelivery:
         """Topic and entry id, which begins with the time."""
         return f"{self.entry.topic}/{self.entry.id.decode()}"
 
+    @property
+    def broker_position(self) -> str:
+        """The topic and the entry id in its stream."""
+        return f"topic {self.entry.topic}, entry {self.entry.id.decode()}"
+
     def hand_out(self) -> Self:
         """Let it be answered."""
         self._reopen()

@@ -6,6 +6,7 @@ and behind its successors.
 """
 
 import asyncio
+import re
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
@@ -22,11 +23,19 @@ from redis.exceptions import (
 )
 
 from postroom.brokers.redis.address import Address
+from postroom.brokers.redis.mapping import named, readable
 from postroom.brokers.redis.scripts import Script
-from postroom.brokers.redis.wire import Reply, command, told
+from postroom.brokers.redis.wire import Reply, command, is_demoted, told
 from postroom.brokers.tls import Tls
+from postroom.brokers.versions import check_version
 from postroom.errors import BrokerUnavailable
 
+_MINIMUM = (6, 2)
+"""For XADD NOMKSTREAM, XPENDING IDLE and exclusive ranges."""
+_MINIMUM_FSYNC = (7, 2)
+"""For WAITAOF."""
+_VERSION = re.compile(rb"redis_version:(\S+)")
+_LIMITS = ("proto-max-bulk-len", "client-query-buffer-limit")
 _REFUSALS = (AuthenticationError, BusyLoadingError)
 """Replies that redis-py takes for a lost connection."""
 
@@ -87,10 +96,11 @@ class Broken(Exception):
 class Link:
     """One connection at a time; whoever needs it while there is none makes it."""
 
-    def __init__(self, options: Options, name: str) -> None:
+    def __init__(self, options: Options, name: str, *, fsync: bool = False) -> None:
         """Connect by these options, under a name that operators see."""
         self._options = options
         self._name = name
+        self._fsync = fsync
         self._turn = asyncio.Lock()
         self._connection: Wire | None = None
         self._abort: Callable[[], None] = lambda: None
@@ -208,6 +218,8 @@ class Link:
         except BaseException:
             await self.drop()
             raise
+        if any(map(is_demoted, replies)):
+            await self.drop()  # after a failover, a new connection leads to the new primary
         return replies
 
     async def _connected(self) -> Wire:
@@ -240,13 +252,29 @@ class Link:
         return connection
 
     async def _introduce(self, connection: Wire) -> None:
-        """Say our name and ask for the server's limit; either may be forbidden."""
-        asked = command("CLIENT", "SETNAME", self._name)
-        asked += command("CONFIG", "GET", "proto-max-bulk-len")
-        await connection.send_packed_command(asked, check_health=False)
-        _, limit = await _read(connection), await _read(connection)
-        if isinstance(limit, list) and len(limit) == 2:  # noqa: PLR2004 - a name and a value
-            self.largest = int(limit[1])
+        """Set our name, and read the server's limits and version; each may be forbidden."""
+        asked = [
+            command("CLIENT", "SETNAME", self._name),
+            command("INFO", "server"),
+            *(command("CONFIG", "GET", name) for name in _LIMITS),
+        ]
+        await connection.send_packed_command(b"".join(asked), check_health=False)
+        _, info, *limits = [await _read(connection) for _ in asked]
+        sizes = [int(size) for limit in limits if isinstance(limit, list) for size in limit[1:2]]
+        self.largest = min(sizes, default=None)
+        version = await _version(connection, info)
+        check_version(self.place, "Redis", version, _MINIMUM)
+        if self._fsync:
+            check_version(self.place, "Redis", version, _MINIMUM_FSYNC, needed_by="fsync=true")
+
+
+async def _version(connection: Wire, info: Reply) -> str:
+    """Return the version from INFO, else from HELLO, which needs no permission; empty if hidden."""
+    if isinstance(info, bytes) and (match := _VERSION.search(info)):
+        return readable(match[1])
+    await connection.send_packed_command(command("HELLO", 2), check_health=False)
+    hello = await _read(connection)
+    return readable(named(hello).get(b"version", b"")) if isinstance(hello, list) else ""
 
 
 def _connection(options: Options) -> Wire:

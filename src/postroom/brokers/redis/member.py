@@ -13,7 +13,7 @@ from postroom.brokers.redis.mapping import Fields
 from postroom.brokers.redis.names import Names
 from postroom.brokers.redis.roster import Roster
 from postroom.brokers.redis.scripts import Script
-from postroom.brokers.redis.wire import GONE, Reply, command, says, told
+from postroom.brokers.redis.wire import GONE, Reply, command, is_demoted, says, told
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
 _UNPACKED = 7000
@@ -80,10 +80,11 @@ class Member:
         [reply] = await self._link.run(command("XPENDING", self._names.stream(topic), self.group))
         self._checked(reply)
 
-    async def create(self, topic: str) -> None:
+    async def create(self, topic: str, *, stream: bool = True) -> None:
         """Make the group, and the stream, where they are missing; it begins with the oldest."""
         made = command(
-            *("XGROUP", "CREATE", self._names.stream(topic), self.group, "0", "MKSTREAM")
+            *("XGROUP", "CREATE", self._names.stream(topic), self.group, "0"),
+            *(["MKSTREAM"] if stream else []),
         )
         [reply] = await self._link.run(made)
         if not says(reply, ("BUSYGROUP",)):
@@ -226,7 +227,7 @@ class Member:
         return self._checked(reply)
 
     def _checked(self, reply: Reply) -> Reply:
-        if says(reply, GONE):
+        if says(reply, GONE) and not is_demoted(reply):
             raise GroupGone
         if isinstance(reply, ResponseError):
             raise BrokerUnavailable(f"{self._link.place}: {told(reply)}") from reply

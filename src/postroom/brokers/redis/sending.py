@@ -252,7 +252,8 @@ class Publishing:
                 one.place,
                 one.key,
                 RefusedForNow(
-                    f"there is no stream {stream!r}: no group receives its topic; {APPLY}"
+                    f"there is no stream {stream!r}: no group receives its topic; {APPLY}",
+                    no_subscribers=True,
                 ),
             )
         else:

@@ -36,6 +36,8 @@ _EVERY_MESSAGE = (
     *("UNKILLABLE", "NOAUTH", "WRONGPASS", "unknown command"),
 )
 _KEY_RIGHTS = ("one of the keys", "access a key")
+_DEMOTED = ("READONLY ", "MASTERDOWN ", "instance state changed")
+"""Scripts, EXEC and blocked reads report a demotion inside an error with another code."""
 GONE = ("NOGROUP", "UNBLOCKED")
 """How errors begin that say that a stream or a group is not there any more."""
 
@@ -72,6 +74,14 @@ def told(error: RedisError) -> str:
 def says(error: object, beginnings: Iterable[str]) -> bool:
     """Say whether it is an error that begins like that."""
     return isinstance(error, ResponseError) and str(error).startswith(tuple(beginnings))
+
+
+def is_demoted(reply: Reply) -> bool:
+    """Say whether the reply is an error of a server that is not the primary any more."""
+    return isinstance(reply, ResponseError) and (
+        isinstance(reply, ReadOnlyError | MasterDownError)
+        or any(words in str(reply) for words in _DEMOTED)
+    )
 
 
 def is_about_message(error: ResponseError) -> bool:
