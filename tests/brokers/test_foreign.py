@@ -4,6 +4,7 @@ None of them stops the next one, none vanishes: each takes effect or is dead wit
 """
 
 import asyncio
+import re
 import sqlite3
 from collections.abc import AsyncIterator, Mapping
 from contextlib import closing
@@ -15,8 +16,9 @@ from uuid import uuid4
 import pytest
 
 from postroom import Consumer, Context, Message, events, ids
-from postroom.broker import Broker, Builder
+from postroom.broker import Broker, Builder, Keeper, Positioned
 from postroom.brokers.kafka import KafkaBroker
+from postroom.brokers.kafka.mapping import message_of
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.rabbitmq import RabbitmqBroker, frames
 from postroom.brokers.redis import RedisBroker
@@ -26,6 +28,7 @@ from postroom.consumer.naming import fitted
 from postroom.events import Event
 from postroom.ids import Ids
 from postroom.stores.sqlite import SqliteStore
+from postroom.testing.conformance.broker_stage import SOON, receive
 from tests import kafka, nats
 from tests.brokers import log, rabbit, streams
 from tests.rabbitmq import Ground
@@ -86,6 +89,7 @@ class ForeignTests:
 
     topic = "legacy.orders"
     names_messages = True
+    position = None
 
     async def send(self, odd: Odd) -> None:
         """Send it as another program does."""
@@ -113,6 +117,40 @@ class ForeignTests:
         for (name, odd), end in zip(ODD.items(), ended, strict=True):
             lives = odd.known_as is not None or self.names_messages
             assert end.startswith("dead: ") is not lives, name
+
+    @pytest.mark.parametrize(
+        "odd",
+        [
+            ODD["one in an envelope"],
+            ODD["a cloud event"],
+            ODD["odd headers"],
+            Odd(None, body=_ENVELOPE),
+        ],
+        ids=["structured", "binary", "odd headers", "bare envelope"],
+    )
+    async def test_retry_dead_letter_and_replay_keep_the_message(self, broker, odd):
+        if isinstance(broker, Builder):
+            await broker.apply_topology({"billing": [self.topic]})
+        await self.send(odd)
+
+        async with broker.subscribe([self.topic], group="billing", prefetch=1) as box:
+            first = await receive(box)
+            await first.retry(SOON, "not yet")
+            second = await receive(box)
+            await second.reject("never")
+            if isinstance(broker, Keeper):
+                copies = [letter.message for letter in await broker.dead_letters("billing")]
+                await broker.replay_dead("billing")
+                copies.append((await receive(box)).message)
+            else:
+                [record] = log.everything(self.servers, self.dead)
+                copies = [message_of(self.topic, record.key(), record.value(), record.headers())]
+
+        for copy in (second.message, *copies):
+            assert copy == first.message
+        if self.position:
+            assert isinstance(second, Positioned)
+            assert re.fullmatch(self.position, second.broker_position)
 
     async def _consumed(self, broker: Broker, folder: Path, policy: Ids) -> list[str]:
         """Have all of them consumed, in their order; return how each has ended."""
@@ -221,9 +259,12 @@ class TestRabbitmq(ForeignTests):
 class TestKafka(ForeignTests):
     """By librdkafka; what has no body is a tombstone."""
 
+    position = r"topic \S+legacy.orders, partition 0, offset 0"
+
     @pytest.fixture(name="broker")
     async def _broker(self, log: kafka.Ground) -> AsyncIterator[Broker]:
         self.servers, self.topic = log.servers, f"{log.prefix}legacy.orders"
+        self.dead = f"{log.prefix}billing.dead"
         broker = KafkaBroker(log.url, group_prefix=log.prefix, partitions=1, replication=1)
         await broker.open()
         yield broker
@@ -245,6 +286,8 @@ class TestKafka(ForeignTests):
 
 class TestNats(ForeignTests):
     """By lines that no client would write."""
+
+    position = r"stream test-\w+, sequence 1"
 
     @pytest.fixture(name="broker")
     async def _broker(self, jetstream: nats.Ground) -> AsyncIterator[Broker]:
@@ -274,6 +317,8 @@ class TestNats(ForeignTests):
 
 class TestRedis(ForeignTests):
     """By `XADD`."""
+
+    position = r"topic legacy.orders, entry \d+-0"
 
     @pytest.fixture(name="broker")
     async def _broker(self, one_redis_url: str, prefix: str) -> AsyncIterator[Broker]:

@@ -1,6 +1,7 @@
 """What a delivery promises: the four ways to end it, and what leaving and dying do to it."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
 
@@ -49,16 +50,15 @@ class AnswerTests(BrokerHooks):
     async def test_a_retry_waits_for_its_delay(self, stage: Stage) -> None:
         if not stage.features.delays_retry:
             pytest.skip("features.delays_retry is False")
-        loop = asyncio.get_running_loop()
         async with stage.subscribe() as box:
             await stage.publish(stage.message("a"))
             delivery = await receive(box)
-            begun = loop.time()
+            begun = time.monotonic()
 
             await delivery.retry(timedelta(seconds=0.3), "not yet")
             await receive(box)
 
-            assert loop.time() - begun >= 0.3
+            assert time.monotonic() - begun >= 0.298  # timers may round to milliseconds
 
     async def test_others_flow_past_a_retry_and_its_key_waits(self, stage: Stage) -> None:
         _needs_order(stage)

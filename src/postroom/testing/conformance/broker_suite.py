@@ -7,6 +7,7 @@ Example:
 """
 
 from postroom.testing.conformance.broker_delivering import AnswerTests, LosingTests
+from postroom.testing.conformance.broker_keeping import DeadLetterTests, DeployTests
 from postroom.testing.conformance.broker_publishing import (
     ConnectingTests,
     LimitTests,
@@ -25,8 +26,10 @@ class BrokerSuite(
     LosingTests,
     GroupTests,
     PrefetchTests,
+    DeadLetterTests,
+    DeployTests,
 ):
     """Every test that a broker must pass; subclass it once and define its two hooks.
 
-    Tests are skipped by the broker's `features` and by nothing else.
+    Tests are skipped by the broker's `features` and optional protocols, and by nothing else.
     """

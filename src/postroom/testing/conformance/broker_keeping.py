@@ -1,0 +1,95 @@
+"""Dead letters stay whole and in order, and a deploy loses no topic."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from postroom.broker import Keeper
+from postroom.diagnostics import SubscriptionChecker
+from postroom.testing.conformance.broker_stage import (
+    SOON,
+    BrokerHooks,
+    Stage,
+    drain,
+    receive,
+)
+
+
+class DeadLetterTests(BrokerHooks):
+    """Listing and replaying."""
+
+    async def test_looking_at_dead_letters_changes_nothing(self, stage: Stage) -> None:
+        keeper = _keeper(stage)
+        names = await _dead(stage, 3)
+
+        for _ in range(25):  # more than RabbitMQ's default delivery limit
+            await keeper.queues()
+            letters = await keeper.dead_letters("billing")
+
+            assert [(one.message.id, one.attempts) for one in letters] == [(n, 1) for n in names]
+
+    async def test_many_dead_letters_are_replayed_oldest_first(self, stage: Stage) -> None:
+        keeper = _keeper(stage)
+        names = await _dead(stage, 250)
+        listed = await keeper.dead_letters("billing", limit=100)
+
+        counts = [await keeper.replay_dead("billing", limit=limit) for limit in (40, 1000)]
+
+        assert [letter.message.id for letter in listed] == names[:100]
+        assert counts == [40, 210]
+        async with stage.subscribe(prefetch=50) as box:
+            assert await drain(box, len(names)) == names
+
+    async def test_the_largest_message_survives_retry_and_dead_letter(self, stage: Stage) -> None:
+        if not stage.features.dead_letters:
+            pytest.skip("features.dead_letters is False")
+        size = min(stage.features.max_message_bytes or 100_000, 2**24)
+        payload = random.Random(1).randbytes(size)  # noqa: S311 - test data
+        message = replace(stage.message("a", key="k"), payload=payload, headers={"tenant": "ä"})
+        async with stage.subscribe() as box:
+            await stage.publish(message)
+
+            await (await receive(box)).retry(SOON, "long " * 1000)
+            await (await receive(box)).reject("long " * 1000)
+
+            [(dead, _)] = await stage.hooks.dead_letters(stage.broker, "billing")
+            assert dead == message
+            if isinstance(stage.broker, Keeper):
+                await stage.broker.replay_dead("billing")
+                assert (await receive(box)).message == message
+
+
+class DeployTests(BrokerHooks):
+    """Old and new versions of a consumer in one group."""
+
+    async def test_an_old_consumer_does_not_remove_a_new_topic(self, stage: Stage) -> None:
+        old, new = [stage.topic], [stage.topic, f"{stage.topic}-new"]
+        for topics in (old, new, old):
+            if isinstance(stage.broker, SubscriptionChecker):
+                assert not await stage.broker.check_subscription("billing", topics, repair=True)
+            await stage.found(topics=topics)
+
+        await stage.publish(stage.message("a", topic=new[1]))
+
+        async with stage.subscribe(topics=new) as box:
+            assert await drain(box, 1) == ["a"]
+
+
+def _keeper(stage: Stage) -> Keeper:
+    if not (stage.features.dead_letters and isinstance(stage.broker, Keeper)):
+        pytest.skip("the broker is no Keeper of dead letters")
+    return stage.broker
+
+
+async def _dead(stage: Stage, count: int) -> list[str]:
+    """Reject that many messages of one key; return their ids in order."""
+    names = []
+    async with stage.subscribe(prefetch=50) as box:
+        for number in range(count):
+            await stage.publish(stage.message(str(number), key="k"))
+        for _ in range(count):
+            delivery = await receive(box)
+            names.append(delivery.message.id)
+            await delivery.reject("poison")
+    return names
