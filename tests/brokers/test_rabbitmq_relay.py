@@ -114,6 +114,19 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
     return billing_shop(tmp_path, monkeypatch)
 
 
+def test_the_settings_file_can_allow_topics_without_subscribers(shop, rabbit, exchange):
+    url = f"{rabbit.url}?exchange={exchange}&declare=true"
+    (shop.path / "postroom.toml").write_text(
+        f'store = "sqlite:///shop.db"\nbroker = "{url}"\n[[routes]]\nallow_no_subscribers = true\n'
+    )
+    assert shop.cli("init").code == 0
+    shop.put(shop.order(1, key="k"), shop.order(2, key="k"))
+
+    done = shop.cli("relay", "--until-empty", "--json")
+
+    assert (done.code, done.json["sent"]) == (0, 2)
+
+
 def test_from_the_topology_to_the_effect(shop: Shop, quiet: Ground, exchange: str) -> None:
     """Nothing is made before `--apply`; then a relay and a consumer do their work."""
     environ = {"POSTROOM_BROKER": f"{quiet.url}?exchange={exchange}&groups=billing"}
