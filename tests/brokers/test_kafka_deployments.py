@@ -15,7 +15,7 @@ from postroom.errors import BrokerUnavailable, RefusedForGood
 from postroom.testing.conformance.broker_stage import drain, receive
 from tests.brokers.log import everything, kinds, make_topic, message, outcome, put
 
-NOISE = random.Random(1).randbytes(2_000_000)
+NOISE = random.Random(1).randbytes(2_000_000)  # noqa: S311 - test data
 LARGE = {"max.message.bytes": "5000000"}
 
 

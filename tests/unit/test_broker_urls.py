@@ -52,8 +52,10 @@ def test_options_of_redis_py(start):
             {"compression.type": "zstd", "client.rack": "r"},
         ),
         (
-            "kafka://a?security.protocol=SASL_SSL&sasl.mechanisms=SCRAM-SHA-512&sasl.username=ann"
-            "&sasl.password=pw&session.timeout.ms=45000&acks=all",
+            (
+                "kafka://a?security.protocol=SASL_SSL&sasl.mechanisms=SCRAM-SHA-512&sasl.username=ann"
+                "&sasl.password=pw&session.timeout.ms=45000&acks=all"
+            ),
             {"security.protocol": "sasl_ssl", "sasl.mechanism": "SCRAM-SHA-512"},
         ),
         (
