@@ -185,3 +185,33 @@ async def test_a_bulk_discard_is_complete(broker):
     assert await broker.discard_dead("billing") == 200
 
     assert await listed(broker) == []
+
+
+async def test_a_reader_leaves_only_after_the_queue_has_its_acknowledgements(broker, monkeypatch):
+    """RabbitMQ drops those it still buffers when the channel closes, which leaves duplicates."""
+    await bury(broker, 100)
+    declare = commands.Queue.Declare(queue=broker._names.dead("billing"), passive=True)
+    close, seen = Channel.close, []
+
+    async def count_and_close(channel):
+        queue = await channel.begin(declare)
+        seen.append((queue.message_count, queue.consumer_count))
+        await close(channel)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Channel, "close", count_and_close)
+        for _ in range(5):
+            await listed(broker)
+
+    assert seen == [(100, 0)] * 5
+
+
+async def test_a_quorum_queue_counts_an_unacknowledged_get_as_a_consumer(dead, broker):
+    """The reader relies on this to know when it may leave."""
+    await bury(broker, 1)
+    channel = await (await broker._consuming().connection()).channel()
+
+    await channel.begin(commands.Basic.Get(queue=dead))
+
+    queue = await channel.begin(commands.Queue.Declare(queue=dead, passive=True))
+    assert queue.consumer_count == 1

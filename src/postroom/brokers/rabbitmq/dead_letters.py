@@ -30,10 +30,10 @@ from postroom.message import Message
 
 _log = logging.getLogger(__name__)
 
-BATCH = 100
+_BATCH = 100
 _CONFIRM_SECONDS = 30.0
 _MULTIPLE_REQUEUE = b"\3"
-_POLLS, _POLL_SECONDS = 40, 0.025
+_POLLS, _POLL_SECONDS = 500, 0.01
 _REASONS = {
     "rejected": "rejected by the broker or another program, without a reason",
     "expired": "expired in the broker",
@@ -126,13 +126,11 @@ class Browser:
         self._quorum = names.queue_type == "quorum"
         self._held: dict[int, Held] = {}
         self._numbered: dict[int, DeadLetter] = {}
-        self._uncommitted = 0
+        self._took_any = False
 
     async def read(self, limit: int | None = None) -> list[Held]:
         """Take all ready letters, or `limit` more; return all that are held, oldest first."""
-        ready = await self._ready()
-        if ready:
-            await self._channel.begin(commands.Tx.Select())
+        ready, _ = await self._counts()
         count = ready if limit is None else min(ready, limit)
         if count and self._quorum and not self._held:
             try:
@@ -142,38 +140,26 @@ class Browser:
                     f"the dead letters in {self._queue!r} were not read, because they could not "
                     f"be put back safely: {error.reason}"
                 ) from error
-        for start in range(0, count, BATCH):
-            await to_its_end(self._take(min(BATCH, count - start)))
+        for start in range(0, count, _BATCH):
+            await to_its_end(self._take(min(_BATCH, count - start)))
         return sorted(self._held.values(), key=_age)
 
     def remove(self, held: Held) -> None:
-        """Delete a letter from the queue, at the next `commit`."""
+        """Delete a letter from the queue."""
         tag = held.content.tag
         self._channel.write(frames.tagged_method(frames.ACK, self._channel.number, tag, b"\0"))
         del self._held[tag]
-        self._uncommitted += 1
-
-    async def commit(self, *, at_least: int = 1) -> None:
-        """Apply the removals so far, if there are that many.
-
-        A transaction hands them to the queue as one command. RabbitMQ buffers a burst of single
-        acknowledgements for a quorum queue, and drops that buffer when the channel closes.
-        """
-        if self._uncommitted >= at_least:
-            self._uncommitted = 0
-            await self._channel.begin(commands.Tx.Commit())
 
     async def restore(self) -> None:
         """Put back the letters that are still held."""
-        await self.commit()
         total = len(self._held)
         if self._quorum or any(one.has(*mapping.DELIVERY_COUNTS) for one in self._held.values()):
             # A full queue refuses the last copies, so letters that were requeued before go first.
             held = sorted(
                 self._held.values(), key=lambda one: (not one.content.redelivered, _age(one))
             )
-            for start in range(0, total, BATCH):
-                await self._republish(held[start : start + BATCH])
+            for start in range(0, total, _BATCH):
+                await self._republish(held[start : start + _BATCH])
             if self._held:
                 _log.warning(
                     "%s refused copies of %d dead letters (too large, or the queue is full). They "
@@ -184,17 +170,27 @@ class Browser:
         if self._held:
             number = self._channel.number
             self._channel.write(frames.tagged_method(frames.NACK, number, 0, _MULTIPLE_REQUEUE))
-            await self._channel.begin(commands.Tx.Commit())
-            for _ in range(_POLLS):  # requeueing is asynchronous
-                if await self._ready() >= total:
-                    break
-                await asyncio.sleep(_POLL_SECONDS)
+        if self._took_any:
+            await self._wait_until_settled()
+
+    async def _wait_until_settled(self) -> None:
+        """Wait for the queue to apply our acknowledgements, but not forever: others may read too.
+
+        RabbitMQ buffers a burst of them for a quorum queue, and drops that buffer when the channel
+        closes. The queue counts an unsettled `basic.get` as a consumer.
+        """
+        for _ in range(_POLLS):
+            ready, consumers = await self._counts()
+            if not consumers and ready >= len(self._held):
+                return
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def _take(self, count: int) -> None:
         get = commands.Basic.Get(queue=self._queue)
         for call in [self._channel.begin(get) for _ in range(count)]:
             if not isinstance(answer := await call, GetOk):
                 continue  # another reader has it
+            self._took_any = True
             held = self._held[answer.content.tag] = Held(answer.content, self._group, self._queues)
             if held.readable and held.has(mapping.POSITION):
                 first = self._numbered.setdefault(held.letter.position, held.letter)
@@ -214,7 +210,6 @@ class Browser:
                 self.remove(held)
             elif isinstance(result, OutcomeUnknown | BrokerUnavailable):
                 unknown[held] = result
-        await self.commit()
         if unknown and any(isinstance(result, RefusedForGood) for result in results):
             await self._republish(list(unknown))  # an oversized letter closed the channel
         elif unknown:
@@ -230,11 +225,13 @@ class Browser:
                 return packed
         return None
 
-    async def _ready(self) -> int:
+    async def _counts(self) -> tuple[int, int]:
+        """Return the number of ready messages and of consumers."""
         declare = commands.Queue.Declare(queue=self._queue, passive=True)
         try:
-            return (await self._channel.call(declare, commands.Queue.DeclareOk)).message_count or 0
+            queue = await self._channel.call(declare, commands.Queue.DeclareOk)
         except ChannelLost as lost:
             if lost.closed.code == MISSING:
-                return 0
+                return 0, 0
             raise
+        return queue.message_count or 0, queue.consumer_count or 0

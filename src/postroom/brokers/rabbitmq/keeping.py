@@ -14,7 +14,7 @@ from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.rabbitmq import mapping
 from postroom.brokers.rabbitmq.channel import ChannelLost
 from postroom.brokers.rabbitmq.connection import Connection
-from postroom.brokers.rabbitmq.dead_letters import BATCH, Browser, Held
+from postroom.brokers.rabbitmq.dead_letters import Browser, Held
 from postroom.brokers.rabbitmq.link import PublishingLink, passive
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.subscription import OversizedError
@@ -78,7 +78,6 @@ class Keeping:
                 if done >= limit:
                     break
                 done += await to_its_end(self._replay(browser, held))
-                await browser.commit(at_least=BATCH)
         return done
 
     async def _replay(self, browser: Browser, held: Held) -> bool:
