@@ -329,6 +329,9 @@ class Store(Writer, Protocol):
         Due retries keep their seq; due scheduled rows take new ones. A dead row that blocks
         and has expired stops blocking. With `orphans`, held rows whose first blocking row is
         itself a held one are freed, in order and in chunks. Writes nothing when nothing is due.
+
+        With `orphans` a store should also delete dead inbox rows whose message the consumer has
+        since marked; that may take several sweeps.
         """
         ...
 

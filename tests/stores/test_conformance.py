@@ -12,9 +12,10 @@ from postroom.stores.memory import MemoryStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
+from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
 
 
-class TestSqliteStore(StoreSuite):
+class TestSqliteStore(ResolvedDeadRowTests, StoreSuite):
     """On a file of its own for every test."""
 
     def make_store(self, clock: Clock, directory: Path) -> Store:
@@ -36,7 +37,7 @@ class TestSqliteStore(StoreSuite):
             connection.execute("commit")
 
 
-class TestMemoryStore(StoreSuite):
+class TestMemoryStore(ResolvedDeadRowTests, StoreSuite):
     """The rules in plain Python."""
 
     def make_store(self, clock: Clock, directory: Path) -> Store:

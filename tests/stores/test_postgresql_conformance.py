@@ -16,9 +16,10 @@ from postroom.testing.conformance.store_suite import StoreSuite
 from tests.postgresql import AWKWARD
 from tests.servers import Server, needed, postgresql_servers
 from tests.stores.postgresql import drop, run, unhurried
+from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
 
 
-class TestPostgresqlStore(StoreSuite):
+class TestPostgresqlStore(ResolvedDeadRowTests, StoreSuite):
     """In a schema of its own for every test."""
 
     looks_twice = True

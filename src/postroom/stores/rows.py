@@ -79,14 +79,14 @@ def message_mark(consumer: str, message_id: str) -> dict[str, Scalar]:
     """Return what tells a message among those that a consumer has seen, and its id for people."""
     return {
         "consumer": consumer,
-        "message_key": _digest(message_id),
+        "message_key": digest(message_id),
         "message_id": storable(message_id[:_SHOWN]),
     }
 
 
 def seen_key(consumer: str, key: str) -> dict[str, Scalar]:
     """Return what tells a key among those that a consumer has seen, and itself for people."""
-    return {"consumer": consumer, "key_hash": _digest(key), "key": storable(key[:_SHOWN])}
+    return {"consumer": consumer, "key_hash": digest(key), "key": storable(key[:_SHOWN])}
 
 
 def storable(text: str) -> str:
@@ -94,7 +94,7 @@ def storable(text: str) -> str:
     return text.replace("\0", "\\x00").encode("utf-8", "backslashreplace").decode()
 
 
-def _digest(text: str) -> bytes:
+def digest(text: str) -> bytes:
     """Return a name of fixed size that is as exact as the text itself."""
     return sha256(text.encode("utf-8", "surrogatepass")).digest()
 
@@ -109,7 +109,7 @@ def entry_of(row: Sequence[Any], *, typed: bool = False) -> Entry:
         if not typed:
             _check(row)
         return _entry(row, from_micros)
-    except (ValueError, TypeError, OverflowError, OSError) as cause:
+    except (ValueError, TypeError, OverflowError, OSError, RecursionError) as cause:
         entry = _entry(_cleaned(row), _moment_or_none)
         return replace(entry, unreadable=f"{type(cause).__name__}: {cause}")
 

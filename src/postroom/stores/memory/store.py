@@ -9,7 +9,16 @@ from postroom._clock import Clock, SystemClock, to_micros
 from postroom.lane import Lane
 from postroom.message import Entry, State
 from postroom.outcome import Settled
-from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats, StoreFeatures, Swept
+from postroom.store import (
+    AuditRecord,
+    InboxStatus,
+    Query,
+    RelayStatus,
+    Stats,
+    StoreFeatures,
+    Swept,
+    consumer_of,
+)
 from postroom.stores.memory import inboxes
 from postroom.stores.memory import lanes as leases
 from postroom.stores.memory.tables import Key, Tables, applied, is_before, key_of, place_of
@@ -179,6 +188,8 @@ class MemoryStore(Writing):
             for row in scheduled:
                 self._tables.move_to_end(replace(row, state=State.READY, due_at=None))
             self._unblock_expired(places, now, limit)
+            if orphans:
+                self._delete_resolved(places)
             freed = self._free_orphans(places, limit) if orphans else 0
             later = [
                 row.due_at
@@ -338,6 +349,16 @@ class MemoryStore(Writing):
         ]
         for row in rows[:limit]:
             self._tables.change(replace(row, blocks=False))
+
+    def _delete_resolved(self, places: Collection[Place]) -> None:
+        """Delete dead inbox rows whose message has since taken effect through a duplicate."""
+        for row in [self._tables.outbox[seq] for seq in self._tables.stored]:
+            if (
+                row.state is State.DEAD
+                and place_of(row) in places
+                and (consumer_of(row.route), row.message.id) in self._tables.inbox
+            ):
+                self._tables.remove(row)
 
     def _free_orphans(self, places: Collection[Place], limit: int) -> int:
         freed = 0

@@ -13,12 +13,22 @@ import asyncpg
 from postroom._redact import redacted
 from postroom._tasks import to_its_end
 from postroom.errors import SchemaMismatch, StoreError
-from postroom.stores.postgresql.errors import CLIENT_ERRORS, again, lost, schema_at_fault, translate
+from postroom.stores.postgresql.connector import Connector, Password
+from postroom.stores.postgresql.errors import (
+    CLIENT_ERRORS,
+    again,
+    lost,
+    read_only,
+    schema_at_fault,
+    translate,
+)
 from postroom.stores.postgresql.work import Work
 
 T = TypeVar("T")
 Doing = Callable[[Work], Awaitable[T]]
 
+OLDEST_SERVER = 13
+"""The first version with pg_current_xact_id()."""
 _TRIES = 5
 """Of a transaction that met another (a deadlock, a serialization failure)."""
 _MOMENT = 0.2
@@ -36,7 +46,7 @@ class Patience:
     """How long the store waits, so that nothing ever hangs."""
 
     connect: timedelta = timedelta(seconds=5)
-    """For a connection."""
+    """For a connection to one host, unless the URL sets `connect_timeout`."""
     statement: timedelta = timedelta(seconds=5)
     """For one statement of a relay; keep it below half of the lease."""
     slow: timedelta = timedelta(seconds=60)
@@ -58,10 +68,13 @@ class Database:
         size: int,
         patience: Patience,
         now: Callable[[], int | None],
+        password: Password | None = None,
     ) -> None:
         """Name the server; nothing is opened yet."""
         self.place = redacted(dsn)
-        self._dsn = dsn
+        self._connector = Connector(
+            dsn, timeout=patience.connect.total_seconds(), password=password
+        )
         self._sql = sql
         self._size = size
         self._patience = patience
@@ -81,14 +94,13 @@ class Database:
         pool = asyncpg.create_pool(
             min_size=0,
             max_size=self._size,
-            connect=_connect,
+            connect=lambda *_arguments, **_named: self.connect(),
             init=self._connected,
             reset=_leave_as_it_is,
-            **self._arguments(),
         )
         try:
             await pool
-            async with pool.acquire(timeout=self._patience.connect.total_seconds()):
+            async with pool.acquire(timeout=self._connector.total_timeout):
                 self._pool = pool
         except CLIENT_ERRORS as error:
             pool.terminate()
@@ -111,7 +123,7 @@ class Database:
 
     async def connect(self) -> Any:
         """Return a connection outside the pool."""
-        return await _connect(**self._arguments())
+        return await _connect(self._connector.connect(**self._arguments()))
 
     async def connect_for_work(self) -> Any:
         """Return a connection outside the pool that can be used like those in it."""
@@ -166,6 +178,8 @@ class Database:
                 if again(error) and left:
                     await asyncio.sleep(random.uniform(0.001, 0.02))  # noqa: S311
                     continue
+                if work is self.check:  # `explained` would run the check again, without end
+                    raise translate(error, self.place) from error
                 raise await self.explained(error) from error
         raise AssertionError("unreachable")
 
@@ -180,11 +194,13 @@ class Database:
     async def _begun(self, begin: str, seconds: float) -> AsyncIterator[Any]:
         """Give a connection with a transaction; end it, or the connection, on any error."""
         pool = self._open_pool()
-        async with pool.acquire(timeout=self._patience.connect.total_seconds()) as connection:
+        async with pool.acquire(timeout=self._connector.total_timeout) as connection:
             try:
                 await self._start(connection, begin, seconds)
                 yield connection
             except Exception as error:
+                if read_only(error):
+                    self._connector.rewind()
                 if isinstance(error, _NotBegun) or (
                     isinstance(error, CLIENT_ERRORS) and lost(error)
                 ):
@@ -225,6 +241,13 @@ class Database:
             await pool.expire_connections()
 
     async def _connected(self, connection: Any) -> None:
+        if connection.get_server_version().major < OLDEST_SERVER:
+            found = connection.get_settings().server_version
+            _end(connection)
+            raise StoreError(
+                f"{self.place} runs PostgreSQL {found}, and Postroom needs {OLDEST_SERVER} or "
+                "newer: upgrade the server"
+            )
         await _introduced(connection)
         self.watch(connection)
 
@@ -245,8 +268,6 @@ class Database:
 
     def _arguments(self) -> dict[str, Any]:
         return {
-            "dsn": self._dsn,
-            "timeout": self._patience.connect.total_seconds(),
             # For what asyncpg sends by itself: LISTEN, or the request to cancel a statement.
             "command_timeout": self._patience.statement.total_seconds() + 1,
             "statement_cache_size": 0,
@@ -261,13 +282,13 @@ class _NotBegun(Exception):
         self.cause = cause
 
 
-async def _connect(*arguments: Any, **named: Any) -> Any:
+async def _connect(connecting: Awaitable[Any]) -> Any:
     """Connect; whoever is cancelled meanwhile leaves nothing behind.
 
     An attempt of asyncpg that is cancelled in the moment in which the wire is there leaves a
     future with an error that nobody fetches, and asyncio prints that. So it gets time to end.
     """
-    attempt = asyncio.ensure_future(asyncpg.connect(*arguments, **named))
+    attempt = asyncio.ensure_future(connecting)
     try:
         return await asyncio.shield(attempt)
     except asyncio.CancelledError:

@@ -25,6 +25,7 @@ _OURS = {
     "57014": "a statement took too long and was cancelled",
     "25P03": "it ended a transaction that was idle for too long: the process was stopped",
     "25P04": "it ended a transaction that took too long",
+    "XX000": "the server or its pooler reported an internal error",
 }
 """Outages for the store, whose transactions are short; in a handler they may be its own doing."""
 
@@ -40,6 +41,11 @@ def lost(error: BaseException) -> bool:
     if not state:
         return True
     return state == _READ_ONLY or state.startswith(("08", "57P", "25P0"))
+
+
+def read_only(error: BaseException) -> bool:
+    """Whether the server refused a write because it is read-only."""
+    return sqlstate(error) == _READ_ONLY
 
 
 def schema_at_fault(error: BaseException) -> bool:

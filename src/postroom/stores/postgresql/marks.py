@@ -9,6 +9,10 @@ with such a snapshot did not return up to P is not ready, and never becomes so b
 It may become so by a retry that is due, a release or a replay: whoever does that lowers the mark
 in the lane's row in the same transaction and raises its count of nudges. A read compares the
 count, and begins at the row's mark when it changed.
+
+All this assumes that the sequence never goes back. If it does, every mark is reset. A read notices
+by the sequence's file (RESTART replaces it), by its position, or by a ready row just below a mark
+(after setval() and enough new rows). Stored marks are checked against the table before first use.
 """
 
 import time
@@ -18,6 +22,8 @@ from typing import Any, NamedTuple
 
 from postroom.lane import Lane
 
+LOOKBACK = 64
+"""How many sequence values below its mark a read also covers."""
 PROPOSE_EVERY = 0.5
 KEEP_EVERY = 30.0
 _WORTH_KEEPING = 1_000
@@ -52,12 +58,21 @@ class Seen(NamedTuple):
     first: int | None
     """The lowest ready row, None if there was none."""
 
+    def contradicts_mark(self, position: int) -> bool:
+        """Tell whether the mark is ahead of the sequence's position or of a ready row."""
+        return self.mark > position or (self.first is not None and 0 < self.first <= self.mark)
+
 
 class Marks:
     """The marks of the owned lanes; forgotten with the epoch."""
 
-    def __init__(self, tick: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, tick: Callable[[], float] = time.monotonic, *, lookback: int = 0) -> None:
         """Measure pauses by that clock."""
+        self.lookback = lookback
+        self.sequence_file: int | None = None
+        self.highest = 0
+        """The highest position that the sequence was seen at."""
+        self.verified: set[Lane] = set()
         self._tick = tick
         self._lanes: dict[Lane, Mark] = {}
         self._candidate: Candidate | None = None
@@ -107,7 +122,7 @@ class Marks:
 
     def propose(self, candidate: Candidate) -> None:
         """Wait for a snapshot that sees everything up to this candidate's position."""
-        self.receded(candidate.position)
+        self.highest = max(self.highest, candidate.position)
         self._candidate = candidate
         self._stirred = False
         self._propose_at = self._tick() + PROPOSE_EVERY
@@ -133,23 +148,15 @@ class Marks:
     def keep_only(self, lanes: Collection[Lane]) -> None:
         """Forget every lane that is not among these."""
         owned = set(lanes)
+        self.verified &= owned
         for lane in [lane for lane in self._lanes if lane not in owned]:
             del self._lanes[lane]
-
-    def receded(self, position: int) -> bool:
-        """Forget everything, and return True, if the sequence has gone back to before a mark.
-
-        It is that of another server, of a restored one, or of a table emptied with RESTART
-        IDENTITY; what is put now would have its place below the marks.
-        """
-        if all(mark.place <= position for mark in self._lanes.values()):
-            return False
-        self.forget()
-        return True
 
     def forget(self) -> None:
         """Forget everything: the next read begins at the marks in the lanes' rows."""
         self._lanes.clear()
+        self.verified.clear()
+        self.sequence_file, self.highest = None, 0
         self._candidate = self._ripe = None
 
 

@@ -324,7 +324,7 @@ found as materialized (
     from asked left join lateral (
         select * from postroom_outbox as entry
         where entry.state = 'ready' and entry.route = asked.route
-            and entry.lane = asked.number and entry.seq + 0 > asked.mark
+            and entry.lane = asked.number and entry.seq + 0 > asked.mark - :lookback
             and entry.seq <> all (cast(:skip as bigint[]))
         order by entry.seq + 0 limit :per_lane
     ) as ready on true
@@ -369,7 +369,9 @@ select {columns},
             < entry.seq, false
     ) end,
     entry.asked_route, entry.number, entry.mark, entry.nudges,
-    (select cast(cast(pg_snapshot_xmin(pg_current_snapshot()) as text) as bigint)) as oldest
+    (select cast(cast(pg_snapshot_xmin(pg_current_snapshot()) as text) as bigint)) as oldest,
+    ({position}) as position,
+    (select pg_relation_filenode('postroom_place')) as sequence_file
 from found as entry
 where entry.seq is null or (select fits from measured)
     or entry.seq in (select seq from shares);
@@ -552,7 +554,10 @@ select ours.number,
      order by entry.expires_at limit 1) as parked_until,
     (select cast(sum(lane.orphaned) as bigint) from postroom_lane as lane
      where lane.route = :route and lane.number = any (cast(:numbers as smallint[]))) as orphaned,
-    ({position}) as position,
+    (select true from postroom_outbox
+     where state = 'dead' and starts_with(:route, 'inbox:')
+        and has_table_privilege('postroom_inbox', 'select')
+     order by seq limit 1) as check_dead,
     (select {now}) as now
 from unnest(cast(:numbers as smallint[]), cast(:since as bigint[])) as ours (number, since);
 
@@ -653,8 +658,41 @@ where entry.state = 'ready' and entry.route = :route and entry.lane = :number
     and entry.seq + 0 <= :mark
 order by entry.seq + 0 limit 1;
 
--- name: lower-marks
-update postroom_lane set nudges = nudges + 1, mark = :position where mark > :position;
+-- name: hidden-by-marks
+select true
+from unnest(cast(:routes as text[]), cast(:numbers as smallint[])) as asked (route, number)
+join postroom_lane as lane on lane.route = asked.route and lane.number = asked.number
+cross join lateral (
+    select from postroom_outbox as entry
+    where entry.state = 'ready' and entry.route = lane.route and entry.lane = lane.number
+        and entry.seq + 0 <= lane.mark
+    order by entry.seq + 0 limit 1
+) as hidden
+limit 1;
+
+-- name: reset-marks
+with locked as materialized (
+    select route, number from postroom_lane order by route, number for no key update
+)
+update postroom_lane as lane set nudges = lane.nudges + 1, mark = 0
+from locked where lane.route = locked.route and lane.number = locked.number;
+
+-- name: dead-page
+-- Dead rows, and whether the consumer has handled a duplicate of each.
+select dead.key, dead.lane, dead.seq,
+    case when dead.route = :route and dead.lane = any (cast(:numbers as smallint[])) then (
+        select true from postroom_inbox as seen
+        where seen.message_key = sha256(convert_to(dead.id, 'UTF8'))
+            and seen.consumer || '' = substr(dead.route, 7)
+        limit 1
+    ) end
+from postroom_outbox as dead
+where dead.state = 'dead' and dead.seq > :after
+order by dead.seq limit :limit;
+
+-- name: delete-dead
+delete from postroom_outbox
+where seq = any (cast(:seqs as bigint[])) and state || '' = 'dead';
 
 -- name: nudge-lane
 update postroom_lane set nudges = nudges + 1, mark = least(mark, cast(:seq as bigint) - 1)
@@ -883,3 +921,30 @@ select pg_notify(:channel, :word);
 
 -- name: schema-exists
 select exists (select from pg_namespace where nspname = :name);
+
+-- name: catalog-columns
+select cast(attname as text),
+    case when typtype = 'd' then cast(typname as text) else format_type(atttypid, null) end,
+    atthasdef
+from pg_attribute join pg_type on pg_type.oid = atttypid
+where attrelid = to_regclass(:name) and attnum > 0 and not attisdropped;
+
+-- name: catalog-indexes
+-- A partial or deferrable key does not serve our ON CONFLICT clauses.
+select cast(cast(indexrelid as regclass) as text), pg_get_indexdef(indexrelid),
+    indisunique and indimmediate and indpred is null,
+    array(
+        select btrim(pg_get_indexdef(indexrelid, place, true), '"')
+        from generate_series(1, indnkeyatts) as place
+    )
+from pg_index where indrelid = to_regclass(:name) and indisvalid;
+
+-- name: catalog-unlogged
+select relpersistence = 'u' from pg_class where oid = to_regclass(:name);
+
+-- name: catalog-function
+select to_regprocedure(:name) is not null;
+
+-- name: catalog-unordered
+select seqcache > 1 or seqincrement < 0 or seqcycle
+from pg_sequence where seqrelid = to_regclass(:name);

@@ -9,8 +9,10 @@ from postroom.stores.postgresql.marks import Candidate, Mark, Marks, Seen
 from postroom.stores.postgresql.work import Work
 from postroom.stores.rows import entry_of
 
-_SEQ, _ROUTE, _NUMBER, _MARK, _NUDGES, _OLDEST = 0, 21, 22, 23, 24, 25
+_SEQ, _ROUTE, _NUMBER, _MARK, _NUDGES, _OLDEST, _POSITION, _FILE = 0, *range(21, 28)
 """Where the columns stand that are about the lane and not about the row."""
+_VERIFIED_AT_ONCE = 16
+"""Lanes per statement, so that none times out on a bloated index."""
 
 
 async def read(
@@ -22,9 +24,9 @@ async def read(
     per_lane: int,
     max_bytes: int,
     skip: Collection[int],
-) -> list[Entry]:
-    """Return entries, the oldest first; one statement, no lock."""
-    known = marks.of(lanes)
+) -> list[Entry] | None:
+    """Return entries, the oldest first, or None if the marks are invalid; one statement."""
+    known, highest = marks.of(lanes), marks.highest
     rows = await work.rows(
         "read",
         served=list({lane.route for lane in lanes}),
@@ -32,6 +34,7 @@ async def read(
         numbers=[lane.number for lane in lanes],
         marks=[mark.place for mark in known],
         nudges=[mark.nudges for mark in known],
+        lookback=marks.lookback,
         limit=limit,
         per_lane=min(per_lane, limit),
         max_bytes=max_bytes,
@@ -40,8 +43,23 @@ async def read(
     # Of a lane without entries there is one row, with its mark alone.
     rows = sorted(rows, key=lambda row: row[_SEQ] or 0)
     if rows:
-        marks.learn(_seen(lanes, rows), rows[0][_OLDEST], skip)
+        seen, position, file = _seen(lanes, rows), rows[0][_POSITION], rows[0][_FILE]
+        restarted = position < highest or marks.sequence_file not in {None, file}
+        if restarted or any(one.contradicts_mark(position) for one in seen.values()):
+            return None
+        marks.sequence_file = file
+        marks.learn(seen, rows[0][_OLDEST], skip)
     return [entry_of(row, typed=True) for row in rows if row[_SEQ] is not None]
+
+
+async def any_hidden(work: Work, lanes: Sequence[Lane]) -> bool:
+    """Tell whether one of the lanes has a ready row at or below its stored mark."""
+    for start in range(0, len(lanes), _VERIFIED_AT_ONCE):
+        some = lanes[start : start + _VERIFIED_AT_ONCE]
+        routes, numbers = [lane.route for lane in some], [lane.number for lane in some]
+        if await work.value("hidden-by-marks", routes=routes, numbers=numbers):
+            return True
+    return False
 
 
 async def position(work: Work) -> Candidate:

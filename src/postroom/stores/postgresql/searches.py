@@ -84,6 +84,8 @@ class Searches:
 
     A row that comes late with an earlier moment is found by the next search of the whole lane.
     """
+    dead_after: int = 0
+    """The seq after which the next page of dead rows starts."""
     lane: int = 0
     """Which lane is searched next for rows below its mark."""
 

@@ -7,14 +7,17 @@ from functools import partial
 from typing import Any
 
 from postroom._clock import Clock, SystemClock, from_micros, to_micros
+from postroom.diagnostics import Problem
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
 from postroom.store import Addressed, AuditRecord, InboxStatus, Query, Stats, StoreFeatures, Swept
 from postroom.stores.postgresql import desk, leases, pruning, reading, settling, sweeping, writing
+from postroom.stores.postgresql.connector import Password
 from postroom.stores.postgresql.database import Database, Patience
-from postroom.stores.postgresql.marks import Marks
+from postroom.stores.postgresql.drift import find_drift
+from postroom.stores.postgresql.marks import LOOKBACK, Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
 from postroom.stores.postgresql.reader import Reader
 from postroom.stores.postgresql.schema import migrate, printed, require_utf8, version_of
@@ -50,12 +53,16 @@ class PostgresqlStore(Writing):
         clock: Clock | None = None,
         connections: int = 4,
         patience: Patience | None = None,
+        password: Password | None = None,
     ) -> None:
         """Name the database, and schema and prefix of the tables; nothing is opened.
 
         Without `schema` the tables are where the search path of the connections says. A `clock`
         is for tests: it takes the place of the database's own. Raises ValueError for a name that
         cannot be one, or without a connection to work with.
+
+        `password` overrides the URL's. It may be a function, sync or async, which is called for
+        each new connection: use that for tokens that expire.
         """
         if connections < 1:
             raise ValueError(f"connections={connections}: the store works on at least 1")
@@ -64,10 +71,15 @@ class PostgresqlStore(Writing):
         self._clock = clock
         self._sql = queries(self._names)
         self._migrations = migrations(self._names)
-        self._marks = Marks()
+        self._marks = Marks(lookback=LOOKBACK)
         self._progress = Progress()
         self._database = Database(
-            dsn, self._sql, size=connections, patience=patience or Patience(), now=self._now
+            dsn,
+            self._sql,
+            size=connections,
+            patience=patience or Patience(),
+            now=self._now,
+            password=password,
         )
         self._database.check = self._check
         self._database.on_lost = self._forget
@@ -125,6 +137,10 @@ class PostgresqlStore(Writing):
         """Return the SQL of all migrations, for a person who runs it by hand."""
         return printed(self._names, self._migrations, self._sql["migrated"])
 
+    async def diagnose(self) -> Sequence[Problem]:
+        """Return how the tables differ from what the migrations create."""
+        return await self._database.read(lambda work: find_drift(work, self._names), slow=True)
+
     # The relay's side
 
     async def lease(
@@ -176,17 +192,20 @@ class PostgresqlStore(Writing):
         """
         if not lanes:
             return []
-        entries = await (self._reader or self._database).read(
-            lambda work: reading.read(
-                work,
-                self._marks,
-                lanes,
-                limit=limit,
-                per_lane=per_lane,
-                max_bytes=max_bytes,
-                skip=skip,
-            )
+        read = partial(
+            reading.read,
+            marks=self._marks,
+            lanes=lanes,
+            limit=limit,
+            per_lane=per_lane,
+            max_bytes=max_bytes,
+            skip=skip,
         )
+        await self._verify_marks(lanes)
+        entries = await (self._reader or self._database).read(read)
+        if entries is None:
+            await self._reset_marks()
+            entries = await self._database.read(read) or []
         if self._marks.wants_candidate:
             self._marks.propose(await self._database.write(reading.position))
         if self._listener is not None:
@@ -243,7 +262,7 @@ class PostgresqlStore(Writing):
 
     async def _look(self, lanes: Sequence[Lane], *, orphans: bool) -> sweeping.Found:
         return await (self._reader or self._database).read(
-            lambda work: sweeping.look(work, self._marks, lanes, self._progress, orphans=orphans)
+            lambda work: sweeping.look(work, lanes, self._progress, orphans=orphans)
         )
 
     async def wait(self, timeout: timedelta) -> None:
@@ -342,6 +361,17 @@ class PostgresqlStore(Writing):
         return await self._database.write(
             lambda work: desk.act(work, action, query, limit=limit, actor=actor), slow=True
         )
+
+    async def _verify_marks(self, lanes: Sequence[Lane]) -> None:
+        """Check stored marks before their first use: the sequence may have restarted since."""
+        if new := [lane for lane in lanes if lane not in self._marks.verified]:
+            if await self._database.read(lambda work: reading.any_hidden(work, new), slow=True):
+                await self._reset_marks()
+            self._marks.verified.update(new)
+
+    async def _reset_marks(self) -> None:
+        await self._database.write(lambda work: work.change("reset-marks"))
+        self._marks.forget()
 
     async def _keep_marks(self, lanes: Collection[Lane] | None = None) -> None:
         """Write marks down for the next owner: those of lanes that are given, or now and then."""

@@ -17,6 +17,8 @@ from postroom.stores.postgresql.work import Work
 
 KEYS = 1_000
 """Blocked keys looked at by one sweep; the next one goes on behind them."""
+DEAD_ROWS = 500
+"""Dead rows that one sweep compares with the inbox."""
 _LATE = 10_000_000
 """Microseconds that a transaction may take to commit a row that was due before, and yet be seen."""
 
@@ -35,13 +37,16 @@ class Todo:
     """What the blocked keys are to be searched for, if they are."""
     below: bool = False
     """Whether a lane is to be searched below its mark."""
+    check_dead: bool = False
+    resolved: list[Blocked] = field(default_factory=list)
+    """Dead inbox rows whose message has since taken effect through a duplicate."""
     parked: list[Blocked] = field(default_factory=list)
     orphans: list[Blocked] = field(default_factory=list)
 
     @property
     def anything(self) -> bool:
         """Whether anything is to be written."""
-        return bool(self.due or self.parked or self.orphans)
+        return bool(self.due or self.parked or self.orphans or self.resolved)
 
 
 @dataclass(slots=True)
@@ -51,22 +56,19 @@ class Found:
     routes: dict[str, Todo] = field(default_factory=dict)
     below: tuple[Lane, int] | None = None
     """A ready row below the mark of its lane."""
-    receded: int | None = None
-    """Where the sequence is, if it has gone back to before a mark."""
 
     @property
     def anything(self) -> bool:
         """Whether anything is to be written."""
-        return (
-            self.below is not None
-            or self.receded is not None
-            or any(todo.anything for todo in self.routes.values())
-        )
+        return self.below is not None or any(todo.anything for todo in self.routes.values())
 
     @property
     def incomplete(self) -> bool:
         """Whether `search` has anything to add."""
-        return any(todo.expired or todo.reason or todo.below for todo in self.routes.values())
+        return any(
+            todo.expired or todo.reason or todo.below or todo.check_dead
+            for todo in self.routes.values()
+        )
 
     @property
     def next_due(self) -> datetime | None:
@@ -75,16 +77,14 @@ class Found:
         return nearest_moment(min(moments)) if moments else None
 
 
-async def look(
-    work: Work, marks: Marks, lanes: Sequence[Lane], progress: Progress, *, orphans: bool
-) -> Found:
+async def look(work: Work, lanes: Sequence[Lane], progress: Progress, *, orphans: bool) -> Found:
     """Look what is due and what is to be searched for, with one plain read for each route."""
     found = Found()
     for route, owned in by_route(lanes).items():
         searches = progress.of(route)
         todo = found.routes[route] = Todo()
         rows = await _look(work, owned, searches)
-        *_, orphaned, position, now = rows[0]
+        *_, orphaned, check_dead, now = rows[0]
         for number, due_at, parked_until, *_ in rows:
             if due_at is not None:
                 todo.earliest.append(due_at)
@@ -97,8 +97,7 @@ async def look(
             reason = (owned, orphaned)
             todo.reason = reason if searches.keys.is_due(reason) else None
             todo.below = searches.below.left
-            if marks.receded(position):
-                found.receded = position
+            todo.check_dead = bool(check_dead)
     return found
 
 
@@ -111,6 +110,8 @@ async def search(
         if todo.expired:
             rows = await work.rows("expired-parked", route=route, numbers=todo.expired, limit=limit)
             todo.parked = [tuple(row) for row in rows]
+        if todo.check_dead:
+            todo.resolved = await _resolved(work, owned, searches)
         if todo.reason:
             todo.orphans += await _orphans(work, owned, searches.keys, todo.reason)
         if todo.below and found.below is None:
@@ -130,8 +131,6 @@ async def sweep(
         ours = [lane for lane in owned if lane.number in numbers]
         if ours:
             swept = await _sweep(work, marks, ours, todo, swept, limit)
-    if found.receded is not None:
-        await work.change("lower-marks", position=found.receded)
     if found.below is not None:
         lane, seq = found.below
         await work.change("nudge-lane", route=lane.route, number=lane.number, seq=seq)
@@ -166,6 +165,19 @@ async def _below(
     return None if seq is None else (lane, seq)
 
 
+async def _resolved(work: Work, lanes: Sequence[Lane], searches: Searches) -> list[Blocked]:
+    """Return the rows in the next page of dead rows that their consumer has handled."""
+    rows = await work.rows(
+        "dead-page",
+        route=lanes[0].route,
+        numbers=[lane.number for lane in lanes],
+        after=searches.dead_after,
+        limit=DEAD_ROWS,
+    )
+    searches.dead_after = rows[-1]["seq"] if len(rows) == DEAD_ROWS else 0
+    return [(key, lane, seq) for key, lane, seq, handled in rows if handled]
+
+
 async def _orphans(
     work: Work, lanes: Sequence[Lane], keys: KeySearch, reason: object
 ) -> list[Blocked]:
@@ -195,7 +207,14 @@ async def _sweep(
     parked = [one for one in todo.parked if one[1] in numbers]
     if parked:
         await work.change("unblock", seqs=[seq for _, _, seq in parked])
-    blocked = [one for one in (*parked, *todo.orphans) if one[0] is not None and one[1] in numbers]
+    resolved = [one for one in todo.resolved if one[1] in numbers]
+    if resolved:
+        await work.change("delete-dead", seqs=[seq for _, _, seq in resolved])
+    blocked = [
+        one
+        for one in (*parked, *resolved, *todo.orphans)
+        if one[0] is not None and one[1] in numbers
+    ]
     if blocked:
         freed = await release(work, marks, lanes, blocked, room=limit - swept.freed)
     return replace(

@@ -263,7 +263,22 @@ from blocked where blocked.key is not null;
 select state, lane from postroom_outbox where seq = ?;
 
 -- name: places
-update sqlite_sequence set seq = seq + :count where name = 'postroom_outbox';
+update sqlite_sequence
+set seq = max(seq, coalesce((select max(entry.seq) from postroom_outbox as entry), 0)) + :count
+where name = 'postroom_outbox';
+
+-- name: restore-places
+insert into sqlite_sequence (name, seq) values ('postroom_outbox', 0);
+
+-- name: dead-page
+select seq, lane, id from postroom_outbox
+where state = 'dead' and seq > :after and route = :route order by seq limit :limit;
+
+-- name: handled
+select 1 from postroom_inbox where consumer = :consumer and message_key = :message_key;
+
+-- name: delete-dead
+delete from postroom_outbox where seq = ? and state = 'dead';
 
 -- name: last-place
 select seq from sqlite_sequence where name = 'postroom_outbox';
@@ -390,3 +405,14 @@ delete from postroom_version where (consumer, key_hash) in (
 -- name: record
 insert into postroom_audit (at, actor, action, detail, count)
 values (:at, :actor, :action, :detail, :count);
+
+-- name: catalog-columns
+select name, type, dflt_value is not null, pk from pragma_table_info(:name);
+
+-- name: catalog-keys
+select group_concat(coalesce(part.name, ''))
+from pragma_index_list(:name) as listed, pragma_index_info(listed.name) as part
+where listed."unique" and not listed.partial group by listed.name;
+
+-- name: catalog-indexes
+select name, sql from sqlite_master where type = 'index' and tbl_name = :name and sql is not null;

@@ -3,16 +3,38 @@
 import sqlite3
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from datetime import timedelta
 
-from postroom.errors import StoreUnavailable
+from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.queries import Migration
 from postroom.stores.sqlite.errors import code_of
 from postroom.stores.sqlite.work import Work
 from postroom.stores.version import check_not_newer
 
 _PAUSE = 0.02
+_OLDEST_LIBRARY = (3, 24)
+"""The first version with ON CONFLICT clauses in INSERT."""
+
+
+def require_library() -> None:
+    """Raise StoreError if this Python's SQLite cannot run the store's queries."""
+    if sqlite3.sqlite_version_info < _OLDEST_LIBRARY or not _has_json():
+        found, needed = (
+            ".".join(map(str, version))
+            for version in (sqlite3.sqlite_version_info, _OLDEST_LIBRARY)
+        )
+        raise StoreError(
+            f"this Python uses SQLite {found}, and Postroom needs {needed} or newer with the "
+            "JSON functions: upgrade the SQLite library or Python"
+        )
+
+
+def _has_json() -> bool:
+    with suppress(sqlite3.OperationalError), closing(sqlite3.connect(":memory:")) as connection:
+        connection.execute("select * from json_each('[]')")
+        return True
+    return False
 
 
 def version_of(work: Work) -> int:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from postroom._clock import LONGEST_PATIENCE, Clock, SystemClock, check_span, to_micros
+from postroom.diagnostics import Problem
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
@@ -19,8 +20,9 @@ from postroom.stores.rows import new_row, used_lanes
 from postroom.stores.selection import RELEASE, Action, Plan, discard_of, replay_of
 from postroom.stores.sharing import Place
 from postroom.stores.sqlite import desk, leases, pruning, reading, settling, sweeping
+from postroom.stores.sqlite.drift import find_drift
 from postroom.stores.sqlite.file import File
-from postroom.stores.sqlite.schema import keep_wal, migrate, printed, version_of
+from postroom.stores.sqlite.schema import keep_wal, migrate, printed, require_library, version_of
 from postroom.stores.sqlite.work import Work
 from postroom.stores.version import check_version
 from postroom.stores.writing import Values, Writing
@@ -53,7 +55,10 @@ class SqliteStore(Writing):
         if os.fspath(path) in {"", ":memory:"}:
             raise ValueError("each connection would get a database of its own: use MemoryStore")
         check_span("busy_timeout", busy_timeout, most=LONGEST_PATIENCE)
-        self.path = Path(path).expanduser().absolute()
+        try:
+            self.path = Path(path).expanduser().absolute()
+        except RuntimeError:
+            raise ValueError("the home directory is unknown: write the path without ~") from None
         self._place = str(self.path)
         self.prefix = check_prefix(prefix)
         self._clock = clock or SystemClock()
@@ -87,6 +92,7 @@ class SqliteStore(Writing):
 
     async def open(self) -> None:
         """Start the threads, and connect if the file is there; idempotent."""
+        require_library()
         await self._file.open()
 
     async def close(self) -> None:
@@ -103,6 +109,10 @@ class SqliteStore(Writing):
     def schema(self) -> str:
         """Return the SQL of all migrations, for a person who runs it by hand."""
         return printed(self._migrations, self._sql["migrated"])
+
+    async def diagnose(self) -> Sequence[Problem]:
+        """Return how the tables differ from what the migrations create."""
+        return await self._file.run(lambda work: find_drift(work, self._migrations))
 
     # The relay's side
 

@@ -8,7 +8,8 @@ from dataclasses import dataclass, field, replace
 from postroom._clock import nearest_moment
 from postroom.lane import Lane
 from postroom.message import State
-from postroom.store import Swept
+from postroom.store import Swept, consumer_of
+from postroom.stores.rows import digest
 from postroom.stores.sharing import Place
 from postroom.stores.sqlite.reading import fetch
 from postroom.stores.sqlite.settling import CHUNK, release
@@ -16,6 +17,8 @@ from postroom.stores.sqlite.work import Work
 
 KEYS = 2_000
 """Blocked keys looked at by one sweep; the next one goes on behind them."""
+DEAD_ROWS = 500
+"""Dead rows that one sweep compares with the inbox."""
 
 Blocked = tuple[Place, int, int]
 """Where a blocked key has its rows, one of these, and the seq behind which the held ones stand."""
@@ -29,6 +32,8 @@ class Progress:
     """Up to which key each route was searched for held rows that nothing blocks."""
 
     after: dict[str, str | bytes] = field(default_factory=dict)
+    dead_after: dict[str, int] = field(default_factory=dict)
+    """The seq after which each route's next page of dead rows starts."""
 
 
 def sweep(
@@ -48,6 +53,10 @@ def sweep(
     now = work.now()
     due = [place for place, moment in earliest.items() if moment <= now]
     parked = _expired(work, by_route, now, limit)
+    if orphans and (resolved := list(_resolved(work, by_route, progress))):
+        with work.writing(durable=False):
+            places = fence()
+            work.change_each("delete-dead", [(seq,) for place, seq in resolved if place in places])
     found = list(_orphans(work, by_route, progress)) if orphans else []
     swept = Swept()
     if due or parked or found:
@@ -63,7 +72,9 @@ def sweep(
 
 def new_places(work: Work, count: int) -> Iterator[int]:
     """Return that many new numbers at the end of the order; needs the write lock."""
-    work.change("places", count=count)
+    if not work.change("places", count=count):  # sqlite_sequence was emptied
+        work.change("restore-places")
+        work.change("places", count=count)
     last = int(work.value("last-place"))
     return iter(range(last - count + 1, last + 1))
 
@@ -89,6 +100,26 @@ def _expired(
             "expired-parked", route=route, lanes=json.dumps(numbers), now=now, limit=limit
         )
     ]
+
+
+def _resolved(
+    work: Work, by_route: Mapping[str, Collection[int]], progress: Progress
+) -> Iterator[tuple[Place, int]]:
+    """Yield the rows in the next page of dead rows that their consumer has handled."""
+    for route, numbers in by_route.items():
+        if (consumer := consumer_of(route)) is None:
+            continue
+        values = {"route": route, "after": progress.dead_after.pop(route, 0), "limit": DEAD_ROWS}
+        rows = list(fetch(work, work.sql["dead-page"], values))
+        if len(rows) == DEAD_ROWS:
+            progress.dead_after[route] = rows[-1][0]
+        for seq, lane, message_id in rows:
+            if (
+                lane in numbers
+                and isinstance(message_id, str)
+                and work.value("handled", consumer=consumer, message_key=digest(message_id))
+            ):
+                yield (route, lane), seq
 
 
 def _orphans(

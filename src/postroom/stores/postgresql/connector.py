@@ -1,0 +1,145 @@
+"""Open connections: failover between hosts, system certificates, and password callbacks."""
+
+import asyncio
+import inspect
+import os
+import ssl
+from collections.abc import Awaitable, Callable, Mapping
+from functools import cached_property
+from typing import Any
+
+import asyncpg
+
+from postroom._redact import redacted
+from postroom.errors import SettingsError
+from postroom.stores.postgresql.url import ParsedUrl, parse_url
+
+Password = str | Callable[[], str | Awaitable[str]]
+
+_DEFAULT_PORT = 5432
+_TLS_FILES = ("sslrootcert", "sslcert", "sslkey", "sslcrl")
+_SAME_ON_ALL_HOSTS = (
+    asyncpg.InvalidAuthorizationSpecificationError,
+    asyncpg.InvalidCatalogNameError,
+)
+
+
+class Connector:
+    """Connects to the first suitable host of a URL."""
+
+    def __init__(self, url: str, *, timeout: float, password: Password | None) -> None:
+        self._text = url
+        self._default_timeout = timeout
+        self._password = password
+        self._first = 0
+
+    @cached_property
+    def _url(self) -> ParsedUrl:
+        # Parsed late: a program that only puts never connects, so any URL will do for it.
+        try:
+            return parse_url(self._text, os.environ)
+        except ValueError as error:
+            raise SettingsError(f"store: {redacted(self._text)} cannot be used: {error}") from None
+
+    @property
+    def _timeout(self) -> float:
+        return self._url.connect_timeout or self._default_timeout
+
+    @property
+    def total_timeout(self) -> float:
+        """The seconds that `connect` takes if no host answers."""
+        return self._timeout * max(len(self._url.hosts), 1)
+
+    def rewind(self) -> None:
+        """Start the next attempt at the URL's first host."""
+        self._first = 0
+
+    async def connect(self, **arguments: Any) -> Any:
+        """Return a new connection; the arguments go to asyncpg.
+
+        asyncpg skips hosts that are down or in the wrong role, but spends its whole timeout on a
+        silent one. So the list is rotated until each host has been first.
+        """
+        count = len(self._url.hosts)
+        first = self._first
+        for _ in range(count - 1):
+            try:
+                return await self._attempt(first, arguments)
+            except _SAME_ON_ALL_HOSTS:
+                raise
+            except (TimeoutError, asyncpg.PostgresError):
+                first = self._first = (first + 1) % count
+        return await self._attempt(first, arguments)
+
+    async def _attempt(self, first: int, arguments: Mapping[str, Any]) -> Any:
+        options = self._url.options
+        hosts = self._url.hosts[first:] + self._url.hosts[:first]
+        ports = [port for _, port in hosts]
+        system = options.get("sslrootcert") == "system"
+        try:
+            return await asyncpg.connect(
+                self._url.dsn,
+                host=[host for host, _ in hosts],
+                port=[port or _DEFAULT_PORT for port in ports] if any(ports) else None,
+                password=self._fetch_password if callable(self._password) else self._password,
+                ssl=await asyncio.to_thread(_system_context, options) if system else None,
+                timeout=self._timeout,
+                **arguments,
+            )
+        except asyncpg.TargetServerAttributeNotMatched as error:
+            raise ConnectionError(
+                "no host matches target_session_attrs at the moment; is a failover in progress?"
+            ) from error
+        except FileNotFoundError as error:
+            if named := [name for name in _TLS_FILES if options.get(name, "system") != "system"]:
+                raise FileNotFoundError(f"no such file: check {', '.join(named)}") from error
+            raise
+        except ssl.SSLError:  # a failed verification is also a ValueError
+            raise
+        except ValueError as error:  # such as a host name that cannot be encoded
+            raise asyncpg.ClientConfigurationError(str(error)) from error
+
+    async def _fetch_password(self) -> str:
+        callback: Any = self._password
+        try:
+            # In a thread, because the token clients of cloud providers block.
+            password = await asyncio.to_thread(callback)
+            if inspect.isawaitable(password):
+                password = await password
+        except Exception as error:
+            raise ConnectionError(
+                f"the password callback raised {type(error).__name__}: {redacted(str(error))}"
+            ) from error
+        if not isinstance(password, str):
+            raise asyncpg.ClientConfigurationError(
+                f"the password callback returned {type(password).__name__}, not str"
+            )
+        return password
+
+
+def _system_context(options: Mapping[str, str]) -> ssl.SSLContext:
+    """Trust the system's CAs. Given a context, asyncpg ignores the other TLS options."""
+
+    def option(name: str) -> str:
+        return options.get(name) or os.environ.get(f"PG{name.replace('_', '').upper()}", "")
+
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_default_certs()
+    context.set_alpn_protocols(["postgresql"])
+    if certificate := option("sslcert"):
+        context.load_cert_chain(certificate, option("sslkey") or None, option("sslpassword"))
+    if revoked := option("sslcrl"):
+        context.load_verify_locations(revoked)
+        context.verify_flags |= ssl.VERIFY_CRL_CHECK_CHAIN
+    if lowest := option("ssl_min_protocol_version"):
+        context.minimum_version = _tls_version(lowest)
+    if highest := option("ssl_max_protocol_version"):
+        context.maximum_version = _tls_version(highest)
+    return context
+
+
+def _tls_version(name: str) -> ssl.TLSVersion:
+    try:
+        return ssl.TLSVersion[name.replace(".", "_")]
+    except KeyError:
+        raise ValueError(f"unknown TLS version {name!r}; write TLSv1.2 or TLSv1.3") from None

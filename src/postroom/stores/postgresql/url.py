@@ -1,0 +1,159 @@
+"""Translate URLs written for libpq, SQLAlchemy or a hosted service into arguments of asyncpg.
+
+asyncpg sends every option that it does not know to the server as a setting, which refuses it.
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from urllib.parse import parse_qsl, unquote, urlencode
+
+_URL = re.compile(
+    r"(?:postgres(?:ql)?(?:\+\w+)?://(?P<user>[^/?#@]*@)?(?P<hosts>[^/?#@]*)(?P<path>/[^?#]*)?"
+    r"(?:\?(?P<query>[^#]*))?(?:#.*)?)?",
+    re.IGNORECASE,
+)
+_IGNORED = {
+    # Every statement has a deadline, which detects a dead connection sooner than these would.
+    *("keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count"),
+    *("tcp_user_timeout", "socket_timeout", "command_timeout"),
+    # The store has its own pool and detects a pooler by itself.
+    *("pgbouncer", "pool_mode", "pool_timeout", "connection_limit", "supa", "workaround"),
+    *("prepare_threshold", "prepared_statement_cache_size", "statement_cache_size"),
+    *("async_fallback", "uselibpqcompat", "client_encoding", "load_balance_hosts"),
+    *("sslcompression", "max_protocol_version"),
+}
+_VERIFY = "verify the server with sslmode=verify-full&sslrootcert=system (or your CA file)"
+_UNSUPPORTED: Mapping[str, tuple[tuple[str, ...], str]] = {
+    "channel_binding": (("disable", "prefer"), _VERIFY),
+    "gssencmode": (("disable", "prefer"), _VERIFY),
+    "gssdelegation": (("0",), "use a role that needs no delegated credentials"),
+    "require_auth": ((), _VERIFY),
+    "requirepeer": ((), "restrict who may write to the socket's directory"),
+    "sslaccept": (("accept_invalid_certs",), _VERIFY),
+    "sslcertmode": (("allow",), "set or omit sslcert and sslkey"),
+    "sslcrldir": ((), "name one file of revocation lists in sslcrl"),
+    "sslsni": (("1",), "connect by IP address, which sends no server name"),
+}
+"""Security options that asyncpg lacks: the values that demand nothing, and the alternative."""
+_SSL_MODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
+_SSL_ALIASES = {
+    **dict.fromkeys(("true", "1", "on", "yes", "no-verify"), "require"),
+    **dict.fromkeys(("false", "0", "off", "no"), "disable"),
+}
+_LAST_PORT = 65535
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ParsedUrl:
+    """What a URL says, in terms that asyncpg understands."""
+
+    base: str = field(repr=False)
+    """The URL without hosts and options."""
+    options: Mapping[str, str] = field(repr=False)
+    hosts: tuple[tuple[str, int | None], ...]
+    connect_timeout: float | None
+
+    @property
+    def dsn(self) -> str:
+        """The URL for asyncpg, which gets the hosts separately."""
+        return f"{self.base}?{urlencode(self.options, errors='replace')}"
+
+
+def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
+    """Parse the URL. Raises ValueError, with a message that repeats no part of a password."""
+    match = _URL.fullmatch(url.strip())
+    if match is None:
+        raise ValueError("expected a URL such as postgresql://host:5432/database")
+    pairs = parse_qsl(match["query"] or "")
+    options = {name: value for name, value in pairs if name not in _IGNORED}
+    for name, (harmless, alternative) in _UNSUPPORTED.items():
+        if name in options and options.pop(name).lower() not in harmless:
+            raise ValueError(
+                f"the store's client, asyncpg, cannot enforce {name}: remove it and {alternative}"
+            )
+    for name in {"host", "port"}.intersection(options):
+        # SQLAlchemy repeats the option for each host.
+        options[name] = ",".join(value for key, value in pairs if key == name)
+    if fallback := options.pop("fallback_application_name", None):
+        options.setdefault("application_name", fallback)
+    _normalize_tls(options, environ)
+    hosts = _pop_hosts(options, match["hosts"] or "", environ)
+    timeout = _pop_timeout(options)
+    base = f"postgresql://{match['user'] or ''}{match['path'] or ''}"
+    return ParsedUrl(base=base, options=options, hosts=hosts, connect_timeout=timeout)
+
+
+def _normalize_tls(options: dict[str, str], environ: Mapping[str, str]) -> None:
+    """Replace all ways to ask for TLS with one `sslmode`, the strictest of them."""
+    modes = [] if options.pop("requiressl", "0") == "0" else ["require"]
+    for name in ("ssl", "sslmode"):
+        if word := options.pop(name, "").lower().replace("_", "-"):
+            modes.append(_SSL_ALIASES.get(word, word))
+            if modes[-1] not in _SSL_MODES:
+                raise ValueError(f"{name} must be one of {', '.join(_SSL_MODES)}")
+    inherited = "" if modes == ["disable"] else environ.get("PGSSLROOTCERT")
+    if options.get("sslrootcert", inherited) == "system":
+        # Anyone can get a certificate from a public CA, so the host name has to be checked.
+        options["sslrootcert"] = "system"
+        modes.append("verify-full")
+    if modes:
+        options["sslmode"] = max(modes, key=_SSL_MODES.index)
+
+
+def _pop_timeout(options: dict[str, str]) -> float | None:
+    text = options.pop("connect_timeout", options.pop("timeout", "0")).strip().removesuffix("s")
+    if not re.fullmatch(r"-?[0-9]{1,6}(\.[0-9]+)?", text):
+        raise ValueError("connect_timeout must be a number of seconds, such as 10")
+    return float(text) if float(text) > 0 else None
+
+
+def _pop_hosts(
+    options: dict[str, str], authority: str, environ: Mapping[str, str]
+) -> tuple[tuple[str, int | None], ...]:
+    """Return hosts and ports. As in libpq, options come first and the environment last."""
+    defaults = {} if "service" in options else environ
+    written = [_split_host(unquote(one.strip())) for one in authority.split(",")]
+    listed = options.pop("host", "") or ("" if written[0][0] else defaults.get("PGHOST", ""))
+    if "hostaddr" in options:
+        named = listed or written[0][0]
+        if named and options.get("sslmode", environ.get("PGSSLMODE")) == "verify-full":
+            raise ValueError("asyncpg cannot verify a host name with hostaddr: remove hostaddr")
+        listed = options.pop("hostaddr")
+    hosts = [_split_host(one) for one in listed.split(",")] if listed else written
+    ports = options.pop("port", "") or ",".join(port for _, port in written)
+    if not any(host for host, _ in hosts):
+        if ports:
+            options["port"] = str(_port(ports))
+        return ()
+    own = [port if listed else "" for _, port in hosts]
+    sources = (own, _per_host(ports, len(hosts)), _per_host(defaults.get("PGPORT", ""), len(hosts)))
+    return tuple(
+        (host or "localhost", next((_port(port) for port in candidates if port), None))
+        for (host, _), *candidates in zip(hosts, *sources, strict=True)
+    )
+
+
+def _per_host(ports: str, count: int) -> list[str]:
+    each = ports.split(",")
+    if len(each) not in {1, count}:
+        raise ValueError(
+            f"{len(each)} ports for {count} hosts: give one port, or one for each host"
+        )
+    return each if len(each) == count else each * count
+
+
+def _split_host(text: str) -> tuple[str, str]:
+    if text.startswith("["):
+        host, _, port = text[1:].partition("]")
+        return host, port.removeprefix(":")
+    if text.count(":") != 1:  # a name, an IPv6 address, or the socket directory of Cloud SQL
+        return text, ""
+    host, _, port = text.partition(":")
+    return (text, "") if host.startswith("/") and not port.isdigit() else (host, port)
+
+
+def _port(text: str) -> int:
+    if not re.fullmatch(r"[0-9]{1,5}", text) or int(text) > _LAST_PORT:
+        raise ValueError(f"a port must be a number up to {_LAST_PORT}")
+    return int(text)
