@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TypeVar
 
-from postroom.errors import StoreUnavailable
+from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import StoreBack, StoreLost
 from postroom.observers import Observers
 from postroom.relay.outage import Outage
@@ -22,7 +22,7 @@ class Absence:
     def __init__(
         self, relay: str, ask: Callable[[], Awaitable[None]], outage: Outage, observers: Observers
     ) -> None:
-        """Ask by `ask`, which raises StoreUnavailable; it has to write.
+        """Ask by `ask`, which raises StoreError; it has to write.
 
         A locked database can still be read.
         """
@@ -32,27 +32,47 @@ class Absence:
         self._outage = outage
         self._asking = asyncio.Lock()
         self._questions = 0
+        self._failed_route: str | None = None
+        self.started = False
+        """Whether the database has worked once. Before that, most errors mean a wrong setup."""
 
-    async def guard(self, work: Callable[[], Awaitable[T]], stop: asyncio.Event) -> T | None:
+    def tolerates(self, error: StoreError) -> bool:
+        """Tell whether the relay waits for this error to pass."""
+        return self.started or isinstance(error, StoreUnavailable)
+
+    async def guard(
+        self, work: Callable[[], Awaitable[T]], stop: asyncio.Event, route: str | None = None
+    ) -> T | None:
         """Do the work; None if the database is away, and while it is, after the next question.
 
         Once `stop` is set the work is tried all the same, for there will be no other time.
+        After a round of `route` fails, recovery is reported only when another one succeeds: the
+        lease can be renewed while the outbox table is locked or missing.
         """
         if self._outage.active and not stop.is_set():
             await self._answer(stop)
             return None
         questions = self._questions
         try:
-            return await work()
-        except StoreUnavailable as error:
+            result = await work()
+        except StoreError as error:
+            if not self.tolerates(error):
+                raise
             # Others may have met the same outage before, and even seen its end.
             if not self._outage.active and self._questions == questions:
+                self._failed_route = route or self._failed_route
                 self._lose(error)
             return None
+        current = not self._outage.active and self._questions == questions
+        if current and route is not None and route == self._failed_route:
+            self._failed_route = None
+            self._observers.emit(StoreBack(relay=self._relay))
+        return result
 
     def passed(self) -> None:
         """Note that messages could be worked on: the next outage begins with a short pause."""
-        self._outage.confirmed()
+        if self._failed_route is None:
+            self._outage.confirmed()
 
     async def _answer(self, stop: asyncio.Event) -> None:
         """Wait for the next answer; whoever comes first asks, after the pause."""
@@ -68,12 +88,15 @@ class Absence:
             self._questions += 1
             try:
                 await self._ask()
-            except StoreUnavailable as error:
+            except StoreError as error:
+                if not self.tolerates(error):
+                    raise
                 self._lose(error)
             else:
                 self._outage.answer()
-                self._observers.emit(StoreBack(relay=self._relay))
+                if self._failed_route is None:
+                    self._observers.emit(StoreBack(relay=self._relay))
 
-    def _lose(self, error: StoreUnavailable) -> None:
+    def _lose(self, error: StoreError) -> None:
         delay = self._outage.fail(at_once=False)
         self._observers.emit(StoreLost(relay=self._relay, error=error.reason, delay=delay))

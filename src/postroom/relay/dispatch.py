@@ -28,7 +28,7 @@ from postroom.relay.sweeping import Sweeping
 from postroom.relay.tenure import Tenure
 from postroom.relay.verdict import Judge
 from postroom.route import Route
-from postroom.store import Store
+from postroom.store import Store, consumer_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +143,14 @@ class Dispatch:
         if self._late:
             async with self._turn:
                 await self._settle_late()
+
+    async def final_sweep(self) -> None:
+        """Sweep an inbox before stopping, to resolve dead rows that were handled just now."""
+        if consumer_of(self.route.name) is not None:
+            async with self._turn:
+                if lanes := self._tenure.lanes(self.route.name):
+                    self.sweeping.restart()
+                    await self.sweeping.sweep(lanes)
 
     async def rest(self, longest: timedelta) -> None:
         """Wait for a nudge, or until something is due; of several that rest one alone is woken."""

@@ -13,7 +13,7 @@ from postroom import events
 from postroom._arguments import check_arguments
 from postroom._clock import Clock, SystemClock
 from postroom._tasks import task_group
-from postroom.errors import PostroomError, SettingsError, StoreUnavailable, printable
+from postroom.errors import PostroomError, SettingsError, StoreError, printable
 from postroom.events import Observer
 from postroom.observers import Observers
 from postroom.relay.absence import Absence
@@ -30,6 +30,8 @@ T = TypeVar("T")
 
 _SIGN = 1.0
 """Seconds between two signs of life of a loop."""
+_FINAL_SWEEP = 2.0
+"""Seconds by which the last sweep may delay a stop."""
 _WAITED = 0.5
 """Seconds of a failed call that are not worth spending again at the end."""
 
@@ -114,8 +116,8 @@ class Relay:
     async def run(self, stop: asyncio.Event) -> None:
         """Work until `stop` is set; then end what is in flight and give the lanes back.
 
-        Outages of the broker and of the database are waited out. Raises what no waiting can
-        cure, such as SchemaMismatch.
+        Outages of the broker and of the database are waited out. Other database errors, such as
+        SchemaMismatch, are raised until the first lease is granted, and waited out after that.
         """
         self._loop = asyncio.get_running_loop()
         self._stopping = asyncio.Event()
@@ -196,7 +198,7 @@ class Relay:
             if now - told >= _SIGN:
                 self._tell_turn(f"{dispatch.route.name}-{number}")
                 told = now
-            step = await self._guarded(dispatch.round)
+            step = await self._absence.guard(dispatch.round, self._stopping, dispatch.route.name)
             if step is None:
                 continue
             self._absence.passed()
@@ -229,6 +231,7 @@ class Relay:
     async def _renew(self) -> None:
         if await self._tenure.renew():
             self._nudge()
+        self._absence.started = True
 
     async def _listen(self) -> None:
         """Wait for commits, but only while a route rests: a busy one looks by itself."""
@@ -246,12 +249,16 @@ class Relay:
 
         Returns whether that has waited for the database in vain.
         """
+        with suppress(StoreError, TimeoutError):  # the next owner of the lanes sweeps too
+            async with asyncio.timeout(_FINAL_SWEEP):
+                for dispatch in self._dispatches:
+                    await dispatch.final_sweep()
         began = self._clock.elapsed()
         try:
             await self._tenure.give_idle()
             for dispatch in self._dispatches:
                 await dispatch.flush()
-        except StoreUnavailable as error:
+        except StoreError as error:
             self._tell_unheard(error)
             return self._clock.elapsed() - began >= _WAITED
         return False
@@ -260,10 +267,12 @@ class Relay:
         """Say goodbye, unless the first word of it has just waited for the database in vain."""
         try:
             await self._tenure.leave(silently=silently)
-        except StoreUnavailable as error:
+        except StoreError as error:
             self._tell_unheard(error)
 
-    def _tell_unheard(self, error: StoreUnavailable) -> None:
+    def _tell_unheard(self, error: StoreError) -> None:
+        if not self._absence.tolerates(error):
+            raise error
         # Nothing is lost by it: the others take the lanes when the lease is over.
         self._observers.emit(
             events.StoreLost(relay=self.name, error=error.reason, delay=self._options.lease)

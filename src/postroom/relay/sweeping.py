@@ -5,7 +5,7 @@ from datetime import datetime, timedelta
 
 from postroom import events
 from postroom._clock import Clock
-from postroom.errors import StoreUnavailable
+from postroom.errors import StoreError
 from postroom.lane import Lane
 from postroom.observers import Observers
 from postroom.relay.options import RelayOptions
@@ -48,6 +48,10 @@ class Sweeping:
         # Remembered apart from the time, which a sweep that is under way sets at its end.
         self._at_once = True
 
+    def restart(self) -> None:
+        """Make the next sweep immediate and complete."""
+        self._lanes = ()
+
     async def sweep(self, lanes: Sequence[Lane]) -> int:
         """Make ready what is due in these lanes, if it is time; return how many rows that were."""
         now = self._clock.elapsed()
@@ -60,7 +64,7 @@ class Sweeping:
         orphans = now >= self._orphans_at
         try:
             swept = await self._store.sweep(lanes, limit=self._options.batch, orphans=orphans)
-        except StoreUnavailable:
+        except StoreError:
             # Rounds sweep first: one that fails each time must not keep them from reading.
             self._next_at = self._clock.elapsed() + self._options.sweep.total_seconds()
             raise
