@@ -38,6 +38,10 @@ app = typer.Typer(
     help="Look at messages that were given up, send them again, or delete them.",
 )
 
+_BROKER_POSITION = "postroom-broker-position"
+_CHECKED_FOR_ORDER = 1000
+"""How many messages of a replay are read to warn about their order."""
+
 From = Annotated[
     str | None,
     typer.Option(
@@ -101,6 +105,9 @@ def _show_list(found: Sequence[dict[str, Any]]) -> None:
     # Two dead letters of one message have one id: a position names one of them.
     numbered = any("position" in each for each in found)
     fields = [*(["position"] if numbered else []), "id", "type", "key", "where", "attempts"]
+    found = [_with_broker_position(each) for each in found]
+    if any(each["broker position"] for each in found):
+        fields.insert(-1, "broker position")
     table(
         (*fields, "given up", "reason"),
         (
@@ -108,6 +115,10 @@ def _show_list(found: Sequence[dict[str, Any]]) -> None:
             for each in found
         ),
     )
+
+
+def _with_broker_position(message: dict[str, Any]) -> dict[str, Any]:
+    return {**message, "broker position": message["headers"].get(_BROKER_POSITION)}
 
 
 def _end(*, incomplete: bool) -> None:
@@ -135,10 +146,12 @@ def show_dead(
 
     async def work() -> Sequence[dict[str, Any]]:
         async with opened(context) as postroom:
-            piles = await piles_of(postroom, group, wanted)
-            return await _all_named(piles, group, wanted)
+            piles = await piles_of(postroom, group, wanted.widened())
+            return await piles.find(await _all_named(piles, group, wanted), limit=ALL)
 
-    first, *others = run(work())
+    if not (found := run(work())):
+        raise CommandFailed(Exit.NOT_FOUND, f"{message_id} is no longer dead")
+    first, *others = found
     if as_json:
         document(first)
     else:
@@ -188,7 +201,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         as_json=as_json,
     )
     window = None if force or dry_run else common(context).settings().retention.inbox
-    _make(context, group, wanted, change, lambda piles: piles.replay(wanted), window)
+    _make(context, group, wanted, change, Piles.replay, window)
 
 
 @app.command(
@@ -226,7 +239,7 @@ def discard(  # noqa: PLR0913 - its parameters are its options
         yes=yes,
         as_json=as_json,
     )
-    _make(context, group, wanted, change, lambda piles: piles.discard(wanted))
+    _make(context, group, wanted, change, Piles.discard)
 
 
 def _make(
@@ -234,7 +247,7 @@ def _make(
     group: str | None,
     wanted: Selection,
     change: Change,
-    act: Callable[[Piles], Act],
+    act: Callable[[Piles, Selection], Act],
     window: timedelta | None = None,
 ) -> None:
     """Count, ask and change, wherever the messages are.
@@ -244,14 +257,28 @@ def _make(
 
     async def work() -> bool:
         async with opened(context) as postroom:
-            piles = await piles_of(postroom, group, wanted)
-            await _all_named(piles, group, wanted)
+            piles = await piles_of(postroom, group, wanted.widened())
+            exact = await _all_named(piles, group, wanted)
             if window is not None:
-                await _refuse_forgotten(piles, wanted, window)
-            await change.make(act(piles))
+                await _refuse_forgotten(piles, exact, window)
+            if change.action == "replay":
+                await _warn_if_overtaken(piles, exact, change.limit or ALL)
+            await change.make(act(piles, exact))
             return piles.incomplete
 
     _end(incomplete=run(work()))
+
+
+async def _warn_if_overtaken(piles: Piles, wanted: Selection, limit: int) -> None:
+    """Warn of messages whose key did not wait; handled successors leave no row to check."""
+    found = await piles.find(wanted, limit=min(limit, _CHECKED_FOR_ORDER))
+    keys = [each["key"] for each in found if each["key"] is not None and not each.get("blocks")]
+    if keys:
+        others = " (and others)" if len(set(keys)) > 1 else ""
+        say(
+            f"warning: the key {keys[0][:100]!r}{others} was released or never parked: any later "
+            "messages have overtaken the dead one, which is then replayed out of order"
+        )
 
 
 async def _refuse_forgotten(piles: Piles, wanted: Selection, window: timedelta) -> None:
@@ -265,19 +292,16 @@ async def _refuse_forgotten(piles: Piles, wanted: Selection, window: timedelta) 
         )
 
 
-async def _all_named(
-    piles: Piles, group: str | None, wanted: Selection
-) -> Sequence[dict[str, Any]]:
-    """Refuse the whole command where an id was named that is not there."""
+async def _all_named(piles: Piles, group: str | None, wanted: Selection) -> Selection:
+    """Return the selection with the ids as they are stored; fail if one is not there."""
     if not wanted.ids:
-        return ()
-    found = await piles.find(wanted, limit=ALL)
+        return wanted
+    found = await piles.find(wanted.widened(), limit=ALL)
     there = {str(each[name]) for each in found for name in ("id", "position") if name in each}
-    wanted.require(
+    return wanted.require(
         there,
         f"not among the dead messages{_of(group)}",
         cure="`postroom dead list` shows what is there; with --from GROUP also what a broker keeps"
         if group is None
         else f"`postroom dead list --from {group}` shows what is there",
     )
-    return found

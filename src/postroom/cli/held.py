@@ -124,9 +124,9 @@ def release(  # noqa: PLR0913 - its parameters are its options
         async with opened(context) as postroom:
             if group is not None:
                 await require_inbox(postroom, group)
-            await _all_blocking(postroom.desk, wanted)
-            if not await change.make(partial(postroom.desk.release, wanted.query(State.DEAD))):
-                await _tell_why_none(postroom.desk, wanted)
+            exact = await _all_blocking(postroom.desk, wanted)
+            if not await change.make(partial(postroom.desk.release, exact.query(State.DEAD))):
+                await _tell_why_none(postroom.desk, exact)
 
     run(work())
 
@@ -140,13 +140,15 @@ async def _tell_why_none(desk: Desk, wanted: Selection) -> None:
         say("note: no such key is parked; `postroom held list` shows what is there")
 
 
-async def _all_blocking(desk: Desk, wanted: Selection) -> None:
+async def _all_blocking(desk: Desk, wanted: Selection) -> Selection:
     """Refuse the whole command where an id was named that is no dead head of a key."""
     if not wanted.ids:
-        return
-    found = await desk.find(wanted.query(State.DEAD), limit=ALL)
+        return wanted
+    found = await desk.find(wanted.widened().query(State.DEAD), limit=ALL)
     heads = {entry.message.id for entry in found if entry.blocks and entry.message.key is not None}
-    wanted.require(heads, "no dead head of a key", cure="`postroom held list` shows what is there")
+    return wanted.require(
+        heads, "no dead head of a key", cure="`postroom held list` shows what is there"
+    )
 
 
 async def _heads(desk: Desk, wanted: Selection, limit: int) -> AsyncIterator[Entry]:

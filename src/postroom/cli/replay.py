@@ -95,11 +95,12 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         async with opened(context) as postroom:
             if consumer is None:
                 queries = await _sent(postroom, wanted)
-                await _refuse_forgotten(postroom, queries, window)
             else:
                 await require_inbox(postroom, consumer)
                 queries = [wanted.query(State.SENT)]
-            await _all_named(postroom, wanted, queries)
+            queries = await _all_named(postroom, wanted, queries)
+            if consumer is None:
+                await _refuse_forgotten(postroom, queries, window)
             acts = [partial(postroom.desk.replay, each) for each in queries]
             if not await change.make(in_turn(acts)) and consumer is not None:
                 say(_KEPT)
@@ -132,8 +133,13 @@ async def _refuse_forgotten(
             )
 
 
-async def _all_named(postroom: Postroom, wanted: Selection, queries: Sequence[Query]) -> None:
-    """Refuse the whole command where an id was named that is not there."""
-    if wanted.ids:
-        found = [one for each in queries for one in await postroom.desk.find(each, limit=ALL)]
-        wanted.require({one.message.id for one in found}, "not kept as done", cure=_KEPT)
+async def _all_named(
+    postroom: Postroom, wanted: Selection, queries: Sequence[Query]
+) -> Sequence[Query]:
+    """Return the queries with the ids as they are stored; fail if one is not there."""
+    if not wanted.ids:
+        return queries
+    wide = [replace(each, ids=wanted.widened().ids) for each in queries]
+    found = [one for each in wide for one in await postroom.desk.find(each, limit=ALL)]
+    exact = wanted.require({one.message.id for one in found}, "not kept as done", cure=_KEPT)
+    return [replace(each, ids=exact.ids) for each in queries]

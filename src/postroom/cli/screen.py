@@ -1,6 +1,5 @@
 """What commands show: results on standard output, everything else on standard error."""
 
-import base64
 import json
 import sys
 from collections.abc import Iterable, Mapping, Sequence
@@ -15,6 +14,7 @@ from rich.text import Text
 
 from postroom._clock import span
 from postroom.cli.exits import CommandFailed, Exit
+from postroom.cli.payloads import MAX_INDENTED, Payload
 from postroom.message import Entry, Message
 from postroom.store import consumer_of
 
@@ -22,6 +22,8 @@ _ENDLESS = 100_000
 """Columns of what is not a terminal: a pipe to grep must not find cut lines."""
 _COPIED = ("id", "head")
 """Columns that stay in one line on a narrow terminal: people copy them into the next command."""
+_MAX_CELL = 5_000
+"""Characters of a table cell. Every row is padded to the widest, and a Kafka key can be huge."""
 
 
 def out() -> Console:
@@ -51,8 +53,27 @@ def _console(*, stderr: bool) -> Console:
 
 def document(value: object) -> None:
     """Write the one JSON document of a command to standard output."""
-    sys.stdout.write(json.dumps(value, indent=2, default=_plain) + "\n")
+    payloads: list[Payload] = []
+    expanded = _expand_payloads(value, payloads)
+    indent = 2 if sum(len(one.data) for one in payloads) <= MAX_INDENTED else None
+    sys.stdout.write(json.dumps(expanded, indent=indent, default=_plain) + "\n")
     sys.stdout.flush()
+
+
+def _expand_payloads(value: object, found: list[Payload]) -> object:
+    """Replace each payload with its fields, and add it to `found`."""
+    if isinstance(value, list):
+        return [_expand_payloads(one, found) for one in value]
+    if not isinstance(value, dict):
+        return value
+    expanded: dict[str, object] = {}
+    for key, one in value.items():
+        if isinstance(one, Payload):
+            found.append(one)
+            expanded |= one.fields()
+        else:
+            expanded[key] = _expand_payloads(one, found)
+    return expanded
 
 
 def say(text: str, style: str = "") -> None:
@@ -84,8 +105,14 @@ def made_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Tabl
             no_wrap=name in _COPIED,
         )
     for row in lines:
-        made.add_row(*(Text("" if cell is None else printable(str(cell))) for cell in row))
+        made.add_row(*(Text(_cell(cell)) for cell in row))
     return made
+
+
+def _cell(value: object) -> str:
+    text = "" if value is None else str(value)
+    # A line break in a key could pass for another row.
+    return printable(text[:_MAX_CELL], kept="") + ("..." if len(text) > _MAX_CELL else "")
 
 
 def show_entry(entry: Entry) -> None:
@@ -101,17 +128,25 @@ def show_fields(fields: Mapping[str, Any]) -> None:
         if value not in (None, "", {}):
             shown = local(value) if isinstance(value, datetime) else value
             shown = pretty(shown) if isinstance(shown, dict) else shown
-            show(f"{key:<{width}}  {shown}".replace("\n", "\n" + " " * (width + 2)))
-    show("")
-    if "payload" in fields:
-        show(pretty(fields["payload"]))
-    else:
-        show(next(str(value) for key, value in fields.items() if key.startswith("payload")))
+            _write(f"{key:<{width}}  {shown}".replace("\n", "\n" + " " * (width + 2)))
+    _write("\n" + fields["payload"].readable())
+
+
+def _write(text: str) -> None:
+    """Write a line without Rich, which is slow on long texts."""
+    encoding = sys.stdout.encoding or "utf-8"
+    sys.stdout.write(printable(text).encode(encoding, "backslashreplace").decode(encoding) + "\n")
+    sys.stdout.flush()
 
 
 def printable(text: str, kept: str = "\n\t") -> str:
     """Keep what a stranger wrote into a message from steering the terminal."""
-    return "".join(c if c.isprintable() or c in kept else f"\\x{ord(c):02x}" for c in text)
+    escapes = {
+        ord(c): f"\\x{ord(c):02x}" if c.isascii() else ascii(c)[1:-1]
+        for c in set(text)
+        if not c.isprintable() and c not in kept
+    }
+    return text.translate(escapes) if escapes else text
 
 
 def confirm(question: str, *, yes: bool) -> None:
@@ -178,7 +213,7 @@ def entry_document(entry: Entry) -> dict[str, Any]:
 
 
 def message_document(message: Message) -> dict[str, Any]:
-    """Return a message as JSON holds it, its payload readable where that is possible."""
+    """Return a message as input for `document` or `show_fields`."""
     return {
         "id": message.id,
         "type": message.type,
@@ -189,23 +224,8 @@ def message_document(message: Message) -> dict[str, Any]:
         "content_type": message.content_type,
         "deliver_at": message.deliver_at,
         "expires_at": message.expires_at,
-        **payload_of(message),
+        "payload": Payload(message.payload, message.content_type),
     }
-
-
-def payload_of(message: Message) -> Mapping[str, object]:
-    """Return the payload as JSON, as text, or as base64: whatever shows it unchanged."""
-    try:
-        text = message.payload.decode()
-    except UnicodeDecodeError:
-        return {"payload_base64": base64.b64encode(message.payload).decode()}
-    if "json" in message.content_type:
-        try:
-            # Numbers stay as they are written: a float would change 0.10 or a long integer.
-            return {"payload": json.loads(text), "payload_text": text}
-        except ValueError:
-            pass
-    return {"payload_text": text}
 
 
 def pretty(value: object) -> str:
@@ -215,6 +235,8 @@ def pretty(value: object) -> str:
 
 def _plain(value: object) -> object:
     match value:
+        case Payload():
+            return value.parsed()
         case datetime():
             return value.astimezone(UTC).isoformat().replace("+00:00", "Z")
         case timedelta():

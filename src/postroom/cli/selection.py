@@ -1,18 +1,23 @@
 """Which rows a person means: the filters that several commands share."""
 
+import re
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
-from typing import Annotated
+from typing import Annotated, Self
+from uuid import UUID
 
 import typer
 
+from postroom._document import ExplainedError
 from postroom.cli.exits import CommandFailed, Exit
+from postroom.cli.screen import local
 from postroom.message import State
 from postroom.settings import duration
 from postroom.store import Query, inbox_route
 
 _MOST = 2**31 - 1
+_UUID = re.compile(r"(?:urn:uuid:|\{)?([0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12})\}?")
 
 Ids = Annotated[list[str] | None, typer.Argument(help="Ids of messages; all that match if none.")]
 DeadIds = Annotated[
@@ -60,10 +65,25 @@ class Selection:
             after_seq=after_seq,
         )
 
-    def require(self, there: Collection[str], problem: str, *, cure: str) -> None:
-        """Refuse the whole command where an id was named that is not there."""
-        if missing := sorted(set(self.ids).difference(there)):
+    def widened(self) -> Self:
+        """Return the selection with every spelling of its ids, to look up which ones exist."""
+        return replace(self, ids=tuple(one for typed in self.ids for one in spellings(typed)))
+
+    def require(self, there: Collection[str], problem: str, *, cure: str) -> Self:
+        """Return the selection with its ids as they are stored; fail if one is not there."""
+        stored = {typed: [one for one in spellings(typed) if one in there] for typed in self.ids}
+        if missing := sorted(typed for typed, found in stored.items() if not found):
             raise CommandFailed(Exit.NOT_FOUND, f"{problem}: {', '.join(missing)}", cure=cure)
+        return replace(self, ids=tuple(found[0] for found in stored.values()))
+
+
+def spellings(typed: str) -> tuple[str, ...]:
+    """Return the ids that a pasted one may stand for; the exact one comes first and wins."""
+    found = [typed, typed.strip().strip("\"',")]
+    if match := _UUID.fullmatch(found[-1].lower()):
+        canonical = str(UUID(match[1]))
+        found += [match[1], canonical, canonical.upper()]
+    return tuple(dict.fromkeys(found))
 
 
 def selected(
@@ -76,13 +96,16 @@ def selected(
     until: str | None = None,
 ) -> Selection:
     """Return the filters that were given."""
+    start = None if since is None else moment(since, "--since")
+    end = None if until is None else moment(until, "--until")
+    if start is not None and end is not None and start > end:
+        raise CommandFailed(
+            Exit.USAGE,
+            f"--since ({local(start)}) is later than --until ({local(end)}), so nothing can match",
+            cure="swap them; durations count back from now, as in --since 3h --until 1h",
+        )
     return Selection(
-        ids=tuple(ids or ()),
-        type=type_name,
-        key=key,
-        route=route,
-        since=None if since is None else moment(since, "--since"),
-        until=None if until is None else moment(until, "--until"),
+        ids=tuple(ids or ()), type=type_name, key=key, route=route, since=start, until=end
     )
 
 
@@ -97,12 +120,17 @@ def route_of(route: str | None, consumer: str | None) -> str | None:
 
 def moment(text: str, option: str) -> datetime:
     """Read a moment: a duration before now, or a date with a time zone."""
+    written = text.strip()
+    if written.lower() == "now":
+        return datetime.now(UTC)
     try:
-        return datetime.now(UTC) - duration(text)
-    except (ValueError, OverflowError):
+        return datetime.now(UTC) - duration(re.sub(r"(?i)^(?:now)?-| ago$", "", written))
+    except ExplainedError as error:
+        raise CommandFailed(Exit.USAGE, f"{option}: {error}") from None
+    except ValueError:
         pass
     try:
-        found = datetime.fromisoformat(text)
+        found = datetime.fromisoformat(written.upper().removesuffix("UTC").rstrip())
     except ValueError:
         raise CommandFailed(
             Exit.USAGE,

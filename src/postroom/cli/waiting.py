@@ -115,16 +115,18 @@ def _make(
         async with opened(context) as postroom:
             if consumer is not None:
                 await require_inbox(postroom, consumer)
-            query = wanted.query(*states)
+            exact = wanted
             if wanted.ids:
-                found = await postroom.desk.find(query, limit=ALL)
+                found = await postroom.desk.find(wanted.widened().query(*states), limit=ALL)
                 there = {one.message.id for one in found}
-                wanted.require(there, "not among those that wait", cure="`postroom show ID`")
+                exact = wanted.require(
+                    there, "not among those that wait", cure="`postroom show ID`"
+                )
             act = postroom.desk.discard if change.action == "discard" else postroom.desk.replay
-            await change.make(partial(act, query))
+            await change.make(partial(act, exact.query(*states)))
             if change.action != "retry":
                 return
-            if dead := await postroom.desk.find(wanted.query(State.DEAD), limit=ALL):
+            if dead := await postroom.desk.find(exact.query(State.DEAD), limit=ALL):
                 those = counted(len(dead), "dead message")
                 say(f"note: for {those} there is `postroom dead replay`")
 

@@ -1,0 +1,60 @@
+"""Render payloads in time and memory proportional to their size."""
+
+import base64
+import json
+import math
+import re
+from dataclasses import dataclass
+from itertools import accumulate
+
+MAX_INDENTED = 65_536
+"""Bytes up to which JSON is indented: indenting multiplies its size by its depth."""
+_MAX_DEPTH = 64
+"""Deeper JSON is shown as text, because it would break the parsers that read our output."""
+_NOT_BRACKETS = re.compile(r'"(?:[^"\\]++|\\.)*+"|[^"\[\]{}]++')
+_STEPS = {"[": 1, "{": 1, "]": -1, "}": -1}
+
+
+@dataclass(frozen=True, slots=True)
+class Payload:
+    """A payload that is parsed only when it is printed."""
+
+    data: bytes
+    content_type: str
+
+    def fields(self) -> dict[str, object]:
+        """Return the fields of a JSON document; `payload` stays unparsed until it is encoded."""
+        try:
+            text = self.data.decode()
+        except UnicodeDecodeError:
+            return {"payload_base64": base64.b64encode(self.data).decode()}
+        # The text keeps numbers as they are written: a float would change 0.10.
+        if "json" in self.content_type and _is_portable_json(text):
+            return {"payload": self, "payload_text": text}
+        return {"payload_text": text}
+
+    def parsed(self) -> object:
+        """Return the value of a payload that `fields` found to be JSON."""
+        return json.loads(self.data.decode())
+
+    def readable(self) -> str:
+        """Return indented JSON, the text, or base64."""
+        fields = self.fields()
+        if fields.pop("payload", None) and len(self.data) <= MAX_INDENTED:
+            return json.dumps(self.parsed(), indent=2, ensure_ascii=False)
+        return str(fields.popitem()[1])
+
+
+def _is_portable_json(text: str) -> bool:
+    try:
+        json.loads(text, parse_float=_finite, parse_constant=_finite)
+    except (ValueError, RecursionError):
+        return False
+    depths = accumulate(map(_STEPS.__getitem__, _NOT_BRACKETS.sub("", text)))
+    return max(depths, default=0) <= _MAX_DEPTH
+
+
+def _finite(text: str) -> float:
+    if not math.isfinite(number := float(text)):
+        raise ValueError("JSON has no NaN or infinity")
+    return number
