@@ -231,7 +231,7 @@ class _Formatter(logging.Formatter):
         if record.exc_info:
             document["exception"] = _shown(self.formatException(record.exc_info))
         if self._json_lines:
-            return _encodable(json.dumps(document, ensure_ascii=False))
+            return _escaped(json.dumps(document, ensure_ascii=False))
         return " ".join(f"{key}={_quoted(value)}" for key, value in document.items())
 
 
@@ -317,16 +317,18 @@ _SECRET = 1_000
 
 def _quoted(value: Field) -> str:
     if isinstance(value, str):
-        plain = _PLAIN.fullmatch(value)
-        return value if plain else _encodable(json.dumps(value, ensure_ascii=False))
+        plain = _PLAIN.fullmatch(value) and value.isprintable()
+        return value if plain else _escaped(json.dumps(value, ensure_ascii=False))
     if isinstance(value, Iterable):
         return _quoted(",".join(value))
     return json.dumps(value)
 
 
-def _encodable(text: str) -> str:
-    """An error's text may hold lone surrogates, which no stream takes."""
-    return text.encode("utf-8", "backslashreplace").decode("utf-8")
+def _escaped(encoded: str) -> str:
+    """Escape what JSON leaves raw: C1 controls, bidi overrides, line separators, surrogates."""
+    if encoded.isprintable():
+        return encoded
+    return "".join(c if c.isprintable() else json.dumps(c)[1:-1] for c in encoded)
 
 
-_PLAIN = re.compile(r"[^\s\"=\\\x00-\x1f\x7f-\x9f\ud800-\udfff]+")
+_PLAIN = re.compile(r"[^\s\"=\\]+")
