@@ -16,7 +16,7 @@ from postroom.cli.exits import CommandFailed, Exit
 from postroom.cli.loading import Consumers, consumers_at
 from postroom.cli.overview import Overview, as_document, as_screen, overview
 from postroom.cli.screen import document, entry_document, out, say, show_entry
-from postroom.cli.selection import older_than
+from postroom.cli.selection import older_than, spellings
 from postroom.cli.start import Json, examples, fail_if, opened, run, stopped_by_signals
 from postroom.store import Query, consumer_of
 
@@ -128,8 +128,11 @@ def show(
 
     async def work() -> None:
         async with opened(context) as postroom:
-            found = await postroom.desk.find(Query(ids=(message_id,), route=route), limit=ALL)
-            if not found:
+            for spelling in spellings(message_id):
+                query = Query(ids=(spelling,), route=route)
+                if found := await postroom.desk.find(query, limit=ALL):
+                    break
+            else:
                 raise CommandFailed(
                     Exit.NOT_FOUND,
                     f"no message {message_id} in the outbox",
