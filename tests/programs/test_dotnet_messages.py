@@ -37,7 +37,7 @@ async def send_twice(url, queue):
     await do(url, commands.Queue.Bind(queue=queue, exchange="amq.fanout"))
     for key, fields, headers, body in SENT * 2:
         await put(url, "amq.fanout", key, body, fields=fields, headers=headers)
-    while await count(url, queue) < len(SENT) * 2:  # noqa: ASYNC110
+    while await count(url, queue) < len(SENT) * 2:
         await asyncio.sleep(0.01)
 
 
