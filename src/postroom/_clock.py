@@ -36,14 +36,15 @@ class SystemClock:
         A relay judges its own lease by this clock: `CLOCK_MONOTONIC` stands still while a
         laptop or a virtual machine sleeps, and the owner would wake up believing it still owns.
         """
-        return time.clock_gettime(_BOOT_CLOCK)
+        return time.monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
 
     async def sleep(self, seconds: float) -> None:
         """Wait for that many seconds."""
         await asyncio.sleep(seconds)
 
 
-_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+"""None on Windows."""
 
 
 LONGEST = timedelta(days=36_500)

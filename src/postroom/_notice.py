@@ -104,4 +104,5 @@ def _listener() -> int:
         return -1
 
 
-_libc: Any = ctypes.CDLL(None) if sys.platform == "linux" else None
+_SUPPORTED = sys.platform == "linux" and hasattr(os, "eventfd") and hasattr(select, "poll")
+_libc: Any = ctypes.CDLL(None) if _SUPPORTED else None

@@ -1,5 +1,7 @@
 """The `postroom` command."""
 
+import os
+import signal
 from importlib.metadata import version
 from pathlib import Path
 from typing import Annotated
@@ -19,10 +21,8 @@ from postroom.cli import (
     topology,
     waiting,
 )
-from postroom.cli.exits import MEANINGS
+from postroom.cli.exits import MEANINGS, CommandFailed, Exit
 from postroom.cli.group import Commands
-from postroom.cli.lab import EPILOG as LAB_EXAMPLES
-from postroom.cli.lab import lab_command
 from postroom.cli.start import EPILOG_BREAK, Common, examples
 
 _EPILOG = EPILOG_BREAK.join(
@@ -47,7 +47,20 @@ app = typer.Typer(
     help="What you commit gets sent; what arrives takes effect once.",
 )
 lab = typer.Typer()
-lab.command("lab", epilog=LAB_EXAMPLES)(lab_command)
+if hasattr(os, "fork") and hasattr(signal, "SIGKILL"):
+    from postroom.cli.lab import EPILOG, lab_command
+
+    lab.command("lab", epilog=EPILOG)(lab_command)
+else:
+
+    @lab.command("lab", context_settings={"ignore_unknown_options": True, "allow_extra_args": True})
+    def lab_unavailable() -> None:
+        """Not available on this platform."""
+        raise CommandFailed(
+            Exit.USAGE, "the lab needs fork and POSIX signals", cure="run it on Linux, or in WSL"
+        )
+
+
 for part in (setup.app, topology.app, running.app, status.app, doctor.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")

@@ -185,5 +185,5 @@ def fail_if(problem: object) -> None:
 def _actor() -> str:
     try:
         return f"cli:{getpass.getuser()}"
-    except (KeyError, OSError):
+    except (KeyError, OSError, ImportError):  # Windows has no pwd module
         return "cli"
