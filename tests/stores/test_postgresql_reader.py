@@ -98,6 +98,7 @@ async def test_tables_may_change_under_it(ground: Ground) -> None:
 
 async def test_a_read_that_takes_too_long_is_an_outage_and_not_run_twice(ground: Ground) -> None:
     store, lanes = await owning(ground)
+    await ground.look(store, lanes)  # the first read also verifies the marks
     await own(store)._connection.execute("set statement_timeout = '200ms'")
     async with ground.connected() as other, other.transaction():
         await other.execute("lock table postroom_outbox")

@@ -49,6 +49,9 @@ PLANS = {
     "sent": [THE_ROW],
     "retry": [THE_ROW],
     "dead": [THE_ROW],
+    "dead-page": ["INDEX postroom_outbox_dead (seq>?)"],
+    "delete-dead": [THE_ROW],
+    "handled": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "hold": [THE_ROW],
     "ready": [THE_ROW],
     "renumber": [THE_ROW],
@@ -180,9 +183,9 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("insert", "mark", "tables", "version", "migrated", "renew", "relays", "suspect"),
         *("forget", "lanes", "new-lane", "pass-lane", "give-lane", "leave-lanes", "places"),
         *("last-place", "count-inbox", "count-lanes", "find", "match", "columns"),
-        *("record", "record-more", "records", "start", "advance", "here"),
+        *("record", "record-more", "records", "start", "advance", "here", "restore-places"),
     }
-    fragments = {name for name in SQL if name.startswith(("where-", "index-"))}
+    fragments = {name for name in SQL if name.startswith(("where-", "index-", "catalog-"))}
 
     assert SQL.keys() - fragments - others == PLANS.keys()
 

@@ -658,6 +658,9 @@ where entry.state = 'ready' and entry.route = :route and entry.lane = :number
     and entry.seq + 0 <= :mark
 order by entry.seq + 0 limit 1;
 
+-- name: touch-outbox
+select true from postroom_outbox limit 0;
+
 -- name: hidden-by-marks
 select true
 from unnest(cast(:routes as text[]), cast(:numbers as smallint[])) as asked (route, number)

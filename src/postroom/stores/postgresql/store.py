@@ -365,6 +365,8 @@ class PostgresqlStore(Writing):
     async def _verify_marks(self, lanes: Sequence[Lane]) -> None:
         """Check stored marks before their first use: the sequence may have restarted since."""
         if new := [lane for lane in lanes if lane not in self._marks.verified]:
+            # The search may be slow on a bloated index, but a locked table must fail as usual.
+            await self._database.read(lambda work: work.value("touch-outbox"))
             if await self._database.read(lambda work: reading.any_hidden(work, new), slow=True):
                 await self._reset_marks()
             self._marks.verified.update(new)
