@@ -130,6 +130,8 @@ topic = "shop.orders"
 # broker = "default"
 # What a dead message does to the later ones of its key: "continue", or "park" them for a person.
 # on_dead = "continue"
+# Count a message as sent when the broker drops it because its topic has no subscriber:
+# allow_no_subscribers = false
 # Faster, but gives up the order of a key when a part of a batch is refused:
 # pipelined_keys = false
 # Delete first and send second, for what may be lost but must not come twice:
