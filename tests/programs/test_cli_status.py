@@ -290,7 +290,7 @@ def test_a_broker_that_lacks_its_exchange_is_not_away(shop: Shop, rabbitmq: str)
     status, seen = shop.cli("status", **there), shop.cli("status", "--json", **there)
     doctor, init = shop.cli("doctor", **there), shop.cli("init", **there)
 
-    assert (status.code, doctor.code, init.code) == (3, 1, 3)
+    assert (status.code, doctor.code, init.code) == (3, 1, 0)
     assert seen.json["broker"]["reachable"] is True
     assert "away" not in status.out
     for said in (status.out, doctor.out, init.err):

@@ -9,7 +9,7 @@ import typer
 
 from postroom._redact import redacted
 from postroom.app import Postroom
-from postroom.cli.exits import CommandFailed, Exit
+from postroom.cli.exits import CommandFailed, Exit, cure_of
 from postroom.cli.screen import document, say, show
 from postroom.cli.start import Json, common, examples, opened, run
 from postroom.cli.template import template
@@ -124,6 +124,7 @@ async def _prepare(postroom: Postroom, tell: Callable[[str], None]) -> dict[str,
         except TopologyMissing as error:
             missing.append(name)
             say(f"warning: {addresses[name]} is reachable, but {error.reason}", "yellow")
+            say(cure_of(error, broker="the settings"))
         else:
             tell(f"{addresses[name]}: ready")
     return {
