@@ -304,7 +304,7 @@ async def test_an_unknown_authority_is_refused_unless_nobody_looks(
 async def test_a_certificate_may_stand_for_the_password(
     server: RabbitmqServer, client: Client, broker: RabbitmqBroker, certificates: Path
 ) -> None:
-    server.control("add_user", "client", "unused")
+    server.api("PUT", "/users/client", {"password": "unused", "tags": ""})
     server.control("set_permissions", "client", ".*", ".*", ".*")
     known = client(
         secure(server, ""),

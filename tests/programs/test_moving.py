@@ -11,8 +11,9 @@ from typing import Any
 import psycopg
 import pytest
 
-from postroom import Message, SyncOutbox
+from postroom import Message, Settings, SyncOutbox
 from postroom.connections import sqlite3_transactions
+from postroom.route import Routes
 from postroom.stores.sqlite import SqliteStore
 from tests.programs.test_docs import ROOT, blocks, run
 
@@ -45,7 +46,7 @@ def change_the_lines(folder: Path, postgresql: str, rabbitmq: str) -> None:
 
 
 def unsent(status: str) -> Any:
-    (route,) = json.loads(status)["outbox"]["routes"].values()
+    route = json.loads(status)["outbox"]["routes"]["orders"]
     return {state: route[state] for state in ("scheduled", "ready", "waiting", "held", "sent")}
 
 
@@ -54,7 +55,6 @@ def test_a_shop_moves_from_sqlite(postgresql: str, rabbitmq: str, tmp_path: Path
     """The steps of the page, one after the other."""
     relay, consume, status, topology, init, tables, old_relay, old_status = COMMANDS
     order = "python shop.py 42 9.90"
-    old = SyncOutbox(SqliteStore(tmp_path / "shop.db"))
     begin = sqlite3_transactions(tmp_path / "shop.db")
     later = Message(
         type="shop.order-placed",
@@ -63,6 +63,8 @@ def test_a_shop_moves_from_sqlite(postgresql: str, rabbitmq: str, tmp_path: Path
     )
 
     finish_the_tutorial(tmp_path)
+    routes = Routes(Settings.load(tmp_path / "postroom.toml").routes)
+    old = SyncOutbox(SqliteStore(tmp_path / "shop.db"), routes=routes)
     run(f"{init} && {tables} && {order}", tmp_path)
     with begin() as connection:
         old.put(connection, later)
