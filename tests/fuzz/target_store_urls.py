@@ -11,6 +11,7 @@ SEEDS = [
     b"postgres:///db?host=/run&host=b&port=1,2&sslrootcert=system&channel_binding=prefer",
     b"sqlite:///shop.db?busy_timeout=2s&prefix=a_",
     b"sqlite:///~no-such-user/shop.db",
+    b"postgresql://u:p@a:1,b/db?schema=s&prefix=p_&connections=2",
     b"memory:",
 ]
 
@@ -18,6 +19,8 @@ SEEDS = [
 def check(data: bytes) -> None:
     url = data.decode(errors="surrogateescape")
     with suppress(SettingsError):
-        open_store(url)
+        # Any other scheme scans the installed packages, which is too slow for fuzzing.
+        if url.startswith(("postgres:", "postgresql:", "sqlite:", "memory:")):
+            open_store(url)
     with suppress(ValueError):
         assert parse_url(url, {}).dsn.startswith("postgresql://")

@@ -108,7 +108,8 @@ async def test_a_takeover_in_the_middle_of_a_chunked_release_keeps_the_order(
     await store.discard(Query(ids=["0000"]), limit=1, actor="ada", dry_run=False)
     await store.sweep(lanes, limit=1_000, orphans=True)
     first = await send(ground, store, lanes, limit=300)
-    other = await ground.store()
+    # The new owner would repair the planted mistake when it verifies the marks.
+    other = await ground.store(("hidden-by-marks", "select true", "select false"))
     taken = await expire(ground, other, "other")
     await ground.put(message("newcomer"))
 

@@ -17,6 +17,7 @@ from postroom.message import Entry, State
 from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore
+from postroom.stores.postgresql.marks import LOOKBACK
 from postroom.stores.postgresql.names import identifier
 from tests.postgresql import database
 from tests.servers import Server, needed, postgresql_servers
@@ -169,7 +170,7 @@ async def test_read_and_look_that_were_planned_for_no_values(
     plan, look = [await generic(store, lanes, query) for query in ("read", "look")]
 
     check({"read": [plan]}, "read", READ, "outbox_ready", "outbox_blockers")
-    check({"look": [look]}, "look", 500, "outbox_due", "outbox_parked")
+    check({"look": [look]}, "look", 500, "outbox_due", "outbox_parked", "outbox_dead")
     assert plan["Actual Rows"] >= 100
 
 
@@ -187,6 +188,7 @@ async def generic(store: PostgresqlStore, lanes: Sequence[Lane], query: str) -> 
         "since": [2] * len(lanes),
         "now": "null",
         "skip": [],
+        "lookback": LOOKBACK,
         "per_lane": 500,
         "limit": 500,
         "max_bytes": 8 << 20,
