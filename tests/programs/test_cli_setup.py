@@ -62,6 +62,7 @@ def test_init_leaves_a_file_of_the_user_alone(empty_shop: Shop) -> None:
         "migrations": ["0001_first_tables"],
         "broker": "sqlite:///postroom-broker.db",
         "brokers": {},
+        "topology_missing": [],
     }
     assert config.read_text() == 'store = "sqlite:///mine.db"'
     assert not (empty_shop.path / "postroom.toml").exists()
