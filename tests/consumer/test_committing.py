@@ -1,6 +1,8 @@
 """A handler that commits a part by itself and then fails: the rest is not lost without a word."""
 
+import asyncio
 import sqlite3
+import threading
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from typing import Any
@@ -15,8 +17,10 @@ from postroom.message import Message
 from postroom.statement import Statement
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
 from tests.consumer.postgresql import BEGUN_ANEW, KINDS, SERVERS, postgresql_billing
+from tests.consumer.test_hung_handlers import FAST
 from tests.consumer.test_stored import QUICK
 from tests.servers import Server, needed, postgresql_servers
+from tests.waiting import until
 
 PART = Statement(
     "insert into effect (consumer, customer, number) values ('billing', 'ann', 2)", [{}]
@@ -235,3 +239,50 @@ async def test_an_error_after_a_good_commit_does_not_repeat_the_effect(server):
 
         assert not inbox.apply(billing.begin, "1", lambda connection: run(connection, PART))
         assert billing.effects() == [("ann", 2)]
+
+
+async def cancelled_after_commit(billing, *, graceful=False, **options):
+    """Cancel a handler that has committed its first part; another run must do the rest."""
+    once, release = committing(billing), threading.Event()
+
+    def invoke(*args):
+        try:
+            once(*args)
+        except ConnectionError:
+            release.wait(60)
+
+    async def invoke_async(*args):
+        try:
+            await once(*args)
+        except ConnectionError:
+            await asyncio.Event().wait()
+
+    billing.invoke = invoke_async if billing.kind.startswith("async") else invoke
+    await billing.publish(ORDER)
+    stop = asyncio.Event()
+    task = asyncio.create_task(billing.consumer(**FAST, **options).run(billing.broker, stop))
+    await until(billing.effects)
+    if graceful:
+        stop.set()
+    task.cancel()
+    await asyncio.wait((task,))
+    release.set()
+
+    assert billing.query("select * from postroom_inbox") == []
+    await billing.consume(
+        billing.consumer(**FAST, **options), until=lambda: len(billing.effects()) == 3
+    )
+    assert numbers(billing.effects(), "ann") == [1, 1, 2]
+
+
+@pytest.mark.parametrize("graceful", [False, True])
+@pytest.mark.parametrize("mode", ["direct", "store-first", "broker"])
+@pytest.mark.parametrize("kind", ["psycopg2", "async asyncpg"])
+@pytest.mark.parametrize("server", SERVERS)
+async def test_a_cancelled_handler_runs_again_on_postgresql(server, kind, mode, graceful):
+    async with postgresql_billing(kind, server) as billing:
+        await cancelled_after_commit(billing, graceful=graceful, mode=mode)
+
+
+async def test_a_cancelled_handler_runs_again_on_sqlite(simple):
+    await cancelled_after_commit(simple, mode="direct")

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, TypeVar
 
+from postroom._tasks import to_its_end
 from postroom.chain import caused_by
 from postroom.connections import outage
 from postroom.connections.control import discard_if_read_only
@@ -39,6 +40,7 @@ _SERVER_ERRORS = ("XX", "53", "55", "57")
 """SQLSTATE classes that are about the server or a pooler, not about the schema or the grants."""
 _MAX_DISCARDS, _DISCARD_SECONDS = 32, 0.5
 """How many read-only connections one probe removes from the pool, and for how long."""
+_CLEANUP_SECONDS = 2.0
 _LEAVE = "leave the commit to the consumer; for parts that may fail use a savepoint"
 _UNKNOWN = "nobody can tell whether a handler that failed had committed by itself: "
 _GRANT = "give the consumer the right to delete from its inbox"
@@ -177,17 +179,36 @@ class Applying:
         try:
             result = await transaction
         except BaseException:
+            exposed: list[Message] = []
             for standing, messages in progress.started:
                 for message in messages:
                     if standing is not None and standing.exposed:
                         self._left[message.id] = standing.mark
+                        exposed.append(message)
                 self._tell(RolledBack, messages)
+            task = asyncio.current_task()
+            if exposed and (self.stopping or (task is not None and task.cancelling())):
+                await to_its_end(self._take_back_before_exit(exposed))
             raise
         self._has_worked = True
         if not self._warned_of_commit and any(one and one.exposed for one, _ in progress.started):
             self._warned_of_commit = True
             self._warn(_COMMITS, _LEAVE)
         return result
+
+    async def _take_back_before_exit(self, messages: Sequence[Message]) -> None:
+        """Delete the inbox rows now: the process that gets the redelivery will not know of them."""
+        for message in messages:
+            try:
+                async with asyncio.timeout(_CLEANUP_SECONDS):
+                    await self.take_back(message)
+            except Exception as error:
+                self._warn(
+                    f"could not check whether the interrupted handler of message {message.id} had "
+                    f"committed by itself: {reason_of(error)}",
+                    "if that handler calls commit, check its effect: the message may not run again",
+                )
+                return
 
     @asynccontextmanager
     async def _transaction(self) -> AsyncIterator[Any]:
