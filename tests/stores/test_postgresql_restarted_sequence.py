@@ -33,3 +33,20 @@ async def test_all_messages_are_read_in_order(
     found = await ground.look(store, await lease(store))
 
     assert ids(found) == [str(n) for n in range(count)]
+
+
+async def test_a_slow_check_of_the_marks_gets_the_long_timeout(ground, monkeypatch):
+    store, timeouts = await ground.store(), []
+
+    async def slow_once(work, lanes):
+        assert lanes
+        timeouts.append(await work.connection.fetchval("show statement_timeout"))
+        if len(timeouts) == 1:
+            await work.connection.execute("set local statement_timeout = 1; select pg_sleep(60)")
+        return False
+
+    monkeypatch.setattr("postroom.stores.postgresql.reading.any_hidden", slow_once)
+    await ground.put(message("one"))
+
+    assert ids(await ground.look(store, await lease(store))) == ["one"]
+    assert timeouts[0] != timeouts[1] == "1min"

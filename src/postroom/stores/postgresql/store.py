@@ -6,8 +6,11 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
+from asyncpg import QueryCanceledError
+
 from postroom._clock import Clock, SystemClock, from_micros, to_micros
 from postroom.diagnostics import Problem
+from postroom.errors import StoreUnavailable
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
@@ -365,9 +368,16 @@ class PostgresqlStore(Writing):
     async def _verify_marks(self, lanes: Sequence[Lane]) -> None:
         """Check stored marks before their first use: the sequence may have restarted since."""
         if new := [lane for lane in lanes if lane not in self._marks.verified]:
-            # The search may be slow on a bloated index, but a locked table must fail as usual.
-            await self._database.read(lambda work: work.value("touch-outbox"))
-            if await self._database.read(lambda work: reading.any_hidden(work, new), slow=True):
+            search = partial(reading.any_hidden, lanes=new)
+            try:
+                hidden = await self._database.read(search)
+            except StoreUnavailable as error:
+                if not isinstance(error.__cause__, QueryCanceledError):
+                    raise
+                # A bloated index needs the long timeout; a locked table must fail as usual.
+                await self._database.read(lambda work: work.value("touch-outbox"))
+                hidden = await self._database.read(search, slow=True)
+            if hidden:
                 await self._reset_marks()
             self._marks.verified.update(new)
 
