@@ -171,3 +171,13 @@ def test_bind_arguments_name_the_business_data(shop):
         session.add_all([Order(id=1), Audit(id=1)])
         outbox.put(session, event())
     assert counts(shop) == (1, 1)
+
+
+def test_a_router_that_needs_a_mapper_is_refused_with_the_fix(shop, commit):
+    class ByModel(Session):
+        def get_bind(self, mapper=None, **_):
+            return shop.writer if sa.inspect(mapper).class_ is Order else shop.reader
+
+    with pytest.raises(PutRefused, match="when `mapper` is None"):
+        commit(ByModel(), Order(id=1))
+    assert counts(shop) == (0, 0)

@@ -12,6 +12,7 @@ from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from sqlalchemy import Connection, Engine, event, table, update
+from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransaction
 
 from postroom.errors import PutRefused
@@ -23,10 +24,12 @@ _log = logging.getLogger(__name__)
 _WRITE = update(table("postroom_outbox"))
 _DML = re.compile(r"\b(insert|update|delete|merge|replace|call|copy)\b", re.IGNORECASE)
 _FIX = (
-    "Bind these tables to the engine of the outbox and inbox, or name the connection of the "
-    "business data: put(session.connection(bind_arguments={'mapper': YourModel}), ...) or "
+    "Make the engine of the business data the session's default: sessionmaker(engine, binds=...), "
+    "or return it from get_bind() when `mapper` is None. A producer can also use "
+    "put(session.connection(bind_arguments={'mapper': YourModel}), ...) or "
     "SessionOutbox(store, bind_arguments={'mapper': YourModel})"
 )
+UNBOUND = f"the session names no engine for the outbox and inbox. {_FIX}"
 
 
 @dataclass(slots=True)
@@ -57,7 +60,10 @@ def write_bind(session: Session, arguments: Mapping[str, Any]) -> Engine | Conne
         return session.get_bind(**{"clause": _WRITE, **arguments})
     except Exception:  # noqa: BLE001 - a router may expect a mapper, or one of its own tables
         session._flushing = flushing  # noqa: SLF001
-        return session.get_bind(**arguments)
+        try:
+            return session.get_bind(**arguments)
+        except Exception as error:
+            raise UnboundExecutionError(f"get_bind() failed: {error!r}") from error
     finally:
         session._flushing = flushing  # noqa: SLF001
 

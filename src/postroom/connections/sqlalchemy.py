@@ -33,8 +33,6 @@ _AUTOCOMMIT = (
     "connection with a real isolation level"
 )
 
-_UNBOUND = (UnboundExecutionError, AssertionError)
-"""Raised by a session without a default engine; `ShardedSession` asserts."""
 _OPTIONS = {"preserve_rowcount": True, sessions.INTERNAL: True}
 _PSYCOPG2_BEGUN = 2
 """`psycopg2.extensions.STATUS_BEGIN`."""
@@ -194,7 +192,7 @@ def _dialect_of_session(caller: Any) -> str:
     session = caller() if callable(caller) else caller
     try:
         name: str = getattr(session, "sync_session", session).get_bind().dialect.name
-    except _UNBOUND:
+    except Exception:  # noqa: BLE001 - a router may need a mapper; joining reports that
         return ""
     return name
 
@@ -237,11 +235,8 @@ def _connection(caller: Connection | Session) -> Connection:
         )
     try:
         return sessions.join(caller, {})
-    except _UNBOUND as error:
-        raise PutRefused(
-            "the session has more than one engine; pass the connection of the business data: "
-            "session.connection(bind_arguments={'mapper': YourModel})"
-        ) from error
+    except UnboundExecutionError as error:
+        raise PutRefused(sessions.UNBOUND) from error
     except InvalidRequestError as error:
         raise FailedTransaction(
             "the session's transaction has failed or ended; roll it back and begin another"

@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
-from postroom.connections.sessions import join, write_bind
+from postroom.connections.sessions import UNBOUND, join, write_bind
 from postroom.errors import NoTransaction, PutRefused
 from postroom.integrations.sqlalchemy.ledger import Kept, Ledger, boundary, current
 from postroom.integrations.sqlalchemy.targets import AnySession, Sessions, sync_session, target_of
@@ -256,10 +256,7 @@ class SessionOutbox:
         try:
             return join(session, self._bind_arguments)
         except UnboundExecutionError as error:
-            raise PutRefused(
-                "the session has more than one engine; say which of them holds the outbox: "
-                "SessionOutbox(store, bind_arguments={'mapper': YourModel})"
-            ) from error
+            raise PutRefused(UNBOUND) from error
 
     def _is_ours(self, session: Session, connection: Connection) -> bool:
         """Say whether the outbox is behind this connection, where the session has several."""
