@@ -1,5 +1,6 @@
 """Drivers: from an address to a store or a broker; a driver is imported only when it is named."""
 
+import logging
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
@@ -18,6 +19,7 @@ from postroom.settings import Settings
 from postroom.store import Store
 
 MEMORY = "memory"
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -201,6 +203,13 @@ _SQLALCHEMY_SCHEME = re.compile(r"postgres(?:ql)?\+\w+|sqlite\+(?:aiosqlite|pysq
 """Schemes that name a client. Postroom uses its own, which could not open `sqlite+pysqlcipher`."""
 _ALIASES = frozenset({"kafka+ssl", "valkey", "valkeys"})
 """Schemes for which a third party's driver takes precedence."""
+_WITH_TLS = {
+    "amqp": "amqps",
+    "kafka": "kafka+ssl",
+    "nats": "tls",
+    "redis": "rediss",
+    "valkey": "valkeys",
+}
 _NOT_YET = frozenset(
     {
         *("cockroachdb", "mysql", "mariadb", "mssql", "sqlserver"),
@@ -271,6 +280,14 @@ def _make(what: str, own: Mapping[str, _Driver], url: str, options: Mapping[str,
     raise SettingsError(_refusal(what, url, [*own, *others]))
 
 
+def _warn_if_plaintext(url: str, given: Mapping[str, object]) -> None:
+    """Warn of `verify` without TLS; released versions accept it, so it cannot be an error."""
+    secure = _WITH_TLS.get(scheme_of(url))
+    by_option = given.get("tls") or given.get("tls_first") or re.search(r"(?i)protocol=\w*ssl", url)
+    if secure and given.get("verify") and not by_option:
+        _log.warning("`verify` does not turn on TLS for %s; use %s://", redacted(url), secure)
+
+
 def _build(what: str, driver: _Driver, url: str, options: Mapping[str, object]) -> Any:
     if driver.normalizer:
         _imported(what, driver)  # explains a missing client library
@@ -285,6 +302,7 @@ def _build(what: str, driver: _Driver, url: str, options: Mapping[str, object]) 
     rest, _, query = url.partition(":")[2].partition("?")
     query, foreign = _divided(driver, query)
     given = {**_query(what, driver, query), **options}
+    _warn_if_plaintext(url, given)
     make = _imported(what, driver)
     arguments: tuple[str, ...] = ()
     if driver.path:

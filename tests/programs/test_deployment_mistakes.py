@@ -135,7 +135,9 @@ def test_one_topic_per_aggregate_is_not_reported(keys, topics, warns):
 def test_a_dead_letter_from_kafka_shows_partition_and_offset(shop, server):
     with place("kafka", server, shop.path) as where:
         _, (row,) = consume(where.url, sent_to(where.topic), lambda *_: 1 / 0)
+        none = shop.cli("dead", "list", "--from=billing", "--key=7", POSTROOM_BROKER=where.url)
 
+    assert "not searched: kafka" in none.out
     shown = shop.cli("dead", "show", row.message.id).out
     assert f"topic {where.topic}, partition " in shown
     assert "offset 0" in shown
@@ -207,3 +209,22 @@ def test_until_empty_outlives_a_database_error(shop, monkeypatch):
 
     assert shop.cli("relay", "--until-empty", "--json").json["sent"] == 1
     assert not errors
+
+
+@pytest.mark.parametrize(
+    ("url", "warns"),
+    [
+        *((f"{one}://127.0.0.1?verify=true", True) for one in ("amqp", "kafka", "nats", "redis")),
+        ("amqp://127.0.0.1?verify=verify_peer", True),
+        ("amqps://127.0.0.1?verify=verify_peer", False),
+        ("kafka://127.0.0.1?tls=true&verify=true", False),
+        ("amqp://127.0.0.1", False),
+    ],
+)
+def test_verify_without_tls_is_reported(url, warns, caplog):
+    open_broker(url)
+    assert ("does not turn on TLS" in caplog.text) == warns
+
+
+def test_init_says_that_it_left_the_password_out(empty_shop, rabbitmq):
+    assert "has no passwords" in empty_shop.cli("init", POSTROOM_BROKER=rabbitmq).out

@@ -80,25 +80,26 @@ def list_dead(
     """List dead messages, the oldest first, with the reason."""
     wanted = selected(type_name=type_name, key=key, route=route, since=since)
 
-    async def work() -> tuple[Sequence[dict[str, Any]], int, bool]:
+    async def work() -> tuple[Sequence[dict[str, Any]], int, Piles]:
         async with opened(context) as postroom:
             piles = await piles_of(postroom, group, wanted)
             found = await piles.find(wanted, limit=limit)
             total = len(found) if len(found) < limit else await piles.count(wanted)
-            return found, total, piles.incomplete
+            return found, total, piles
 
-    found, total, incomplete = run(work())
+    found, total, piles = run(work())
     if as_json:
         document({"count": len(found), "total": total, "messages": found})
     elif not found:
-        show(f"no dead messages{_of(group)}")
+        unread = f" (not searched: {', '.join(piles.unread)})" if piles.unread else ""
+        show(f"no dead messages{_of(group)}{unread}")
         if group is None:
             say("what a broker keeps of a consumer is listed with --from GROUP")
     else:
         _show_list(found)
         if len(found) < total:
             say(f"the first {len(found)} of {total}; more with --limit")
-    _end(incomplete=incomplete)
+    _end(incomplete=piles.incomplete)
 
 
 def _show_list(found: Sequence[dict[str, Any]]) -> None:

@@ -145,6 +145,8 @@ class Piles:
     parts: Sequence[Pile]
     incomplete: bool = False
     """Whether a broker could not be asked."""
+    unread: Sequence[str] = ()
+    """Brokers whose driver cannot list dead letters."""
 
     async def find(self, selection: Selection, *, limit: int) -> Sequence[dict[str, Any]]:
         """Return what matches in any of them, the oldest first."""
@@ -198,7 +200,8 @@ async def piles_of(postroom: Postroom, group: str | None, selection: Selection) 
             f"several brokers know a group {consumer!r}, each with positions of its own",
             cure=f"name one of them: --from {places}",
         )
-    return Piles([*rows, *letters], found.incomplete)
+    unread = [one.name for one in postroom.brokers.values() if not isinstance(one, Keeper)]
+    return Piles([*rows, *letters], found.incomplete, unread)
 
 
 @dataclass(frozen=True, slots=True)

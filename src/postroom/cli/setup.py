@@ -12,7 +12,7 @@ from postroom.app import Postroom
 from postroom.cli.exits import CommandFailed, Exit, cure_of
 from postroom.cli.screen import document, say, show
 from postroom.cli.start import Json, common, examples, opened, run
-from postroom.cli.template import template
+from postroom.cli.template import SECRETS_OMITTED, template
 from postroom.drivers import broker_of, store_of
 from postroom.errors import TopologyMissing
 from postroom.route import DEFAULT_BROKER
@@ -61,6 +61,8 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
         raise
     if written and not os.environ.get(f"{PREFIX}STORE", "").strip():
         tell(_YOURS.format(store=done["store"], config=config))
+    if written and SECRETS_OMITTED in config.read_text(encoding="utf-8"):
+        tell(f"{config} has no passwords: keep the full URLs in {PREFIX}STORE and {PREFIX}BROKER")
     if as_json:
         document({"config": {"path": str(config), "written": written}, **done})
 

@@ -7,6 +7,7 @@ from postroom._redact import redacted
 from postroom.drivers import scheme_of
 from postroom.settings import Settings
 
+SECRETS_OMITTED = "Passwords and keys are left out here"
 _USER = re.compile(r"[^:/]+://[^\s:/@?'\"]+@(?=[^@]*$)")
 
 
@@ -30,7 +31,7 @@ def _line(name: str, url: str) -> str:
     kept = "&".join(option for option in query.split("&") if option and "***" not in option)
     bare = f"{address}?{kept}" if kept else address
     return (
-        f"# Passwords and keys are left out here: POSTROOM_{name.upper()} has the whole address.\n"
+        f"# {SECRETS_OMITTED}: POSTROOM_{name.upper()} has the whole address.\n"
         f"{name} = {json.dumps(bare, ensure_ascii=False)}\n"
     )
 

@@ -1,13 +1,10 @@
 """Parse `amqp://` URLs, including cluster lists and the options of other AMQP clients."""
 
-import logging
 import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from urllib.parse import unquote, urlsplit
-
-_log = logging.getLogger(__name__)
 
 USERNAME = "POSTROOM_RABBITMQ_USERNAME"
 PASSWORD = "POSTROOM_RABBITMQ_PASSWORD"  # noqa: S105 - the name of a variable
@@ -74,8 +71,6 @@ class Address:
 def normalized(url: str) -> str:
     """Return one URL with Postroom's option names. Raises ValueError, which holds no secret."""
     head, _, query = _merged(url).partition("?")
-    if "verify=verify_peer" in query and head.lower().startswith("amqp:"):
-        _log.warning("verify=verify_peer has no effect on amqp://; use amqps:// for TLS")
     query = "&".join(filter(None, map(_option, query.split("&"))))
     return f"{head}?{query}" if query else head
 
