@@ -55,6 +55,7 @@ class _Loop:
             numbers=list(range(LANES)),
             marks=self._marks,
             nudges=[0] * LANES,
+            lookback=0,
             limit=stage.BATCH,
             per_lane=PER_LANE,
             max_bytes=8 << 20,
