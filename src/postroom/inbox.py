@@ -103,7 +103,6 @@ class Inbox:
 
         return persistently(transaction)
 
-    @must_await
     async def apply_async(
         self,
         begin: Callable[[], AbstractAsyncContextManager[A]],
@@ -136,7 +135,7 @@ class Inbox:
                     raise
                 if standing is None:
                     return False
-                with standing.effect():
+                with standing:
                     await effect(connection)
                 await standing.require()
                 return True

@@ -6,8 +6,8 @@ setting can be checked without a round trip. Its only effect is that a password 
 transaction gets one more iteration.
 """
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 
@@ -47,16 +47,15 @@ class Standing:
     succeeded.
     """
 
-    @contextmanager
-    def effect(self) -> Iterator[None]:
+    def __enter__(self) -> None:
         """Wrap the call of the handler; `require` follows."""
         self.exposed = True
-        try:
-            yield
-        except BaseException:
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Note whether a handler that raised has left the transaction intact."""
+        if kind is not None:
             with suppress(Exception):  # the connection may be closed or lost
                 self.exposed = not self._is_signed()
-            raise
 
     async def require(self) -> None:
         """Raise NoTransaction unless a transaction is open and the inbox row exists."""

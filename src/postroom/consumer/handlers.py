@@ -140,15 +140,10 @@ class Handlers:
             return registration.handler, message
         return registration.handler, decode(message, registration.into, max_bytes=max_bytes)
 
-    def name_of(self, message: Message) -> str:
-        """Return the name of the message's handler."""
+    def name_and_timeout(self, message: Message) -> tuple[str, timedelta | None]:
+        """Return the name of the message's handler, and the timeout it was registered with."""
         registration = self._find(message)
-        return "" if registration is None else registration.name
-
-    def timeout_of(self, message: Message) -> timedelta | None:
-        """Return the timeout with which the message's handler was registered."""
-        registration = self._find(message)
-        return None if registration is None else registration.timeout
+        return ("", None) if registration is None else (registration.name, registration.timeout)
 
     def _find(self, message: Message) -> _Registration | None:
         kind = message.type or message.topic

@@ -112,8 +112,9 @@ class StallRelief:
     def _report(self, job: Job) -> None:
         self._reported.add(job)
         message = job.deliveries[0].message
+        name, _ = self._declared.handlers.name_and_timeout(message)
         problem = (
-            f"handler {self._declared.handlers.name_of(message)} has been running for "
+            f"handler {name} has been running for "
             f"{time.monotonic() - job.started:.0f} s on message {message.id}, and later messages "
             "of its key are waiting"
         )

@@ -379,14 +379,14 @@ class Applying:
         self, turn: Turn, connection: Any, standing: Standing | None, progress: _Progress
     ) -> None:
         """Call the handler within its timeout, and check that it left the transaction open."""
-        name = self._handlers.name_of(turn.messages[0])
-        limit = self._handlers.timeout_of(turn.messages[0]) or self._timeout
+        name, limit = self._handlers.name_and_timeout(turn.messages[0])
+        limit = limit or self._timeout
         timeout = None if limit is None else Timeout(name, limit.total_seconds())
         async with self._way.guard(connection, timeout):
             progress.started.append((standing, turn.messages))
             for one in turn.messages:
                 self._observers.emit(Handling(consumer=self._consumer, message=one, handler=name))
-            with nullcontext() if standing is None else standing.effect():
+            with standing or nullcontext():
                 await self._way.call(turn.handler, turn.event, turn.context)
             if standing is not None:
                 await standing.require()

@@ -102,21 +102,9 @@ class OnLoop:
         if error is not None:
             raise error
 
-    @asynccontextmanager
-    async def guard(self, connection: Any, timeout: Timeout | None) -> AsyncIterator[None]:
+    def guard(self, connection: Any, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
         """Cancel the block at the timeout; raise even if the handler swallows a cancellation."""
-        limit = asyncio.timeout(None if timeout is None else timeout.seconds)
-        try:
-            async with limit:
-                yield
-        finally:
-            task = asyncio.current_task()
-            if task is not None and task.cancelling():
-                await interrupt_async(connection)
-                raise asyncio.CancelledError
-            if timeout is not None and limit.expired():
-                await interrupt_async(connection)
-                raise timeout.error() from None
+        return _Cancellable(connection) if timeout is None else _limited(connection, timeout)
 
     def close(self) -> None:
         """Nothing to end."""
@@ -173,6 +161,35 @@ class InThreads:
     def close(self) -> None:
         """End the threads."""
         self._threads.close()
+
+
+class _Cancellable:
+    """Raises a swallowed cancellation again. A class, because it wraps every call of a handler."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+
+    async def __aenter__(self) -> None:
+        pass
+
+    async def __aexit__(self, *_: object) -> None:
+        task = asyncio.current_task()
+        if task is not None and task.cancelling():
+            await interrupt_async(self._connection)
+            raise asyncio.CancelledError
+
+
+@asynccontextmanager
+async def _limited(connection: Any, timeout: Timeout) -> AsyncIterator[None]:
+    limit = asyncio.timeout(timeout.seconds)
+    async with _Cancellable(connection):
+        try:
+            async with limit:
+                yield
+        finally:
+            if limit.expired():
+                await interrupt_async(connection)
+                raise timeout.error() from None
 
 
 async def _caught(handler: Handler, event: object, context: object) -> BaseException | None:
