@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -60,11 +61,30 @@ class _Client:
         self.wire = Wire()
         self.deaf_since: float | None = None
         """When it failed for the first time since the last answer."""
+        self._fetches_tokens = "oauth_cb" in config
+        self._polling: asyncio.Task[None] | None = None
         heard: dict[str, Any] = {**config, "error_cb": self.wire.noted}
         try:
             self.admin = AdminClient(heard)
         except KafkaException as error:
             raise BrokerUnavailable(told(error_of(error))) from error
+
+    async def poll(self, until: float) -> None:
+        """Run the client's callbacks; in a thread if one of them may wait for a token."""
+        if not self._fetches_tokens:
+            self.admin.poll(0)
+            return
+        if self._polling is None or self._polling.done():
+            self._polling = asyncio.create_task(asyncio.to_thread(self._poll_for_token))
+        done, _ = await asyncio.wait(
+            (self._polling,), timeout=max(until - time.monotonic(), _SLICE)
+        )
+        if not done:
+            raise BrokerUnavailable("oauth_cb returned no token in time")
+
+    def _poll_for_token(self) -> None:
+        with suppress(Exception):  # a failed oauth_cb is logged, and the login fails without it
+            self.admin.poll(0)
 
     @property
     def deaf(self) -> bool:
@@ -282,9 +302,9 @@ class Topics:
 
         Raises BrokerUnavailable as soon as it is known that no broker can be reached.
         """
-        wire, poll = client.wire, client.admin.poll
+        wire = client.wire
         until = time.monotonic() + timeout
-        poll(0)  # what it said before is of the past
+        await client.poll(until)  # what it said before is of the past
         told_before = wire.told
         waiting = asyncio.wrap_future(future)
         try:
@@ -294,7 +314,7 @@ class Topics:
                     client.failed()
                     raise wire.unavailable(self._place, "did not answer in time")
                 await asyncio.wait((waiting,), timeout=min(_SLICE, left))
-                poll(0)
+                await client.poll(until)
                 fresh = wire.told > told_before
                 if not waiting.done() and (wire.hopeless or (wire.down and fresh)):
                     client.failed()
