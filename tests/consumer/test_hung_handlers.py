@@ -209,6 +209,15 @@ async def test_a_timeout_interrupts_sqlite_in_every_mode(simple, options):
     await times_out_and_is_retried(simple, lambda one: run(one, ENDLESS), **options)
 
 
+async def test_a_handler_that_catches_the_interrupt_is_interrupted_again(simple):
+    def twice(connection):
+        with suppress(Exception):
+            run(connection, ENDLESS)
+        run(connection, ENDLESS)
+
+    await times_out_and_is_retried(simple, twice)
+
+
 async def stuck_outside_the_database(billing, before=lambda _connection: None):
     release, threads = threading.Event(), []
 
@@ -248,7 +257,7 @@ async def test_a_handler_that_ignores_its_timeout_commits_nothing_on_postgresql(
 async def test_the_timeout_of_a_handler_overrides_the_consumers(simple):
     consumer = simple.consumer(timeout=timedelta(hours=1), errors={Exception: "dead"})
 
-    @consumer.on("slow", timeout=timedelta(milliseconds=10))
+    @consumer.on("slow", timeout=TIMEOUT)
     def export(_message, context):
         run(context.connection, ENDLESS)
 
@@ -256,7 +265,7 @@ async def test_the_timeout_of_a_handler_overrides_the_consumers(simple):
     await simple.consume(consumer, until=lambda: simple.count(events.DeadLettered))
 
     (letter,) = await simple.broker.dead_letters()
-    assert letter.reason == "handler export exceeded its timeout of 0.01 s"
+    assert letter.reason == "handler export exceeded its timeout of 0.5 s"
 
 
 @pytest.mark.parametrize(

@@ -7,12 +7,17 @@ import inspect
 import socket
 import sqlite3
 import threading
-from contextlib import suppress
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from postroom.connections.clients import client_name, unwrapped
 from postroom.connections.dbapi import release_writer_turn
 from postroom.connections.outages import read_only
+
+_BLOCKED = 0.1
+"""Seconds after which a SQLite connection counts as busy with a long statement."""
 
 
 async def discard_if_read_only(connection: Any, error: BaseException) -> None:
@@ -76,18 +81,12 @@ class Interruption:
                 driver.execute("PRAGMA query_only = off")
 
     def _write_protect(self, driver: sqlite3.Connection) -> None:
-        # Interrupt only if a running statement holds up the pragma: while the handler has an open
-        # cursor, an interrupt would fail our own statements too.
-        timer = threading.Timer(0.1, driver.interrupt)
-        timer.start()
         try:
             self._write_protected.append(driver)
-            driver.execute("PRAGMA query_only = on")
+            _execute_when_idle(driver, "PRAGMA query_only = on")
         except sqlite3.ProgrammingError:  # check_same_thread allows nothing else
             driver.interrupt()
             raise
-        finally:
-            timer.cancel()
 
     def _drivers(self) -> list[Any]:
         connection = unwrapped(self._connection)
@@ -98,6 +97,41 @@ class Interruption:
         with suppress(Exception):
             return [unwrapped(driver) for driver in driver_connections(connection)]
         return []
+
+
+def _execute_when_idle(driver: sqlite3.Connection, sql: str) -> None:
+    """Interrupt the other thread's statements until none is running, then execute ours.
+
+    With recent SQLite versions, `execute` waits for the connection's mutex while holding the GIL,
+    which freezes the process. `serialize` releases the GIL, and does nothing for an unknown name.
+    """
+    while True:
+        with _interrupting_if_blocked(driver) as interrupted:
+            with suppress(sqlite3.OperationalError, AttributeError):  # missing before SQLite 3.36
+                driver.serialize(name="postroom_no_such_database")
+            if not interrupted.is_set():
+                driver.execute(sql)
+                return
+        time.sleep(_BLOCKED)  # the handler may catch the error and start another statement
+
+
+@contextmanager
+def _interrupting_if_blocked(driver: sqlite3.Connection) -> Iterator[threading.Event]:
+    # Not at once: while the handler has an open cursor, an interrupt fails our statements too.
+    interrupted, done = threading.Event(), threading.Event()
+
+    def interrupt() -> None:
+        while not done.wait(_BLOCKED):
+            interrupted.set()
+            driver.interrupt()
+
+    thread = threading.Thread(target=interrupt, daemon=True)
+    thread.start()
+    try:
+        yield interrupted
+    finally:
+        done.set()
+        thread.join()
 
 
 def _client_of(connection: object) -> str:
