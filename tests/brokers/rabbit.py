@@ -16,6 +16,7 @@ from postroom.broker import Delivery
 from postroom.brokers.rabbitmq import RabbitmqBroker, frames
 from postroom.brokers.rabbitmq.address import parse
 from postroom.brokers.rabbitmq.channel import Arrived, Channel, GetOk
+from postroom.brokers.rabbitmq.confirms import Confirms, Outgoing
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
 from postroom.brokers.rabbitmq.topology import QueueType
 from postroom.errors import BrokerError
@@ -103,16 +104,16 @@ async def put(
     fields: Mapping[int, bytes] | None = None,
     headers: frames.Table | None = None,
 ) -> None:
-    """Publish as a program that knows nothing of Postroom."""
+    """Publish as a program that knows nothing of Postroom, and wait for the confirm."""
     flags, packed = frames.Properties(fields=fields or {}, headers=headers or {}).packed()
     async with raw(url) as channel:
-        await channel.begin(commands.Confirm.Select())
-        channel.write(
-            frames.publish_method(channel.number, exchange, routing_key, mandatory=False)
-            + frames.content_frames(channel.number, packed, flags, body, 131_072)
-        )
-        # The answer to anything later says that it was taken.
-        await channel.begin(commands.Basic.Qos(prefetch_count=1))
+        # Only the confirm shows that a quorum queue has the message; later replies overtake it.
+        confirms = Confirms(channel.connection, window=1)
+        await confirms.open()
+        data = frames.publish_method(confirms.number, exchange, routing_key, mandatory=False)
+        data += frames.content_frames(confirms.number, packed, flags, body, 131_072)
+        deadline = asyncio.get_running_loop().time() + 60
+        assert await confirms.publish([Outgoing(data, "", routing_key)], until=deadline) == [None]
 
 
 async def bound_queue(
