@@ -30,13 +30,11 @@ class _Call:
 class _Method:
     """A proxy, so that `inspect` and `unittest.mock` still see a coroutine function."""
 
+    __class__: Any = property(lambda _: FunctionType)
+
     def __init__(self, method: Callable[..., Coroutine[Any, Any, Any]]) -> None:
         self._method = method
         update_wrapper(self, method)
-
-    @property  # type: ignore[misc]
-    def __class__(self) -> type:
-        return FunctionType
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._method, name)
