@@ -4,10 +4,13 @@ Loaded only when such a class shows up, so that nobody else needs pydantic.
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import cache
 from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
+
+from postroom.codecs.decimals import Places, places_in, quoted
 
 _SAID = 3
 """How many faults of a payload are told; one wrong class finds one in every field."""
@@ -24,6 +27,11 @@ def reader(cls: type) -> Callable[[bytes], object]:
     validate = _adapter(cls).validate_json
 
     def read(payload: bytes) -> object:
+        places = _decimals(cls)
+        if places is not None and (exact := quoted(payload, places)) != payload:
+            # A constraint such as decimal_places may accept only the rounded number.
+            with suppress(ValidationError):
+                return validate(exact)
         try:
             return validate(payload)
         except ValidationError as error:
@@ -36,6 +44,12 @@ def reader(cls: type) -> Callable[[bytes], object]:
 @cache
 def _adapter(cls: type) -> TypeAdapter[Any]:
     return TypeAdapter(cls)
+
+
+@cache
+def _decimals(cls: type) -> Places | None:
+    """Look at the first read: until then a model may have unresolved forward references."""
+    return places_in(_adapter(cls).core_schema)
 
 
 def _faults(error: ValidationError) -> Iterator[str]:
