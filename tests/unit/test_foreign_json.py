@@ -1,5 +1,6 @@
 """JSON as .NET and Java services send it."""
 
+import bz2
 import gzip
 import zlib
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ TEXT = '{"city": "Köln"}'
 BODY = TEXT.encode()
 MASSTRANSIT = "application/vnd.masstransit+json"
 WRAPPED = b'{"messageId": "1", "message": %s}' % BODY
+REGISTRY = b"\0\0\0\0\x07"
 
 
 @dataclass
@@ -27,8 +29,8 @@ class MovedModel(pydantic.BaseModel):
     city: str = ""
 
 
-def arrived(payload, content_type="application/json", encoding=None):
-    headers = {"Content-Encoding": encoding} if encoding else {}
+def arrived(payload, content_type="application/json", encoding=None, **headers):
+    headers |= {"Content-Encoding": encoding} if encoding else {}
     return Message(type="moved", payload=payload, content_type=content_type, headers=headers)
 
 
@@ -51,6 +53,20 @@ def arrived(payload, content_type="application/json", encoding=None):
         arrived(gzip.compress(BODY)),
         arrived(zlib.compress(BODY), encoding="deflate"),
         arrived(zlib.compress(BODY, wbits=-15), encoding="deflate"),
+        arrived(BODY, '"application/json"'),
+        arrived(TEXT.encode("latin-1"), '"application/json;charset=ISO-8859-1"'),
+        arrived(REGISTRY + BODY),
+        arrived(b"\0\0\x01\x86\n" + BODY, "application/octet-stream"),
+        *(
+            arrived(TEXT.encode(f"{name}-{order}"), f"application/json; charset={name}")
+            for name in ("UTF-16", "UTF-32")
+            for order in ("be", "le")
+        ),
+        arrived(('{"{": 1,' + TEXT[1:]).encode("utf-16-be"), encoding="UTF-16"),
+        arrived(zlib.compress(BODY), encoding="utf-8", compression="application/x-gzip"),
+        arrived(gzip.compress(BODY), compression="application/x-gzip"),
+        arrived(BODY, compression="application/x-gzip"),
+        arrived(BODY, compression="application/x-bz2"),
     ],
 )
 def test_it_is_decoded(message, cls):
@@ -75,6 +91,21 @@ def test_a_class_may_describe_the_masstransit_envelope():
         (arrived(b"\x1f\x8bnonsense"), "damaged"),
         (arrived(b"\x8b\x07\x80", encoding="br"), "encoding br is not supported"),
         (arrived(b"<moved/>", "application/xml"), "application/xml"),
+        (arrived(b""), "empty, as in a Kafka tombstone"),
+        (arrived(REGISTRY + b"\x0aK\xc3\xb6ln"), "Avro or Protobuf"),
+        (arrived(REGISTRY + b"\x80\x01", encoding="utf-8"), "Avro or Protobuf"),
+        (arrived(TEXT.encode("utf-16-be")), "name the charset"),
+        (
+            arrived(zlib.compress(b" " * 2_000_000), compression="application/x-gzip"),
+            "more than 1048576 bytes",
+        ),
+        *(
+            (
+                arrived(bz2.compress(BODY), encoding=encoding, compression="application/x-bz2"),
+                "compression application/x-bz2 is not supported",
+            )
+            for encoding in ("utf-8", None)
+        ),
     ],
 )
 def test_the_cause_is_named(message, cause):
@@ -101,6 +132,12 @@ def test_the_last_tick_of_a_day_stays_in_that_day():
     assert decode(arrived(payload), Due) == Due(
         "2026-12-31T23:59:59.9999999Z", last.replace(year=2026), {"a": [last]}, time.max
     )
+
+
+def test_a_cloudevent_with_a_quoted_content_type():
+    body = b'{"specversion":"1.0","id":"1","source":"/s","type":"t","data":%s}' % BODY
+    event = received(arrived(body, f'"{ENVELOPE}"'), typed=False)
+    assert (event.id, decode(event, Moved)) == ("/s 1", Moved("Köln"))
 
 
 def test_a_compressed_cloudevent_with_a_byte_order_mark():

@@ -39,6 +39,10 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
     said, known = revision_of(message), known_revision(message, cls)
 
     def read(payload: bytes) -> T:
+        if not payload:
+            raise ValueError(
+                "the payload is empty, as in a Kafka tombstone; handle it as bytes or as a Message"
+            )
         if said < known:
             payload = upcasted(replace(message, payload=payload), cls, since=said, until=known)
         return cast("T", reader(cast("Any", cls))(without_rounding(payload, cls)))

@@ -40,7 +40,7 @@ def received(message: Message, *, typed: bool) -> Message:
     a type of ours, whatever its payload is. An envelope that cannot be read as one event has the
     empty id, for the id beside it is not that of an event; `flaw` says why. Never fails.
     """
-    if typed or message.content_type[: len(_BEGINNING)].lower() != _BEGINNING:
+    if typed or message.content_type.lstrip('"')[: len(_BEGINNING)].lower() != _BEGINNING:
         return understood(message)
     media = media_type(message.content_type)
     if media not in {ENVELOPE, _BATCH}:

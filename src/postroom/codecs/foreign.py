@@ -21,6 +21,12 @@ _UNSPECIFIC = {"", "json", "text/plain", "application/octet-stream"}
 """What senders, or drivers for them, say of JSON when nobody has set a content type."""
 _MASSTRANSIT = "application/vnd.masstransit+json"
 _GZIP = b"\x1f\x8b"
+_ZLIB = b"\x78"
+_KOMBU_ZLIB = "application/x-gzip"
+"""What kombu's header `compression` calls zlib."""
+_REGISTRY_PREFIX = 5
+"""Confluent's Schema Registry puts byte 0 and a schema id of four bytes before the payload."""
+_REGISTRY_JSON = re.compile(rb"\0.{4}\s*[{\[]", re.DOTALL)
 _BOMS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),
@@ -37,7 +43,8 @@ _items = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 def media_type(content_type: str) -> str:
     """Return the content type without its parameters."""
-    return content_type.partition(";")[0].strip().lower()
+    # Spring's Kafka header mapper writes the value as a JSON string, with the quotes.
+    return content_type.partition(";")[0].strip().strip('"').lower()
 
 
 def may_be_json(content_type: str) -> bool:
@@ -59,24 +66,60 @@ def plain_json(message: Message, max_bytes: int) -> bytes:
     payload = message.payload
     if payload.startswith(b'{"') and payload.isascii():
         return payload
-    headers = message.headers.items()
-    encoding = next((text for name, text in headers if name.lower() == CONTENT_ENCODING), "")
     # Spring AMQP writes the character set there too: "UTF-8", "gzip:UTF-8" or "gzip, UTF-8".
-    labels = re.findall(r"[\w.-]+", encoding.lower())
+    labels = re.findall(r"[\w.-]+", _header(message, CONTENT_ENCODING).lower())
+    compression = _header(message, "compression")
+    if compression == _KOMBU_ZLIB and payload.startswith(_ZLIB):
+        labels.append("deflate")
     payload = _decompressed(payload, labels, max_bytes)
+    if _REGISTRY_JSON.match(payload) and _is_utf8(payload[_REGISTRY_PREFIX:]):
+        return payload[_REGISTRY_PREFIX:]
+    try:
+        text = _in_utf8(payload, message.content_type, labels)
+    except UnicodeError:
+        _refuse_binary(payload, compression)
+        raise
+    if text.startswith(b"\0") or (compression and not _is_utf8(text)):
+        _refuse_binary(payload, compression)
+    return text
+
+
+def _header(message: Message, name: str) -> str:
+    return next((text for key, text in message.headers.items() if key.lower() == name), "")
+
+
+def _in_utf8(payload: bytes, content_type: str, labels: list[str]) -> bytes:
     for mark, name in _BOMS:
         if payload.startswith(mark):
             return payload.decode(name).encode()
     if not _is_utf8(payload):
-        for label in (*CHARSET.findall(message.content_type), *labels):
+        for label in (*CHARSET.findall(content_type), *labels):
             with suppress(LookupError):
-                return payload.decode(charset(label)).encode()
+                name = charset(label)
+                if name in {"utf-16", "utf-32"}:
+                    # JSON starts with an ASCII character, which shows the byte order.
+                    name += "-be" if payload.startswith(b"\0") else "-le"
+                return payload.decode(name).encode()
         if unknown := set(labels) - {"gzip", "x-gzip", "deflate", "identity"}:
-            raise ValueError(
-                f"content encoding {min(unknown):.40} is not supported, only gzip and deflate; "
-                "handle the message as bytes"
-            )
+            raise _unsupported(f"content encoding {min(unknown):.40}")
     return payload
+
+
+def _unsupported(what: str) -> ValueError:
+    return ValueError(
+        f"{what} is not supported, only gzip and deflate; handle the message as bytes"
+    )
+
+
+def _refuse_binary(payload: bytes, compression: str) -> None:
+    """Raise ValueError if there is a known reason why the payload is not text."""
+    if compression.startswith("application/") and compression != _KOMBU_ZLIB:
+        raise _unsupported(f"compression {compression:.40}")
+    if payload.startswith(b"\0"):
+        raise ValueError(
+            "the payload starts with byte 0 and is not JSON: handle Avro or Protobuf from a Schema "
+            "Registry as bytes; for UTF-16 or UTF-32, name the charset in the content type"
+        )
 
 
 def _is_utf8(payload: bytes) -> bool:
@@ -91,7 +134,7 @@ def _decompressed(payload: bytes, labels: list[str], max_bytes: int) -> bytes:
         window = zlib.MAX_WBITS | 16
     elif "deflate" in labels:
         # Java writes a zlib header, .NET's DeflateStream none.
-        window = zlib.MAX_WBITS if payload.startswith(b"\x78") else -zlib.MAX_WBITS
+        window = zlib.MAX_WBITS if payload.startswith(_ZLIB) else -zlib.MAX_WBITS
     else:
         return payload
     stream = zlib.decompressobj(window)
