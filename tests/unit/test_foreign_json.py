@@ -11,7 +11,8 @@ import pytest
 
 from postroom import Message
 from postroom.codecs import ENVELOPE, decode, received
-from postroom.errors import Undecodable
+from postroom.consumer.handlers import Handlers
+from postroom.errors import Undecodable, UnknownType
 
 TEXT = '{"city": "Köln"}'
 BODY = TEXT.encode()
@@ -111,6 +112,29 @@ def test_a_class_may_describe_the_masstransit_envelope():
 def test_the_cause_is_named(message, cause):
     with pytest.raises(Undecodable, match=cause):
         decode(message, Moved)
+
+
+@pytest.mark.parametrize("topic", ["", "moves"])
+def test_masstransit_raw_json_has_its_types_in_a_header(topic):
+    handlers = Handlers()
+    handlers.add("urn:message:Shop:Moved", print, into=Moved, topic=None)
+    headers = {"MT-MessageType": "urn:message:Shop:MovedFar;urn:message:Shop:Moved"}
+    message = Message(type=topic, topic=topic, payload=BODY, headers=headers)
+
+    assert handlers.of(message) == (print, Moved("Köln"))
+
+
+@pytest.mark.parametrize(
+    ("topic", "headers", "what"),
+    [
+        ("", {}, "a message without a type or topic"),
+        ("moves", {}, "a message without a type from the topic moves"),
+        ("", {"MT-MessageType": "urn:a; urn:b;"}, "urn:a, urn:b$"),
+    ],
+)
+def test_the_reason_says_what_no_handler_takes(topic, headers, what):
+    with pytest.raises(UnknownType, match=f"no handler takes {what}"):
+        Handlers().of(Message(type="", topic=topic, payload=BODY, headers=headers))
 
 
 def test_the_decompression_limit_can_be_raised():

@@ -165,11 +165,12 @@ def candidates(payload: bytes, content_type: str, cls: Any) -> Iterator[bytes]:
 
 
 def envelope_types(message: Message) -> list[str]:
-    """Return the types that a MassTransit envelope lists; its transport carries none."""
+    """Return the types that MassTransit lists: in its envelope, or for raw JSON in a header."""
     if media_type(message.content_type) == _MASSTRANSIT:
         with suppress(KeyError, *UNFIT):
             return _strings(_members(plain_json(message, MAX_DECOMPRESSED))["messageType"])
-    return []
+    names = (name.strip() for name in _header(message, "mt-messagetype").split(";"))
+    return [name for name in names if name]
 
 
 def _takes_envelope(cls: Any) -> bool:

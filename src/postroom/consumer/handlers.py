@@ -133,9 +133,8 @@ class Handlers:
         """
         registration = self._find(message)
         if registration is None:
-            raise UnknownType(
-                f"no handler takes {message.type or ', '.join(envelope_types(message))}"
-            )
+            kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
+            raise UnknownType(f"no handler takes {kind}")
         if registration.into is None:
             return registration.handler, message
         return registration.handler, decode(message, registration.into, max_bytes=max_bytes)
@@ -153,6 +152,12 @@ class Handlers:
         # Drivers name a message without a type after its topic.
         listed = (self._table[name] for name in envelope_types(message) if name in self._table)
         return self._untyped.get(message.topic) or next(listed, None)
+
+
+def _no_type(message: Message) -> str:
+    if message.topic:
+        return f"a message without a type from the topic {message.topic}"
+    return "a message without a type or topic; have the sender set a type or a routing key"
 
 
 def require_types(types: Sequence[object]) -> None:
