@@ -75,6 +75,15 @@ def test_replay_warns_that_a_released_head_was_overtaken(shop):
     assert "parcel-7" in ended.err
 
 
+def test_replay_does_not_claim_that_later_messages_were_delivered(shop):
+    for _ in range(2):
+        store_dead(shop, Message(type="t", key="a", payload=b""))
+
+    ended = shop.cli("dead", "replay", "--dry-run")
+
+    assert "if later messages of that key were delivered" in " ".join(ended.err.split())
+
+
 def test_a_message_that_took_effect_is_no_longer_dead(tmp_path, monkeypatch):
     shop = billing_shop(tmp_path, monkeypatch)
     shop.cli("init")

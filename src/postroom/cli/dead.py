@@ -277,8 +277,9 @@ async def _warn_if_overtaken(piles: Piles, wanted: Selection, limit: int) -> Non
     if keys:
         others = " (and others)" if len(set(keys)) > 1 else ""
         say(
-            f"warning: the key {keys[0][:100]!r}{others} was released or never parked: any later "
-            "messages have overtaken the dead one, which is then replayed out of order"
+            f"warning: the key {keys[0][:100]!r}{others} was released or never parked: if later "
+            "messages of that key were delivered meanwhile, they have overtaken the dead one, "
+            "and the replay is out of order"
         )
 
 
