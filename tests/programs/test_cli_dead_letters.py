@@ -1,6 +1,7 @@
 """What the `dead` commands show and warn about, whatever a message contains."""
 
 import json
+import socket
 
 import pytest
 
@@ -82,6 +83,26 @@ def test_replay_does_not_claim_that_later_messages_were_delivered(shop):
     ended = shop.cli("dead", "replay", "--dry-run")
 
     assert "if later messages of that key were delivered" in " ".join(ended.err.split())
+
+
+@pytest.mark.parametrize("command", [["list"], ["show", "1"], ["replay", "--yes"]])
+def test_the_error_says_where_kafka_keeps_dead_letters(shop, command):
+    with socket.socket() as unused:  # the command needs no answer from Kafka
+        unused.bind(("127.0.0.1", 0))
+        url = f"kafka://127.0.0.1:{unused.getsockname()[1]}"
+        ended = shop.cli("dead", *command, "--from=mail", POSTROOM_BROKER=url)
+
+    said = " ".join(ended.err.split())
+    assert ended.code == 4
+    assert "cannot list or change Kafka's dead letters" in said
+    assert "the topic mail.dead" in said
+
+
+def test_an_unknown_consumer_on_another_broker_is_not_sought_in_kafka(shop):
+    ended = shop.cli("dead", "list", "--from=mail")
+
+    assert ended.code == 4
+    assert "Kafka" not in ended.err
 
 
 def test_a_message_that_took_effect_is_no_longer_dead(tmp_path, monkeypatch):

@@ -7,6 +7,7 @@ from typing import Annotated, Any
 import typer
 
 from postroom._clock import span
+from postroom.app import Postroom
 from postroom.cli.change import ALL, Act, Change
 from postroom.cli.exits import CommandFailed, Exit
 from postroom.cli.piles import Piles, piles_of
@@ -58,6 +59,29 @@ def _of(group: str | None) -> str:
     return "" if group is None else f" of {group}"
 
 
+async def _piles(postroom: Postroom, group: str | None, selection: Selection) -> Piles:
+    """Return the piles; a group that is not found may still exist in Kafka, which is not asked."""
+    try:
+        return await piles_of(postroom, group, selection)
+    except CommandFailed as error:
+        if group is None or error.code is not Exit.NOT_FOUND:
+            raise
+        named, _, consumer = group.rpartition(":")
+        brokers = postroom.brokers
+        meant = [brokers[named]] if named in brokers else brokers.values()
+        if not any(broker.name == "kafka" for broker in meant):
+            raise
+        name = consumer if named in brokers else group
+        raise CommandFailed(
+            Exit.NOT_FOUND,
+            f"found no consumer {name!r} outside Kafka, and `postroom dead` cannot list or change "
+            "Kafka's dead letters",
+            cure=f'with mode="broker" they are in the topic {name}.dead (after the group_prefix, '
+            f"if one is set): read it with Kafka's tools. In other modes they are in the "
+            f"consumer's inbox; {error.cure}",
+        ) from error
+
+
 @app.command(
     "list",
     epilog=examples(
@@ -82,7 +106,7 @@ def list_dead(
 
     async def work() -> tuple[Sequence[dict[str, Any]], int, Piles]:
         async with opened(context) as postroom:
-            piles = await piles_of(postroom, group, wanted)
+            piles = await _piles(postroom, group, wanted)
             found = await piles.find(wanted, limit=limit)
             total = len(found) if len(found) < limit else await piles.count(wanted)
             return found, total, piles
@@ -147,7 +171,7 @@ def show_dead(
 
     async def work() -> Sequence[dict[str, Any]]:
         async with opened(context) as postroom:
-            piles = await piles_of(postroom, group, wanted.widened())
+            piles = await _piles(postroom, group, wanted.widened())
             return await piles.find(await _all_named(piles, group, wanted), limit=ALL)
 
     if not (found := run(work())):
@@ -258,7 +282,7 @@ def _make(
 
     async def work() -> bool:
         async with opened(context) as postroom:
-            piles = await piles_of(postroom, group, wanted.widened())
+            piles = await _piles(postroom, group, wanted.widened())
             exact = await _all_named(piles, group, wanted)
             if window is not None:
                 await _refuse_forgotten(piles, exact, window)
