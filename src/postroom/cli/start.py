@@ -7,10 +7,14 @@ import logging
 import re
 import signal
 import sys
+import threading
+import time
+import traceback
 from collections.abc import AsyncIterator, Container, Coroutine, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from types import FrameType
 from typing import Annotated, TypeVar
 
 import typer
@@ -18,7 +22,7 @@ import typer
 from postroom import _signals
 from postroom.app import Postroom
 from postroom.cli.exits import CommandFailed, Exit, code_of
-from postroom.cli.screen import say
+from postroom.cli.screen import confirm, say
 from postroom.doctor import file_of
 from postroom.drivers import MEMORY, scheme_of
 from postroom.errors import SchemaMismatch
@@ -34,6 +38,11 @@ DryRun = Annotated[bool, typer.Option("--dry-run", help="Count exactly, change n
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
 
 _TICK = 1.0
+_ENDING = [kind for kind in signal.Signals if kind.name in {"SIGTERM", "SIGHUP"}]
+_REPEAT = 1.0
+"""Seconds in which a second signal is ignored: `timeout` signals the process and its group."""
+_SERVICES = frozenset({"relay", "consume"})
+"""Commands that are not cancelled by a signal: they stop through `stopped_by_signals`."""
 _NEW_BROKER = (
     "warning: nothing names a broker, so a new and empty one is used, {}: if another is meant, "
     "write its address as `broker` in postroom.toml, or in POSTROOM_BROKER"
@@ -80,6 +89,8 @@ async def opened(
 
     With an address for its health, probes are answered from the beginning, also while it waits.
     """
+    if context.command.name in _SERVICES:
+        _Interruption.uninstall()
     settings = common(context).settings()
     brokers = {"broker": settings.broker, **settings.brokers}
     for what, url in {"store": settings.store, **brokers}.items():
@@ -169,11 +180,59 @@ async def ticking(observer: LogObserver) -> AsyncIterator[None]:
 
 
 def run(work: Coroutine[object, object, T]) -> T:
-    """Run a command's work on an event loop of its own."""
+    """Run a command's work on an event loop of its own.
+
+    Ctrl-C, SIGTERM and SIGHUP cancel it, so that it cleans up; the exit code is 128 + the signal.
+    """
+    interruption = _Interruption()
     try:
-        return asyncio.run(work)
+        return asyncio.run(interruption.watch(work))
     except KeyboardInterrupt:
         raise typer.Exit(128 + signal.SIGINT) from None
+    except asyncio.CancelledError:
+        if interruption.number is None:
+            raise
+        raise typer.Exit(128 + interruption.number) from None
+
+
+class _Interruption:
+    """A signal handler that cancels a command's work, as asyncio does on Ctrl-C."""
+
+    def __init__(self) -> None:
+        self.number: int | None = None
+        self._at = 0.0
+        self._task: asyncio.Task[object] | None = None
+
+    async def watch(self, work: Coroutine[object, object, T]) -> T:
+        """Await the work with the handler installed, where Python allows one."""
+        self._task = asyncio.current_task()
+        if threading.current_thread() is threading.main_thread():
+            for kind in _ENDING:
+                if signal.getsignal(kind) is signal.SIG_DFL:  # `nohup` ignores SIGHUP
+                    signal.signal(kind, self)
+        try:
+            return await work
+        finally:
+            self.uninstall()
+
+    @classmethod
+    def uninstall(cls) -> None:
+        """Restore the default actions, except where another handler has taken over."""
+        if threading.current_thread() is threading.main_thread():
+            for kind in _ENDING:
+                if isinstance(signal.getsignal(kind), cls):
+                    signal.signal(kind, signal.SIG_DFL)
+
+    def __call__(self, number: int, frame: FrameType | None) -> None:
+        if self.number is None and self._task is not None:
+            self.number, self._at = number, time.monotonic()
+            if any(one.f_code is confirm.__code__ for one, _ in traceback.walk_stack(frame)):
+                raise asyncio.CancelledError  # the prompt blocks the loop
+            self._task.cancel()
+            self._task.get_loop().call_soon_threadsafe(lambda: None)  # wakes the selector
+        elif time.monotonic() - self._at > _REPEAT:
+            signal.signal(number, signal.SIG_DFL)
+            signal.raise_signal(number)
 
 
 def fail_if(problem: object) -> None:
