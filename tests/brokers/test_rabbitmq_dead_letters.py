@@ -215,3 +215,40 @@ async def test_a_quorum_queue_counts_an_unacknowledged_get_as_a_consumer(dead, b
 
     queue = await channel.begin(commands.Queue.Declare(queue=dead, passive=True))
     assert queue.consumer_count == 1
+
+
+async def bury_within_one_second(rabbit, dead, number):
+    """Store letters with equal times and no position, as RabbitMQ itself does."""
+    ids = [str(each) for each in range(number)]
+    for each in ids:
+        await put(rabbit.url, "", dead, b"{}", fields={frames.MESSAGE_ID: short(each)})
+    return ids
+
+
+async def test_a_cancelled_read_keeps_the_order_of_equally_old_letters(
+    dead, broker, rabbit, monkeypatch
+):
+    ids = await bury_within_one_second(rabbit, dead, 5)
+    reading = asyncio.create_task(listed(broker))
+    begin = Channel.begin
+
+    def cancel_at_first_get(channel, method):
+        if isinstance(method, commands.Basic.Get) and not reading.cancelling():
+            reading.cancel()
+        return begin(channel, method)
+
+    monkeypatch.setattr("postroom.brokers.rabbitmq.dead_letters._BATCH", 2)
+    monkeypatch.setattr(Channel, "begin", cancel_at_first_get)
+    with pytest.raises(asyncio.CancelledError):
+        await reading
+
+    assert await listed(broker) == ids
+
+
+async def test_a_read_of_the_head_keeps_the_order_of_equally_old_letters(dead, broker, rabbit):
+    ids = await bury_within_one_second(rabbit, dead, 5)
+    head = [one.position for one in await broker.dead_letters("billing", limit=3)]
+
+    assert await broker.discard_dead("billing", head, limit=1) == 1
+
+    assert await listed(broker) == ids[1:]

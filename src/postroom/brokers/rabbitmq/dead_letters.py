@@ -152,8 +152,12 @@ class Browser:
 
     async def restore(self) -> None:
         """Put back the letters that are still held."""
-        total = len(self._held)
         if self._quorum or any(one.has(*mapping.DELIVERY_COUNTS) for one in self._held.values()):
+            if not all(one.has(mapping.POSITION) for one in self._held.values()):
+                # `x-death` has whole seconds, so only the queue knows the order of these letters.
+                # After a partial read their copies would land behind the unread ones.
+                await self.read()
+            total = len(self._held)
             # A full queue refuses the last copies, so letters that were requeued before go first.
             held = sorted(
                 self._held.values(), key=lambda one: (not one.content.redelivered, _age(one))
