@@ -3,7 +3,8 @@
 import pytest
 
 from postroom.brokers.nats import NatsBroker
-from postroom.errors import BrokerUnavailable
+from postroom.cli.piles import DeadLetters
+from postroom.cli.selection import selected
 from tests.brokers.stream import broker, client, message, outcome, receive, topic
 from tests.nats import Ground
 
@@ -117,5 +118,24 @@ async def test_a_foreign_message_that_leaves_no_room_for_a_reason_is_told_of(
     [letter] = await broker.dead_letters("billing")
     assert letter.message.payload == b""
     assert letter.reason == f"never (its payload of {limit} bytes lies in the stream at 1)"
-    with pytest.raises(BrokerUnavailable, match="no payload"):
-        await broker.replay_dead("billing")
+    assert await broker.replay_dead("billing") == 0
+
+
+@pytest.mark.parametrize("chunk", [1, 1000])
+async def test_a_letter_too_large_to_replay_is_named_and_hides_no_other(
+    broker, jetstream, topic, caplog, chunk
+):
+    async with jetstream.client() as other:
+        limit = other.max_payload
+    await jetstream.put(b"x" * (limit - 40), headers={"Nats-Msg-Id": "large"})
+    await outcome(broker, message("small", topic=topic))
+    async with broker.subscribe([topic], group="billing", prefetch=1) as box:
+        for _ in range(2):
+            await (await receive(box)).reject("never")
+    pile = DeadLetters(broker, "default", "billing")
+
+    assert await pile.replay(selected(), limit=chunk, dry_run=False) == 1
+
+    assert [one.message.id for one in await broker.dead_letters("billing")] == ["large"]
+    assert "'large' of billing stays dead: dead letter 1 " in caplog.text
+    assert "max_payload" in caplog.text

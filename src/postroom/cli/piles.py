@@ -114,10 +114,15 @@ class DeadLetters:
 
     async def replay(self, selection: Selection, *, limit: int, dry_run: bool) -> int:
         """Put the dead letters at the end of the group's queue."""
-        letters = await self._matching(selection, limit)
-        if dry_run or not letters:
-            return len(letters)
-        return await self.broker.replay_dead(self.group, self._pop(letters), limit=limit)
+        if dry_run:
+            return len(await self._matching(selection, limit))
+        done = 0
+        # A broker skips what it cannot replay, and the caller takes 0 for the end.
+        while done < limit and (letters := await self._matching(selection, limit - done)):
+            done += await self.broker.replay_dead(
+                self.group, self._pop(letters), limit=limit - done
+            )
+        return done
 
     async def discard(self, selection: Selection, *, limit: int, dry_run: bool) -> int:
         """Delete the dead letters."""

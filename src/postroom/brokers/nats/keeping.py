@@ -1,5 +1,6 @@
 """What people see of the groups, and what they do with dead letters."""
 
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
 from typing import Any, NamedTuple
@@ -11,9 +12,15 @@ from postroom.brokers.nats.books import joined
 from postroom.brokers.nats.headers import Lines, quoted
 from postroom.brokers.nats.mapping import Read, around, to_subject
 from postroom.brokers.nats.topology import Names, filters
-from postroom.errors import BrokerUnavailable, RefusedForGood
+from postroom.errors import RefusedForGood
+
+_log = logging.getLogger(__name__)
 
 _ALL = 2**31
+
+
+class _UnreplayableError(Exception):
+    """One dead letter cannot be replayed; the others can."""
 
 
 class Letter(NamedTuple):
@@ -92,14 +99,21 @@ class Keeping:
         return found
 
     async def replay(self, group: str, wanted: Wanted, limit: int) -> int:
-        """Put dead letters at the end of what their group has to do."""
+        """Put dead letters at the end of what their group has to do; skip those that cannot go."""
         api = await self._reach()
         subject, done = self._names.again(group), 0
         async for letter in self._each(api, group):
             if done >= limit:
                 break
-            if wanted(letter):
+            if not wanted(letter):
+                continue
+            try:
                 await self._put_back(api, letter, subject)
+            except _UnreplayableError as error:
+                _log.warning(
+                    "message %r of %s stays dead: %s", letter.read.message.id, group, error
+                )
+            else:
                 await api.delete_message(self._names.dead, letter.stored.sequence)
                 done += 1
         return done
@@ -141,7 +155,7 @@ class Keeping:
             original = await api.message(self._names.stream, {"seq": read.number(mapping.SEQUENCE)})
             # A recreated stream reuses sequence numbers.
             if original is None or original.at > letter.stored.at:
-                raise BrokerUnavailable(f"{name} is no longer in the stream: discard the letter")
+                raise _UnreplayableError(f"{name} is no longer in the stream: discard the letter")
             read, payload = Read(original.subject, original.headers, original.data), original.data
         # Stored once, also where the answer is lost and somebody tries again.
         native = f"{self._names.dead}.{letter.stored.sequence}.{letter.stored.at.timestamp()}"
@@ -154,7 +168,7 @@ class Keeping:
         try:
             packed = around(to_subject(subject), subject, lines, payload, limit=limit)
         except RefusedForGood as error:
-            raise BrokerUnavailable(
+            raise _UnreplayableError(
                 f"{name} is too large to replay: {error.reason}; raise the server's max_payload, "
                 "or discard the letter"
             ) from error
