@@ -9,7 +9,7 @@ from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
-from confluent_kafka import Producer
+from confluent_kafka import KafkaError, KafkaException, Producer
 
 from postroom.errors import BrokerUnavailable, RefusedForGood
 from postroom.testing.conformance.broker_stage import drain, receive
@@ -153,3 +153,27 @@ async def test_login_with_oauthbearer(kafka_client, own_kafka, token_url, monkey
     assert await outcome(broker, message("a", topic=topic)) == [None]
     async with broker.subscribe([topic], group="billing", prefetch=1) as box:
         assert await drain(box, 1) == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("option", "cause"),
+    [
+        ("linger.ms=30000", "linger.ms is 30000, but must be less than the publish timeout"),
+        ("acks=all", "no memory"),
+    ],
+)
+async def test_a_producer_that_cannot_be_created_is_an_outage(
+    kafka_client, log, monkeypatch, option, cause
+):
+    def fail(_config):
+        raise KafkaException(KafkaError(KafkaError._FAIL, cause))
+
+    if "linger" not in option:
+        monkeypatch.setattr("postroom.brokers.kafka.sender.Producer", fail)
+    topic = make_topic(log.servers, f"{log.prefix}orders")
+    await (broker := kafka_client(f"{log.url}?{option}")).open()
+
+    [result] = await outcome(broker, message("a", topic=topic), timeout=timedelta(seconds=30))
+
+    assert isinstance(result, BrokerUnavailable)
+    assert cause in result.reason

@@ -10,13 +10,13 @@ from contextlib import suppress
 from itertools import groupby
 from typing import Any, NamedTuple, Self
 
-from confluent_kafka import KafkaError, KafkaException
+from confluent_kafka import KafkaError
 
 from postroom.brokers.kafka import codes
 from postroom.brokers.kafka.mapping import Record, record_of
 from postroom.brokers.kafka.sender import UNSENT, Report, Sender
 from postroom.brokers.kafka.topics import Topic, Topics
-from postroom.brokers.kafka.wire import error_of, judged, refuses, told
+from postroom.brokers.kafka.wire import judged, refuses, told
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -246,8 +246,8 @@ class Producing:
             return [UNSENT] * len(items)
         try:
             sender = self._take(bounds, careful=careful)
-        except KafkaException as error:
-            return [error_of(error)] * len(items)
+        except BrokerUnavailable as error:
+            return [error] * len(items)
         try:
             records = [item.record for item in items]
             return sender.send(records, until=bounds.until, stopped=self._stopped.is_set)
@@ -279,7 +279,7 @@ class Producing:
         """
         _, lifetime, batch_bytes = bounds
         try:
-            with suppress(KafkaException):  # whoever needs one will hear of it
+            with suppress(BrokerUnavailable):  # whoever needs one will hear of it
                 self._give_back(
                     Sender(self._config, batch_bytes=batch_bytes, lifetime=lifetime, careful=False)
                 )
@@ -357,8 +357,8 @@ def _refusal(report: Report) -> bool:
 
 
 def _answer(report: Report, *, alone: bool = False) -> BrokerError | None:
-    if report is None:
-        return None
+    if report is None or isinstance(report, BrokerUnavailable):
+        return report
     if report is UNSENT or report.code() in _NO_ANSWER:
         return _late()
     if alone and report.code() in _TOO_LARGE:

@@ -11,7 +11,8 @@ from confluent_kafka import Message as KafkaMessage
 
 from postroom.brokers.kafka import codes
 from postroom.brokers.kafka.mapping import Record
-from postroom.brokers.kafka.wire import error_of, refuses
+from postroom.brokers.kafka.wire import error_of, refuses, told
+from postroom.errors import BrokerUnavailable
 
 _SLICE = 0.1
 _DRAIN = 0.5
@@ -29,8 +30,11 @@ class Unsent(Enum):
 
 
 UNSENT = Unsent.UNSENT
-Report = KafkaError | None | Unsent
-"""None is a confirm; an error with the code `_PURGE_INFLIGHT` is no answer in time."""
+Report = KafkaError | None | Unsent | BrokerUnavailable
+"""None is a confirm; an error with the code `_PURGE_INFLIGHT` is no answer in time.
+
+BrokerUnavailable: no producer could be created, so nothing was sent.
+"""
 _Failures = dict[int, tuple[KafkaError, int | None]]
 """Errors and partitions, by the number of the record."""
 
@@ -47,7 +51,7 @@ class Sender:
     def __init__(
         self, config: Mapping[str, Any], *, batch_bytes: int, lifetime: int, careful: bool
     ) -> None:
-        """Connect in the background. Raises KafkaException.
+        """Connect in the background. Raises BrokerUnavailable.
 
         What was not sent within `lifetime` seconds is never sent: librdkafka has threads of its
         own, which run first when a frozen process goes on.
@@ -59,7 +63,7 @@ class Sender:
         """Whether a new one has to be made."""
         self._whole = True
         """Whether every report has reached us, so that silence is a confirm."""
-        self._producer = Producer(
+        self._producer = _producer(
             {
                 "linger.ms": 5,
                 "partitioner": "murmur2_random",
@@ -187,6 +191,20 @@ class Sender:
             else:
                 reports.append(error)
         return reports
+
+
+def _producer(config: dict[str, Any]) -> Producer:
+    try:
+        return Producer(config)
+    except KafkaException as error:
+        reason = told(error_of(error))
+        if "linger.ms" in reason:
+            # librdkafka names a property that the user did not set and cannot change.
+            reason = (
+                f"linger.ms is {config['linger.ms']}, but must be less than the publish timeout of "
+                f"{config['delivery.timeout.ms']} ms: lower it in the broker's URL or `config`"
+            )
+        raise BrokerUnavailable(f"cannot create a Kafka producer: {reason}") from error
 
 
 _NO_ANSWER = KafkaError(codes.PURGE_INFLIGHT)
