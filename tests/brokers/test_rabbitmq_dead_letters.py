@@ -12,6 +12,7 @@ from postroom.cli.piles import DeadLetters
 from postroom.cli.selection import selected
 from postroom.errors import BrokerUnavailable
 from tests.brokers.rabbit import (
+    SOON,
     TOPIC,
     broker,
     client,
@@ -252,3 +253,28 @@ async def test_a_read_of_the_head_keeps_the_order_of_equally_old_letters(dead, b
     assert await broker.discard_dead("billing", head, limit=1) == 1
 
     assert await listed(broker) == ids[1:]
+
+
+async def test_a_retry_that_does_not_fit_a_frame_is_logged(broker, rabbit, exchange, caplog):
+    fields, headers = {frames.MESSAGE_ID: short("a")}, {b"filler": text_value("x" * 130_950)}
+    await put(rabbit.url, exchange, TOPIC, b"{}", fields=fields, headers=headers)
+
+    async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
+        await (await receive(box)).retry(SOON, "no stock")
+
+    assert await until(lambda: listed(broker)) == ["a"]
+    [warning] = [line for line in caplog.messages if "'a' is dead-lettered" in line]
+    assert "frame_max" in warning
+    assert "no stock" in warning
+
+
+async def test_a_letter_too_large_to_replay_is_named(broker, rabbit, exchange, caplog):
+    dead = f"{exchange}.billing.dead"
+    fields, headers = {frames.MESSAGE_ID: short("a")}, {b"filler": text_value("x" * 131_015)}
+    await put(rabbit.url, "", dead, b"{}", fields=fields, headers=headers)
+    await put(rabbit.url, "", dead, b"{}", fields={frames.MESSAGE_ID: short("b")})
+    pile = DeadLetters(broker, "default", "billing")
+
+    assert await pile.replay(selected(), limit=1, dry_run=False) == 1
+
+    assert "'a' of billing stays dead" in caplog.text

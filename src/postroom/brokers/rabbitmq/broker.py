@@ -338,10 +338,10 @@ class RabbitmqBroker:
             copy, exchange=exchange, routing_key=key, channel=channel.number, most=most
         )
         if packed is None:
-            raise OversizedError
+            raise OversizedError(f"its headers do not fit into a frame of {most} bytes (frame_max)")
         [refusal] = await channel.publish([packed], until=until)
         if isinstance(refusal, RefusedForGood):
-            raise OversizedError from refusal
+            raise OversizedError(refusal.reason) from refusal
         if refusal is not None:
             raise BrokerUnavailable(
                 f"no copy could be kept in {exchange or key}: {refusal.reason}"

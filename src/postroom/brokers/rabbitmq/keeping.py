@@ -4,6 +4,7 @@ AMQP can count a queue and take messages out of it. Whoever looks at dead letter
 hand and gives them back, so two people who look at the same time see each a part.
 """
 
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 
@@ -20,6 +21,8 @@ from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.subscription import OversizedError
 from postroom.brokers.rabbitmq.topology import LEVELS, Names
 from postroom.errors import BrokerUnavailable
+
+_log = logging.getLogger(__name__)
 
 
 class Keeping:
@@ -82,12 +85,14 @@ class Keeping:
 
     async def _replay(self, browser: Browser, held: Held) -> bool:
         if held.properties is None or not held.readable:
+            _warn_skipped(held.letter, "cannot be read")
             return False
         headers = mapping.extras(topic=held.letter.message.topic)
         copy = mapping.copy_of(held.properties, held.content.body, headers)
         try:
             await self._copy("", self._names.queue(held.letter.group), copy)
-        except OversizedError:
+        except OversizedError as error:
+            _warn_skipped(held.letter, f"is too large to replay: {error}")
             return False
         browser.remove(held)
         return True
@@ -148,6 +153,16 @@ async def _select(browser: Browser, positions: Sequence[int] | None) -> list[Hel
     if {held.letter.position for held in found} != wanted:
         found = await browser.read()
     return [held for held in found if held.letter.position in wanted]
+
+
+def _warn_skipped(letter: DeadLetter, cause: str) -> None:
+    _log.warning(
+        "message %r of %s stays dead: dead letter %d %s",
+        letter.message.id,
+        letter.group,
+        letter.position,
+        cause,
+    )
 
 
 def _remove(browser: Browser, letters: Sequence[Held]) -> int:

@@ -1,6 +1,7 @@
 """A consumer's side: waiting for deliveries, and the four ways to end one."""
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -15,6 +16,8 @@ from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.topology import LONGEST
 from postroom.errors import BrokerUnavailable, DeliveryLost, printable
 from postroom.message import Message
+
+_log = logging.getLogger(__name__)
 
 _NEARLY = timedelta(milliseconds=20)
 """What comes so little before its time is handed out: clocks are not that exact."""
@@ -252,7 +255,7 @@ class RabbitmqDelivery:
             attempts=failed, topic=self.message.topic, reason=reason, due_at=due
         )
         copy = mapping.copy_of(self.properties, self._content.body, headers)
-        await self._replace(lambda: self._subscription.copies.delayed(copy, delay))
+        await self._replace(lambda: self._subscription.copies.delayed(copy, delay), reason)
 
     async def _bury(self, reason: str, failed: int) -> None:
         now = to_micros(datetime.now(UTC))
@@ -264,16 +267,23 @@ class RabbitmqDelivery:
             position=_position(now),
         )
         copy = mapping.copy_of(self.properties, self._content.body, headers)
-        await self._replace(lambda: self._subscription.copies.dead(copy))
+        await self._replace(lambda: self._subscription.copies.dead(copy), printable(reason))
 
-    async def _replace(self, publish: Callable[[], Awaitable[None]]) -> None:
+    async def _replace(self, publish: Callable[[], Awaitable[None]], reason: str | None) -> None:
         """Publish the copy, and only then let go of the original."""
         self._end()
         try:
             await publish()
-        except OversizedError:
+        except OversizedError as error:
             # As it came, by the broker itself: it fits, but not together with what we add.
             self._subscription.answer(self.tag, frames.REJECT, b"\0")
+            _log.warning(
+                "message %r is dead-lettered without further attempts or a stored reason, because "
+                "a copy with Postroom's headers is too large: %s. It failed with: %s",
+                self.message.id,
+                error,
+                reason,
+            )
             return
         except BaseException:
             self._reopen()
