@@ -17,6 +17,7 @@ from postroom.brokers.kafka.mapping import Record, record_of
 from postroom.brokers.kafka.sender import UNSENT, Report, Sender
 from postroom.brokers.kafka.topics import Topic, Topics
 from postroom.brokers.kafka.wire import judged, refuses, told
+from postroom.brokers.sizes import too_large
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -168,7 +169,7 @@ class Producing:
     def _record(self, message: Message) -> Record | RefusedForGood:
         size = len(message.payload)
         if self._limit is not None and size > self._limit:
-            return RefusedForGood(f"its payload of {size} bytes is over the limit of {self._limit}")
+            return too_large(size, self._limit)
         try:
             return record_of(message)
         except RefusedForGood as error:

@@ -11,7 +11,8 @@ from postroom._clock import Clock, SystemClock
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
 from postroom.brokers.memory.group import Group, Pending
 from postroom.brokers.memory.subscription import Subscription
-from postroom.errors import BrokerError, BrokerUnavailable, NotAttempted, RefusedForGood
+from postroom.brokers.sizes import too_large
+from postroom.errors import BrokerError, BrokerUnavailable, NotAttempted
 from postroom.message import Message
 
 
@@ -176,7 +177,7 @@ class MemoryBroker:
         if self._limit is not None and size > self._limit:
             if message.key is not None:
                 stopped.add(message.key)
-            return RefusedForGood(f"its payload of {size} bytes is over the limit {self._limit}")
+            return too_large(size, self._limit)
         now = self._clock.now()
         position = next(self._positions)
         self.published.append(message)

@@ -16,6 +16,7 @@ from postroom.brokers.nats.publishing import Outgoing
 from postroom.brokers.nats.refusals import Unrouted
 from postroom.brokers.nats.subscription import Subscription
 from postroom.brokers.nats.topology import Making, Names, check_stream_name
+from postroom.brokers.sizes import too_large
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, RefusedForNow
@@ -295,7 +296,7 @@ class NatsBroker:
     def _packed(self, message: Message, limit: int) -> Packed | RefusedForGood:
         size = len(message.payload)
         if self._limit is not None and size > self._limit:
-            return RefusedForGood(f"its payload of {size} bytes is over the limit of {self._limit}")
+            return too_large(size, self._limit)
         try:
             return packed(message, stream=self._stream, limit=limit - min(_ROOM, limit // 8))
         except RefusedForGood as error:

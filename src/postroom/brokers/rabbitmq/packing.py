@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.confirms import Outgoing
 from postroom.brokers.rabbitmq.mapping import Copy
+from postroom.brokers.sizes import too_large
 from postroom.errors import RefusedForGood
 from postroom.message import Message
 
@@ -33,9 +34,7 @@ class Packer:
     ) -> Outgoing | RefusedForGood:
         payload, topic = message.payload, message.topic
         if len(payload) > self._limit:
-            return RefusedForGood(
-                f"its payload of {len(payload)} bytes is over the limit of {self._limit}"
-            )
+            return too_large(len(payload), self._limit)
         try:
             flags, properties = mapping.properties_of(message, stamp)
             method = self._methods.get((channel, topic)) or self._method(channel, topic)

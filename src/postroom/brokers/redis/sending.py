@@ -29,6 +29,7 @@ from postroom.brokers.redis.wire import (
     is_about_message,
     told,
 )
+from postroom.brokers.sizes import too_large
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -165,9 +166,7 @@ class Publishing:
     def _pack(self, place: int, message: Message) -> Outgoing:
         size = len(message.payload)
         if size > self._sending.limit:
-            raise RefusedForGood(
-                f"its payload of {size} bytes is over the limit of {self._sending.limit}"
-            )
+            raise too_large(size, self._sending.limit)
         count, fields = mapping.packed(message, self._link.largest)
         before, head = self._heads.get(message.topic) or self._head(message.topic)
         return Outgoing(

@@ -5,6 +5,7 @@ from datetime import datetime
 from typing import Any
 
 from postroom._clock import from_micros, to_micros
+from postroom.brokers.sizes import too_large
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.message import NO_HEADERS, Message
@@ -23,7 +24,7 @@ def refusal(message: Message, limit: int) -> RefusedForGood | None:
     """Return why the file can never hold this message, None if it can."""
     size = len(message.payload)
     if size > limit:
-        return RefusedForGood(f"its payload of {size} bytes is over the limit of {limit}")
+        return too_large(size, limit)
     if message.version is not None and not -_LARGEST <= message.version < _LARGEST:
         return RefusedForGood("its version does not fit into 64 bits")
     texts = (message.id, message.type, message.topic, message.key, message.content_type)
