@@ -171,3 +171,8 @@ def test_urls_of_one_cluster_must_agree(other):
 )
 def test_options_of_other_clients_are_understood(theirs, ours):
     assert open_broker(f"amqps://h?{theirs}")._options == open_broker(f"amqps://h?{ours}")._options
+
+
+@pytest.mark.parametrize("hosts", ["one, two:5673", "one,  two:5673"])
+def test_spaces_after_the_comma_of_a_cluster_are_ignored(hosts: str) -> None:
+    assert open_broker(f"amqp://ann:pw@{hosts}/").place == "one:5672,two:5673"

@@ -120,7 +120,7 @@ def parse(url: str, environ: Mapping[str, str] = os.environ) -> Address:
     Raises ValueError, which never repeats what could be a password.
     """
     scheme, user, hosts, path, query = _split(_merged(url))
-    names = hosts.split(",")
+    names = [name.strip(" ") for name in hosts.split(",")]
     first = _node(f"{scheme}://{user}{names[0]}{path}{query}", environ)
     others = (_node(f"{scheme}://{name}", environ) for name in names[1:])
     return replace(
