@@ -1,5 +1,6 @@
 """A consumer whose database is PostgreSQL, through every client."""
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
@@ -8,8 +9,8 @@ from typing import Any
 import asyncpg
 import psycopg_pool
 from psycopg2.pool import ThreadedConnectionPool
-from sqlalchemy.ext.asyncio import async_sessionmaker
-from sqlalchemy.orm import sessionmaker
+from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
+from sqlalchemy.orm import scoped_session, sessionmaker
 
 from postroom.connections import (
     asyncpg_transactions,
@@ -110,6 +111,38 @@ async def _async_session(place: Ground, stack: AsyncExitStack) -> Callable[[], A
     return async_sessionmaker(engine).begin
 
 
+async def _scoped(place, stack):
+    engine = place.engine("psycopg", pool_size=SIZE)
+    stack.callback(engine.dispose)
+    registry = scoped_session(sessionmaker(engine))
+
+    @contextmanager
+    def begin():
+        try:
+            with registry.begin():
+                yield registry
+        finally:
+            registry.remove()
+
+    return begin
+
+
+async def _async_scoped(place, stack):
+    engine = place.async_engine("asyncpg", pool_size=SIZE)
+    stack.push_async_callback(engine.dispose)
+    registry = async_scoped_session(async_sessionmaker(engine), asyncio.current_task)
+
+    @asynccontextmanager
+    async def begin():
+        try:
+            async with registry.begin():
+                yield registry
+        finally:
+            await registry.remove()
+
+    return begin
+
+
 KINDS = {
     "async asyncpg": _asyncpg,
     "psycopg": _psycopg,
@@ -119,6 +152,8 @@ KINDS = {
     "session psycopg2": _session,
     "async connection asyncpg": _async_core,
     "async session psycopg": _async_session,
+    "scoped session psycopg": _scoped,
+    "async scoped session asyncpg": _async_scoped,
 }
 
 

@@ -1,9 +1,11 @@
 """What applications bring: proxies, a forgotten await, their own limits, lazy annotations."""
 
+import asyncio
 import inspect
 import sqlite3
 import sys
 from contextlib import asynccontextmanager, closing, contextmanager
+from contextvars import ContextVar
 from unittest.mock import create_autospec, patch
 
 import pytest
@@ -65,6 +67,39 @@ async def test_proxies_of_every_client(server, kind):
 
         billing.begin = awaited if "async" in kind else plain
         await takes_effect(billing)
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"mode": "direct"}, {"mode": "store-first"}, {"batch": 10, "concurrency": 1}],
+    ids=str,
+)
+@pytest.mark.parametrize("server", SERVERS[:1])
+async def test_a_session_scoped_by_task_commits_the_handlers_writes(server, options):
+    async with postgresql_billing("async scoped session asyncpg", server) as billing:
+        await billing.publish(OrderPlaced("ann", 1), OrderPlaced("bob", 2))
+        await billing.consume(
+            billing.consumer(**options), until=lambda: billing.count(events.Committed) == 2
+        )
+        assert sorted(billing.effects()) == [("ann", 1), ("bob", 2)]
+
+
+async def test_a_context_variable_does_not_reach_the_next_handler_of_a_batch(tmp_path):
+    tenant, seen = ContextVar("tenant", default=None), []
+
+    async def remember(order, _context):
+        before = tenant.get()
+        tenant.set(order.number)
+        await asyncio.sleep(0)
+        seen.append((before, tenant.get(), asyncio.current_task()))
+
+    async for billing in billing_on("aiosqlite", tmp_path / "billing.db"):
+        billing.invoke = remember
+        await billing.publish(*(OrderPlaced(f"c{number}", number) for number in range(10)))
+        await billing.consume(billing.consumer(batch=10, concurrency=1), until=billing.done(10))
+
+    assert {one[:2] for one in seen} == {(None, number) for number in range(10)}
+    assert len({one[2] for one in seen}) < 10, "some must have shared a transaction"
 
 
 async def test_a_put_without_await_is_logged_with_its_call_site(simple, caplog):

@@ -247,7 +247,7 @@ async def test_an_open_cursor_does_not_prevent_the_rollback(simple):
     await stuck_outside_the_database(simple, lambda one: one.execute("select * from sqlite_master"))
 
 
-@pytest.mark.parametrize("kind", ["psycopg", "psycopg2", "connection psycopg", "session psycopg2"])
+@pytest.mark.parametrize("kind", [kind for kind in KINDS if "async" not in kind])
 @pytest.mark.parametrize("server", SERVERS)
 async def test_a_handler_that_ignores_its_timeout_commits_nothing_on_postgresql(server, kind):
     async with postgresql_billing(kind, server) as billing:

@@ -27,7 +27,7 @@ async def discard_if_read_only(connection: Any, error: BaseException) -> None:
     """
     if not read_only(error):
         return
-    connection = unwrapped(connection)
+    connection = _resolved(connection)
     client, closing = _client_of(connection), None
     with suppress(Exception):
         if client.startswith("sqlalchemy"):
@@ -44,7 +44,8 @@ class Interruption:
     """Stops the transaction of a synchronous connection from another thread."""
 
     def __init__(self, connection: Any) -> None:
-        self._connection = connection
+        """Call it in the connection's own thread, where a scoped session can be resolved."""
+        self._connection = _resolved(connection)
         self._write_protected: list[sqlite3.Connection] = []
 
     def cancel_statement(self) -> None:
@@ -89,7 +90,7 @@ class Interruption:
             raise
 
     def _drivers(self) -> list[Any]:
-        connection = unwrapped(self._connection)
+        connection = self._connection
         if _client_of(connection) != "sqlalchemy":
             return [connection]
         from postroom.connections.sqlalchemy import driver_connections
@@ -132,6 +133,13 @@ def _interrupting_if_blocked(driver: sqlite3.Connection) -> Iterator[threading.E
     finally:
         done.set()
         thread.join()
+
+
+def _resolved(connection: Any) -> Any:
+    """Return the connection behind proxies, or the current session of a scoped session."""
+    connection = unwrapped(connection)
+    scoped = callable(connection) and _client_of(connection).startswith("sqlalchemy")
+    return connection() if scoped else connection
 
 
 def _client_of(connection: object) -> str:

@@ -4,14 +4,13 @@ What differs between them is here; what they have in common is written once, as 
 of a plain function runs `at_once`, in one thread from the first statement to the commit.
 """
 
-import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import Callable, Coroutine
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Protocol, TypeVar
 
 from postroom.connections.at_once import Awaited, at_once
-from postroom.connections.control import interrupt_async
 from postroom.connections.joined import Joined, joined, joined_async
+from postroom.consumer.applying import tasks
 from postroom.consumer.applying.threads import HandlerThreads, guard
 from postroom.consumer.context import AsyncContext, Context
 from postroom.consumer.declaration import Declaration
@@ -65,8 +64,8 @@ class OnLoop:
         self._outbox = outbox
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Await it."""
-        return await work()
+        """Do it in a task of its own."""
+        return await tasks.run(work)
 
     def entered(self, transaction: Any) -> AbstractAsyncContextManager[Any]:
         """Return it as it is."""
@@ -93,18 +92,12 @@ class OnLoop:
         )
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
-        """Await the handler in a task of its own.
-
-        An `asyncio.TaskGroup` of the handler's may leave the task that it runs in marked as
-        cancelled (until Python 3.13); ours would then look as if somebody had ended it.
-        """
-        error = await asyncio.create_task(_caught(handler, event, context))
-        if error is not None:
-            raise error
+        """Await the handler."""
+        await tasks.in_copied_context(_call_async(handler, event, context))
 
     def guard(self, connection: Any, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
         """Cancel the block at the timeout; raise even if the handler swallows a cancellation."""
-        return _Cancellable(connection) if timeout is None else _limited(connection, timeout)
+        return tasks.guard(connection, timeout)
 
     def close(self) -> None:
         """Nothing to end."""
@@ -163,42 +156,8 @@ class InThreads:
         self._threads.close()
 
 
-class _Cancellable:
-    """Raises a swallowed cancellation again. A class, because it wraps every call of a handler."""
-
-    def __init__(self, connection: Any) -> None:
-        self._connection = connection
-
-    async def __aenter__(self) -> None:
-        pass
-
-    async def __aexit__(self, *_: object) -> None:
-        task = asyncio.current_task()
-        if task is not None and task.cancelling():
-            await interrupt_async(self._connection)
-            raise asyncio.CancelledError
-
-
-@asynccontextmanager
-async def _limited(connection: Any, timeout: Timeout) -> AsyncIterator[None]:
-    limit = asyncio.timeout(timeout.seconds)
-    async with _Cancellable(connection):
-        try:
-            async with limit:
-                yield
-        finally:
-            if limit.expired():
-                await interrupt_async(connection)
-                raise timeout.error() from None
-
-
-async def _caught(handler: Handler, event: object, context: object) -> BaseException | None:
-    """Await the handler; as a value, for a task that raises SystemExit would end the loop."""
-    try:
-        require_run(await handler(event, context))
-    except BaseException as error:
-        return error
-    return None
+async def _call_async(handler: Handler, event: object, context: object) -> None:
+    require_run(await handler(event, context))
 
 
 def way_of(declared: Declaration) -> Way:
