@@ -146,6 +146,18 @@ def test_writes_split_over_two_connections_to_one_database_are_refused(shop, com
     assert counts(shop) == (0, 0)
 
 
+def test_another_url_of_the_same_database_is_refused(shop, commit):
+    url = shop.writer.url
+    alias = sa.create_engine(
+        url._replace(host=None, port=None, query={"host": url.host, "port": str(url.port)}),
+        connect_args={"options": shop.place.options},
+        poolclass=sa.NullPool,
+    )
+    with pytest.raises(PutRefused, match="second connection"):
+        commit(Session(shop.writer, binds={Audit: alias}), Order(id=1), Audit(id=1))
+    assert counts(shop) == (0, 0)
+
+
 def test_a_statement_with_its_own_bind_is_refused(shop):
     with Session(shop.writer) as session:
         session.begin()

@@ -23,6 +23,10 @@ INTERNAL = "postroom_statement"
 _log = logging.getLogger(__name__)
 _WRITE = update(table("postroom_outbox"))
 _DML = re.compile(r"\b(insert|update|delete|merge|replace|call|copy)\b", re.IGNORECASE)
+_IDENTITY = {
+    "postgresql": "select current_database(), extract(epoch from pg_postmaster_start_time())::text",
+    "sqlite": "select file from pragma_database_list where name = 'main'",
+}
 _FIX = (
     "Make the engine of the business data the session's default: sessionmaker(engine, binds=...), "
     "or return it from get_bind() when `mapper` is None. A producer can also use "
@@ -80,7 +84,7 @@ def join(session: Session, arguments: Mapping[str, Any]) -> Connection:
         if not arguments:
             # A second connection to the same database would wait for the locks of the first.
             for earlier in joined:
-                if _database(earlier) == _database(connection):
+                if _same_database(earlier, connection):
                     return earlier
         joined[connection] = _usage(session, connection, explicit=bool(arguments))
     if _is_committing(session):
@@ -120,8 +124,9 @@ def _check(session: Session) -> None:
         if written is False:
             continue
         for ours, usage in joined.items():
-            split = _database(other) == _database(ours) and not usage.explicit
-            if written and (split or not usage.written):
+            if written and (
+                not usage.written or (not usage.explicit and _same_database(other, ours))
+            ):
                 raise PutRefused(
                     f"the session wrote on a second connection (to {_database(other)}), which "
                     f"commits separately from the outbox and inbox; nothing was committed. {_FIX}"
@@ -150,6 +155,17 @@ def _has_written(connection: Connection) -> bool | None:
             driver.in_transaction and connection.exec_driver_sql("select total_changes()").scalar()
         )
     return None
+
+
+def _same_database(one: Connection, other: Connection) -> bool:
+    """Ask the servers if the URLs differ: a pooler or an alias may lead to the same database."""
+    if _database(one) == _database(other):
+        return True
+    query = _IDENTITY.get(one.dialect.name)
+    if query is None or other.dialect.name != one.dialect.name:
+        return False
+    first, second = (each.exec_driver_sql(query).one() for each in (one, other))
+    return first == second and all(first)  # an in-memory SQLite database has no file name
 
 
 def _database(connection: Connection) -> str:
