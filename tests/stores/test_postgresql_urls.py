@@ -11,6 +11,7 @@ import pytest
 from postroom.drivers import open_store
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.lab.servers.postgresql import PostgresqlServer, installed, own
+from postroom.stores.postgresql.url import parse_url
 from tests.certificates import certificates
 from tests.servers import missing
 from tests.stores.closing import closing_driver
@@ -77,6 +78,36 @@ async def test_an_unenforceable_security_option_is_refused(secured, option):
         await connect(f"postgresql://{secured[0]}?{option}")
 
     assert "s3cr3t" not in str(caught.value)
+
+
+@pytest.mark.parametrize("source", ["PGCHANNELBINDING", "the service file"])
+async def test_a_security_option_outside_the_url_is_reported(
+    secured, source, monkeypatch, tmp_path, caplog
+):
+    (tmp_path / "services").write_text("[shop]\nchannel_binding=require\n")
+    monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+    monkeypatch.setenv("PGCHANNELBINDING", "require")
+    url = f"postgresql://{secured[0]}?sslmode=require"
+
+    await connect(f"{url}&channel_binding=prefer")
+    assert not caplog.records
+    await connect(url if source.startswith("PG") else f"{url}&service=shop")
+
+    (record,) = caplog.records
+    assert f"cannot enforce channel_binding, which {source} sets" in record.message
+
+
+def test_pgrequiressl_requires_tls_unless_a_mode_is_named():
+    url, environ = "postgresql://db/shop", {"PGREQUIRESSL": "1"}
+
+    assert parse_url(url, environ).options == {"sslmode": "require"}
+    assert parse_url(f"{url}?sslmode=disable", environ).options == {"sslmode": "disable"}
+    assert parse_url(url, {**environ, "PGSSLMODE": "verify-full"}).options == {}
+
+
+def test_a_misspelled_session_attribute_lists_the_choices():
+    with pytest.raises(ValueError, match="must be one of any, primary, standby"):
+        parse_url("postgresql://db/shop?target_session_attrs=primay", {})
 
 
 @pytest.mark.parametrize("asynchronous", [False, True])

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import logging
 import os
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
@@ -12,9 +13,11 @@ import asyncpg
 
 from postroom._redact import redacted
 from postroom.errors import SettingsError
-from postroom.stores.postgresql.url import ParsedUrl, parse_url
+from postroom.stores.postgresql.url import ParsedUrl, parse_url, variable_of
 
 Password = str | Callable[[], str | Awaitable[str]]
+
+_log = logging.getLogger(__name__)
 
 _DEFAULT_PORT = 5432
 _TLS_FILES = ("sslrootcert", "sslcert", "sslkey", "sslcrl")
@@ -37,9 +40,12 @@ class Connector:
     def _url(self) -> ParsedUrl:
         # Parsed late: a program that only puts never connects, so any URL will do for it.
         try:
-            return parse_url(self._text, os.environ)
+            url = parse_url(self._text, os.environ)
         except ValueError as error:
             raise SettingsError(f"store: {redacted(self._text)} cannot be used: {error}") from None
+        for warning in url.warnings:
+            _log.warning("%s", warning)
+        return url
 
     @property
     def _timeout(self) -> float:
@@ -121,7 +127,7 @@ def _system_context(options: Mapping[str, str]) -> ssl.SSLContext:
     """Trust the system's CAs. Given a context, asyncpg ignores the other TLS options."""
 
     def option(name: str) -> str:
-        return options.get(name) or os.environ.get(f"PG{name.replace('_', '').upper()}", "")
+        return options.get(name) or os.environ.get(variable_of(name), "")
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_default_certs()

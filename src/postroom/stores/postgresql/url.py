@@ -4,8 +4,12 @@ asyncpg sends every option that it does not know to the server as a setting, whi
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from configparser import ConfigParser
+from configparser import Error as ConfigError
+from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from urllib.parse import parse_qsl, unquote, urlencode
 
 _URL = re.compile(
@@ -41,6 +45,7 @@ _SSL_ALIASES = {
     **dict.fromkeys(("true", "1", "on", "yes", "no-verify"), "require"),
     **dict.fromkeys(("false", "0", "off", "no"), "disable"),
 }
+_SESSION_ATTRS = ("any", "primary", "standby", "prefer-standby", "read-write", "read-only")
 _LAST_PORT = 65535
 
 
@@ -53,6 +58,8 @@ class ParsedUrl:
     options: Mapping[str, str] = field(repr=False)
     hosts: tuple[tuple[str, int | None], ...]
     connect_timeout: float | None
+    warnings: tuple[str, ...] = ()
+    """Security options from outside the URL that are not enforced."""
 
     @property
     def dsn(self) -> str:
@@ -67,11 +74,9 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
         raise ValueError("expected a URL such as postgresql://host:5432/database")
     pairs = parse_qsl(match["query"] or "")
     options = {name: value for name, value in pairs if name not in _IGNORED}
-    for name, (harmless, alternative) in _UNSUPPORTED.items():
-        if name in options and options.pop(name).lower() not in harmless:
-            raise ValueError(
-                f"the store's client, asyncpg, cannot enforce {name}: remove it and {alternative}"
-            )
+    warnings = tuple(_pop_unsupported(options, environ))
+    if options.get("target_session_attrs", "any") not in _SESSION_ATTRS:
+        raise ValueError(f"target_session_attrs must be one of {', '.join(_SESSION_ATTRS)}")
     for name in {"host", "port"}.intersection(options):
         # SQLAlchemy repeats the option for each host.
         options[name] = ",".join(value for key, value in pairs if key == name)
@@ -81,7 +86,38 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
     hosts = _pop_hosts(options, match["hosts"] or "", environ)
     timeout = _pop_timeout(options)
     base = f"postgresql://{match['user'] or ''}{match['path'] or ''}"
-    return ParsedUrl(base=base, options=options, hosts=hosts, connect_timeout=timeout)
+    return ParsedUrl(
+        base=base, options=options, hosts=hosts, connect_timeout=timeout, warnings=warnings
+    )
+
+
+def _pop_unsupported(options: dict[str, str], environ: Mapping[str, str]) -> Iterator[str]:
+    """Refuse them in the URL. Elsewhere they may be meant for another client, so only warn."""
+    service = _service(options.get("service") or environ.get("PGSERVICE"), environ)
+    for name, (harmless, alternative) in _UNSUPPORTED.items():
+        problem = f"the store's client, asyncpg, cannot enforce {name}"
+        variable = variable_of(name)
+        if name in options:
+            if options.pop(name).lower() not in harmless:
+                raise ValueError(f"{problem}: remove it and {alternative}")
+        elif (value := service.get(name) or environ.get(variable)) and value not in harmless:
+            source = "the service file" if service.get(name) else variable
+            yield f"{problem}, which {source} sets, and connects without it; instead, {alternative}"
+
+
+def _service(name: str | None, environ: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the options of a service in libpq's service file, if it can be read."""
+    if name:
+        services = ConfigParser(interpolation=None, strict=False)
+        with suppress(ConfigError, KeyError, ValueError, RuntimeError):
+            services.read(environ.get("PGSERVICEFILE") or Path.home() / ".pg_service.conf")
+            return services[name]
+    return {}
+
+
+def variable_of(option: str) -> str:
+    """Return the environment variable from which libpq reads an option."""
+    return f"PG{option.replace('_', '').upper()}"
 
 
 def _normalize_tls(options: dict[str, str], environ: Mapping[str, str]) -> None:
@@ -92,6 +128,9 @@ def _normalize_tls(options: dict[str, str], environ: Mapping[str, str]) -> None:
             modes.append(_SSL_ALIASES.get(word, word))
             if modes[-1] not in _SSL_MODES:
                 raise ValueError(f"{name} must be one of {', '.join(_SSL_MODES)}")
+    named = modes or "service" in options or environ.get("PGSSLMODE")
+    if not named and environ.get("PGREQUIRESSL") == "1":
+        modes.append("require")
     inherited = "" if modes == ["disable"] else environ.get("PGSSLROOTCERT")
     if options.get("sslrootcert", inherited) == "system":
         # Anyone can get a certificate from a public CA, so the host name has to be checked.
