@@ -4,6 +4,7 @@ import asyncio
 import math
 import shutil
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -13,9 +14,10 @@ from postroom.broker import Broker, Builder, Compacting, Keeper, QueueStatus, Re
 from postroom.connections.outages import disk_full
 from postroom.consumer import Consumer
 from postroom.consumer.sighting import APART, TOGETHER, at_work, is_apart
-from postroom.consumer.subscription_checks import split_keys
+from postroom.consumer.subscription_checks import split_keys, split_keys_in_outbox
 from postroom.diagnostics import Diagnosable, SubscriptionChecker
-from postroom.errors import BrokerUnavailable, PostroomError, StoreUnavailable
+from postroom.errors import BrokerUnavailable, PostroomError, StoreError, StoreUnavailable
+from postroom.limits import Limits
 from postroom.message import State, made_at
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Retention, Settings
@@ -220,6 +222,19 @@ def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding
     )
 
 
+def size_limit(name: str, broker: Broker, limits: Limits) -> Finding | None:
+    """Report a payload limit that was raised above what the broker accepts."""
+    accepted = broker.features.max_message_bytes
+    if accepted is None or limits.max_payload_bytes <= max(accepted, Limits().max_payload_bytes):
+        return None
+    return Finding(
+        about=f"broker {name}",
+        problem=f"it accepts payloads up to {accepted} bytes, but limits.max_payload_bytes is "
+        f"{limits.max_payload_bytes}: a larger message is committed and then dead",
+        cure="raise max_message_bytes in the broker's URL, or lower limits.max_payload_bytes",
+    )
+
+
 def grace_exceeded(consumer: str, grace: timedelta) -> Finding:
     """Return the warning for a consumer that is cancelled at shutdown."""
     return Finding(
@@ -240,6 +255,9 @@ async def diagnosed(about: str, driver: Store | Broker) -> AsyncIterator[Finding
 async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Finding]:
     """Yield why the consumer may miss messages or receive them out of order."""
     found = list(split_keys(consumer, broker))
+    with suppress(StoreError):  # the checks of the store report it
+        if not found and (split := await split_keys_in_outbox(consumer, broker)):
+            found.append(split)
     if isinstance(broker, SubscriptionChecker) and consumer.topics:
         found += await broker.check_subscription(consumer.name, consumer.topics, repair=False)
     for one in found:

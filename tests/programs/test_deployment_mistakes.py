@@ -4,13 +4,15 @@ import asyncio
 import signal
 from dataclasses import dataclass
 from datetime import timedelta
+from types import SimpleNamespace
 from uuid import uuid4
 
 import psycopg
 import pytest
 
-from postroom import Consumer, Message, Postroom, Settings, events, message
+from postroom import Consumer, Message, Postroom, Settings, SyncOutbox, events, message
 from postroom.connections import sqlite3_transactions
+from postroom.doctor import subscription
 from postroom.drivers import open_broker
 from postroom.errors import StoreError
 from postroom.route import Route, Routes
@@ -18,6 +20,7 @@ from postroom.store import Query
 from postroom.stores.sqlite import SqliteStore
 from tests import servers
 from tests.matrix.brokers import place
+from tests.stores.closing import closing_driver
 from tests.waiting import until
 
 KAFKA = servers.needed(servers.kafka_servers(), "Kafka")
@@ -129,6 +132,41 @@ def test_one_topic_per_aggregate_is_not_reported(keys, topics, warns):
 
     assert bool(list(split_keys(consumer, open_broker("kafka://127.0.0.1")))) == warns
     assert not list(split_keys(consumer, open_broker("amqp://127.0.0.1")))
+
+
+@pytest.mark.parametrize(
+    ("keys", "chosen", "warns"), [("77", False, True), ("78", False, False), ("77", True, False)]
+)
+async def test_doctor_sees_keys_that_are_given_to_put(tmp_path, keys, chosen, warns):
+    routes = Routes([Route(name=n, types=(n,), topic=n) for n in "ab"] if chosen else [])
+    async with closing_driver(SqliteStore(tmp_path / "shop.db")) as store:
+        await store.open()
+        await store.migrate()
+        begin = sqlite3_transactions(tmp_path / "shop.db")
+        with begin() as connection:
+            for name, key in zip("ab", keys, strict=True):
+                event = Message(type=name, key=key, payload=b"{}")
+                SyncOutbox(store, routes=routes).put(connection, event)
+        consumer = Consumer("billing", begin=begin, store=store, routes=routes)
+        consumer.on("a", "b")(print)
+        broker = SimpleNamespace(features=SimpleNamespace(ordered_across_topics=False))
+
+        found = [one.problem async for one in subscription(consumer, broker)]
+
+    assert ["several topics (a, b)" in one for one in found] == [True] * warns
+
+
+def test_doctor_compares_a_raised_payload_limit_with_the_brokers(empty_shop):
+    limit = {"POSTROOM_LIMITS__MAX_PAYLOAD_BYTES": "4000000"}
+    assert empty_shop.cli("init").code == 0
+
+    lower = empty_shop.cli("doctor", **limit)
+    raised = empty_shop.cli(
+        "doctor", POSTROOM_BROKER="sqlite:///postroom-broker.db?max_message_bytes=4000000", **limit
+    )
+
+    assert (lower.code, raised.code) == (1, 0)
+    assert "max_message_bytes" in lower.out
 
 
 @pytest.mark.parametrize("server", KAFKA)

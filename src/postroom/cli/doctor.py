@@ -197,6 +197,8 @@ async def _of_broker(
     for look in (doctors.linked, doctors.cramped):
         if (found := look(f"broker {name}", broker)) is not None:
             yield found
+    if (found := doctors.size_limit(name, broker, postroom.settings.limits)) is not None:
+        yield found
     await broker.ping()
     topics = {topic for consumer in consumers for topic in consumer.topics}
     if (found := await doctors.window(name, broker, topics, kept)) is not None:

@@ -1,5 +1,6 @@
 """Warn of a subscription that misses messages, or receives a key out of order."""
 
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import combinations
 
@@ -11,7 +12,9 @@ from postroom.events import Warned
 from postroom.message import Message
 from postroom.observers import Observers
 from postroom.route import Routes
+from postroom.store import Query, Store
 
+_SAMPLE = 200
 _ONE_TOPIC = (
     "send all types of an aggregate to one topic: set `topic` in their route or in @message. If "
     "they belong to different aggregates, set each one's present topic explicitly"
@@ -30,6 +33,26 @@ def split_keys(declared: Declaration, broker: object) -> Iterator[Problem]:
             split |= {one.topic, other.topic}
     if split:
         yield _out_of_order("keyed types arrive", split)
+
+
+async def split_keys_in_outbox(declared: Declaration, broker: object) -> Problem | None:
+    """Look for one key on two topics in a sample of the outbox, for keys that `put` was given."""
+    store, routes = declared.store, declared.routes or Routes()
+    if _orders_across_topics(broker) or len(declared.topics) <= 1 or not isinstance(store, Store):
+        return None
+    topics_of: defaultdict[str, set[str]] = defaultdict(set)
+    by_default: set[str] = set()
+    for entry in await store.find(Query(), limit=_SAMPLE):
+        message = entry.message
+        if message.key is not None and message.topic in declared.topics:
+            topics_of[message.key].add(message.topic)
+            route = routes.of_type(message.type)
+            if message.topic == message.type and not (route and route.topic):
+                by_default.add(message.topic)
+    for topics in topics_of.values():
+        if len(topics) > 1 and topics & by_default:
+            return _out_of_order("one key is sent", topics)
+    return None
 
 
 class SubscriptionChecks:
