@@ -84,9 +84,15 @@ check: test ## The same as test
 soak: $(DEV) servers ## Run the long and random tests, and other versions; ONLY=kafka selects a part
 	@.ci/steps $(addprefix soak-,$(SOAK))
 
+# The lab checks recovery times, so it runs alone. pytest exits with 5 if it selects no test.
 soak-tests: $(DEV) servers
-	$(PYTEST) -n 3 --dist loadgroup -m soak -k "$(MATCH)" || { [ $$? != 5 ] || \
-	  echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(PARTS)."; false; }
+	@$(PYTEST) -m "soak and lab" -k "$(MATCH)"; lab=$$?; \
+	$(PYTEST) -n 3 --dist loadgroup -m "soak and not lab" -k "$(MATCH)"; \
+	case $$lab,$$? in \
+	  0,0|0,5|5,0) ;; \
+	  5,5) echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(PARTS)."; false;; \
+	  *) false;; \
+	esac
 
 soak-python3.12 soak-python3.13: soak-%: servers
 	.ci/variant $* $(PARALLEL) -m "not soak and not crash and not slow and not server"

@@ -12,7 +12,7 @@ from tests.crash.running import LONGEST, Run, run_lab
 
 pytestmark = [
     pytest.mark.soak,
-    pytest.mark.xdist_group("demo"),
+    pytest.mark.lab,
     pytest.mark.crash,
     pytest.mark.timeout(LONGEST),
 ]

@@ -18,7 +18,7 @@ from tests.crash.running import LONGEST, run_lab, scenarios_on
 from tests.nats import ground
 from tests.servers import Server, kafka_servers, nats_servers, needed, redis_servers
 
-pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(LONGEST)]
+pytestmark = [pytest.mark.soak, pytest.mark.lab, pytest.mark.crash, pytest.mark.timeout(LONGEST)]
 
 INSTALLED = {"kafka": kafka.installed(), "nats": nats.installed(), "redis": redis.installed()}
 OWN = [

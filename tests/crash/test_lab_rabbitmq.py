@@ -32,7 +32,7 @@ from tests.servers import Server, needed, rabbitmq_servers
 
 pytestmark = [
     pytest.mark.soak,
-    pytest.mark.xdist_group("lab-rabbitmq"),
+    pytest.mark.lab,
     pytest.mark.crash,
     pytest.mark.timeout(LONGEST),
 ]

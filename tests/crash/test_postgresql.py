@@ -23,7 +23,7 @@ from tests.servers import Server, missing, needed, postgresql_servers
 
 pytestmark = [
     pytest.mark.soak,
-    pytest.mark.xdist_group("lab-postgresql"),
+    pytest.mark.lab,
     pytest.mark.crash,
     pytest.mark.timeout(LONGEST),
 ]
