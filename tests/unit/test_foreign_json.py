@@ -158,9 +158,10 @@ def test_the_last_tick_of_a_day_stays_in_that_day():
     )
 
 
-def test_a_cloudevent_with_a_quoted_content_type():
+@pytest.mark.parametrize("written", ['"{}"', " {}", '\t"{}"'])
+def test_a_cloudevent_with_a_quoted_or_padded_content_type(written):
     body = b'{"specversion":"1.0","id":"1","source":"/s","type":"t","data":%s}' % BODY
-    event = received(arrived(body, f'"{ENVELOPE}"'), typed=False)
+    event = received(arrived(body, written.format(ENVELOPE)), typed=False)
     assert (event.id, decode(event, Moved)) == ("/s 1", Moved("Köln"))
 
 

@@ -22,7 +22,6 @@ from postroom.message import Message
 ENVELOPE = "application/cloudevents+json"
 """The content type of one event in structured mode."""
 _BATCH = "application/cloudevents-batch+json"
-_BEGINNING = "application/cloudevents"
 
 _NEEDED = ("specversion", "id", "source", "type")
 _VERSION = "1."
@@ -40,11 +39,8 @@ def received(message: Message, *, typed: bool) -> Message:
     a type of ours, whatever its payload is. An envelope that cannot be read as one event has the
     empty id, for the id beside it is not that of an event; `flaw` says why. Never fails.
     """
-    if typed or message.content_type.lstrip('"')[: len(_BEGINNING)].lower() != _BEGINNING:
-        return understood(message)
-    media = media_type(message.content_type)
-    if media not in {ENVELOPE, _BATCH}:
-        # In a format that we do not know: its attributes may stand beside it too.
+    if typed or (media := media_type(message.content_type)) not in {ENVELOPE, _BATCH}:
+        # An envelope in another format may have its attributes in the headers too.
         return understood(message)
     try:
         return understood(_opened(message, media))
