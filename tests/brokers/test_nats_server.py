@@ -150,6 +150,26 @@ async def test_a_server_that_ends_ends_the_subscription_and_no_count_is_lost(
     assert (found["b"], found["c"], found.get("a", 1)) == (2, 1, 1)
 
 
+async def test_attempts_outlast_the_servers_count_of_deliveries(server, client):
+    """A killed server forgets its latest deliveries; so does a consumer that is created again."""
+    broker = await opened(client(server.url))
+    await outcome(broker, *(message(name, topic=TOPIC) for name in "ab"))
+    async with broker.subscribe([TOPIC], group="billing", prefetch=5) as box:
+        await (await anext(box)).retry(timedelta(hours=1), "not yet")
+    async with Ground(server.url, "", "").jetstream() as jetstream:
+        [consumer] = await jetstream.consumers_info("postroom")
+        await jetstream.delete_consumer("postroom", consumer.name)
+    await broker.apply_topology({"billing": [TOPIC]})
+
+    async with broker.subscribe([TOPIC], group="billing", prefetch=5) as box:
+        again = [await anext(box), await anext(box)]
+
+    assert [(one.message.id, one.attempt, one.redelivered) for one in again] == [
+        ("a", 2, True),
+        ("b", 1, False),
+    ]
+
+
 async def _to_the_end(box: AsyncIterator[Delivery]) -> None:
     async for _ in box:
         pass

@@ -40,6 +40,14 @@ class Ledger:
         """What a delivery needs of it."""
         return Books(failed=self.failed, forget=self.forget, bury=self.bury)
 
+    async def failed_sequences(self) -> set[int]:
+        """Return the stream sequences that have failed attempts. Raises BrokerUnavailable."""
+        api = await self._reach()
+        info = await api.stream(self._names.tries, subjects=self._names.tried(self._group, None))
+        subjects = (info or {}).get("state", {}).get("subjects") or ()
+        tokens = (subject.rpartition(".")[2] for subject in subjects)
+        return {int(token) for token in tokens if token.isdecimal()}
+
     async def failures(self, delivery: NatsDelivery) -> int:
         """Return how many attempts at this message have failed. Raises BrokerUnavailable."""
         api = await self._reach()

@@ -109,7 +109,7 @@ class NatsDelivery:
     @property
     def redelivered(self) -> bool:
         """Whether it was handed out before; a copy may have been handled."""
-        return self._again or self.place.delivered > 1
+        return self._again or self.place.delivered > 1 or self.failures > 0
 
     @property
     def native_id(self) -> str | None:

@@ -42,6 +42,7 @@ class Subscription:
         self._out: set[NatsDelivery] = set()
         self._unknown: set[NatsDelivery] = set()
         """Those whose failed attempts are being looked up."""
+        self._failed_before: set[int] = set()
         self._changed = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
         self._moving: set[asyncio.Task[None]] = set()
@@ -65,6 +66,9 @@ class Subscription:
         for stream in (self._names.dead, self._names.tries):
             if await api.stream(stream) is None:
                 raise TopologyMissing(f"the stream {stream!r} does not exist; {APPLY}")
+        # The server saves its delivery counts late. After a crash it may report a first delivery
+        # for a message that has already failed.
+        self._failed_before = await self._ledger.failed_sequences()
         self.patience = found["config"]["ack_wait"] / _SECOND
         self._pulls = Pulls(
             api.connection,
@@ -191,7 +195,7 @@ class Subscription:
         delivery = NatsDelivery(self, self._ledger.books, arrived, place)
         self._ready.append(delivery)
         self._ask()  # one request may be limited to less than the prefetch
-        if place.delivered > 1 and not self.left:
+        if (place.delivered > 1 or place.sequence in self._failed_before) and not self.left:
             self._unknown.add(delivery)
             self._spawn(self._tasks, self._look_up(delivery))
         self._changed.set()

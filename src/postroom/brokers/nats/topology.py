@@ -58,9 +58,9 @@ class Names:
         """The stream in which failed attempts are counted."""
         return f"{self.stream}-tries"
 
-    def tried(self, group: str, sequence: int) -> str:
-        """Return the subject under which the failed attempts of one message are counted."""
-        return f"{self.tries}.{self.consumer(group)}.{sequence}"
+    def tried(self, group: str, sequence: int | None) -> str:
+        """Return the subject that counts the failed attempts of one message, or of all."""
+        return f"{self.tries}.{self.consumer(group)}.{'*' if sequence is None else sequence}"
 
 
 def check_stream_name(name: str) -> None:
