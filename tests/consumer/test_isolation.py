@@ -58,9 +58,9 @@ def at(level: str, billing: PostgresqlBilling) -> Callable[[], Any]:
 
 async def until_two_wait(billing: PostgresqlBilling) -> None:
     """Return once two transactions wait for the one that wrote the inbox row."""
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(30):
         while await asyncio.to_thread(billing.query, WAITING) != [(2,)]:
-            pass
+            await asyncio.sleep(0.02)
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -71,10 +71,12 @@ async def test_three_copies_at_once_whose_first_rolls_back(
 ) -> None:
     async with postgresql_billing(kind, server) as billing:
         calls = count(1)
+        raced = []
 
         async def fail_first_async() -> None:
             if next(calls) == 1:
                 await until_two_wait(billing)
+                raced.append(True)
                 raise Failed
 
         def fail_first(_order: OrderPlaced, _context: Any) -> Awaitable[None] | None:
@@ -85,10 +87,13 @@ async def test_three_copies_at_once_whose_first_rolls_back(
 
         billing.invoke = fail_first
         billing.begin = at(level, billing)
-        await billing.publish(*[replace(_message(OrderPlaced("ann", 1)), key=None)] * 3)
+        # A consumer runs duplicates one at a time unless their keys differ.
+        original = _message(OrderPlaced("ann", 1))
+        await billing.publish(*(replace(original, key=key) for key in "abc"))
 
         await billing.consume(billing.consumer(concurrency=3), until=billing.done(3))
 
+        assert raced
         assert billing.effects() == [("ann", 1)]
         assert billing.count(events.Duplicate) == 2
         assert billing.count(events.HandlerFailed) == 1
