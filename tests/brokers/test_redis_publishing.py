@@ -198,9 +198,13 @@ async def test_what_is_over_the_servers_limit_is_found_and_the_others_go_on(
     huge = message("huge", key="k")
     object.__setattr__(huge, "payload", b"x" * 1_100_000)
 
-    results = await outcome(
-        broker, message("a"), message("k1", key="k"), huge, message("k3", key="k"), message("b")
-    )
+    batch = (message("a"), message("k1", key="k"), huge, message("k3", key="k"), message("b"))
+
+    results = await outcome(broker, *batch)
+    # The server closes with unread data, and that TCP reset can destroy its error reply.
+    while not tells and set(kinds(results)) == {OutcomeUnknown}:
+        assert await ids(server.url, f"{prefix}:{TOPIC}") == []
+        results = await outcome(broker, *batch)
 
     assert kinds(results) == [None, None, RefusedForGood, NotAttempted, None]
     assert await ids(server.url, f"{prefix}:{TOPIC}") == ["a", "k1", "b"]
