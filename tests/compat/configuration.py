@@ -38,7 +38,7 @@ def commands(command=None, name="postroom"):
 def settings_file(tree):
     """Return a postroom.toml that sets every key of the settings reference."""
     no_default = {"topic": '"orders"', "cloudevents": '"urn:shop"'}
-    headings = {"Addresses": "", "routes": "[[routes]]"}
+    headings = {"URLs": "", "Addresses": "", "routes": "[[routes]]"}  # "Addresses": older releases
     lines = []
     for section in (tree / "docs/reference/settings.md").read_text("utf-8").split("\n## "):
         title = section.partition("\n")[0]
