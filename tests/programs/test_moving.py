@@ -18,7 +18,7 @@ from postroom.stores.sqlite import SqliteStore
 from tests.programs.test_docs import ROOT, blocks, run
 
 PAGE = "docs/guides/servers.md"
-SECTION = (ROOT / PAGE).read_text().partition("\n## From SQLite\n")[2].partition("\nThen read")[0]
+SECTION = (ROOT / PAGE).read_text().partition("\n## Migrating from SQLite\n")[2].split("\n## ")[0]
 COMMANDS = re.findall(r"`((?:POSTROOM_STORE=\S+ )?(?:postroom|python) [^`]+)`", SECTION)
 CHANGES = re.findall(r"^\| (`.+`) \| (`.+`) \|$", SECTION, re.MULTILINE)
 
