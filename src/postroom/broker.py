@@ -31,9 +31,9 @@ class BrokerFeatures:
     dead_letters: bool
     """`Delivery.reject` keeps the message, with the reason."""
     reports_unroutable: bool
-    """A message that no group receives is refused for now, instead of being kept or dropped."""
+    """A message that no group receives is refused and retried, not kept or dropped."""
     max_message_bytes: int | None
-    """Larger messages are refused for good; None where the broker sets no limit."""
+    """Larger messages are refused permanently; None where the broker sets no limit."""
     ordered_across_topics: bool = True
     """A key keeps its order even if its messages go to different topics."""
 
