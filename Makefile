@@ -12,6 +12,7 @@ STORE ?= sqlite
 PIP   = $(BIN)/python -m pip --disable-pip-version-check --quiet
 DEMO := $(VENV)/.installed-demo
 DEV  := $(VENV)/.installed-dev
+SITE := $(VENV)/.installed-docs
 FUZZ := $(VENV)/fuzz/.installed
 
 FUZZ_SECONDS ?= 20
@@ -38,7 +39,7 @@ SOAK := $(or $(patsubst python,$(PYTHONS),$(ONLY)),$(PARTS))
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help demo setup fmt lint types imports servers unit crash docs test check soak bench clean
+.PHONY: help demo setup fmt lint types imports servers unit crash docs site test check soak bench clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z]+:.*## / {printf "  make %-9s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -75,9 +76,12 @@ crash: $(DEV) servers ## Run the tests of `make test` that kill processes at exa
 docs: $(DEV) ## Check the pages: links, code blocks, completeness
 	$(BIN)/pytest tests/programs/test_house.py tests/programs/test_docs.py tests/programs/test_examples.py
 
+site: $(SITE) ## Build the manual into build/site; a broken link or reference is an error
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
+
 test: ## Run the checks and the deterministic tests: what CI runs
 	@$(MAKE) --no-print-directory --jobs 2 setup servers
-	@$(SERVERS) .ci/steps lint types imports unit crash
+	@$(SERVERS) .ci/steps lint types imports site unit crash
 
 check: test ## The same as test
 
@@ -121,6 +125,10 @@ $(DEMO): requirements/demo.txt pyproject.toml | $(BIN)/python
 $(DEV): requirements/dev.txt requirements/demo.txt pyproject.toml | $(BIN)/python
 	$(PIP) install --no-compile --requirement requirements/dev.txt
 	$(PIP) install --no-deps --no-build-isolation --editable .
+	@touch $@
+
+$(SITE): requirements/docs.txt requirements/demo.txt | $(BIN)/python
+	$(PIP) install --no-compile --requirement requirements/docs.txt
 	@touch $@
 
 $(FUZZ): requirements/fuzz.txt | $(BIN)/python
