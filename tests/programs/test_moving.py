@@ -50,7 +50,7 @@ def unsent(status: str) -> Any:
     return {state: route[state] for state in ("scheduled", "ready", "waiting", "held", "sent")}
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 def test_a_shop_moves_from_sqlite(postgresql: str, rabbitmq: str, tmp_path: Path) -> None:
     """The steps of the page, one after the other."""
     relay, consume, status, topology, init, tables, old_relay, old_status = COMMANDS
