@@ -28,7 +28,7 @@ PARALLEL = -n $(WORKERS) --dist worksteal
 
 # `make soak ONLY=...` names a part. Any other value selects soak tests by name (pytest -k).
 PYTHONS := python3.12 python3.13 python3.14
-PARTS   := tests $(PYTHONS) lowest rabbitmq4 fuzz
+PARTS   := lowest $(PYTHONS) rabbitmq4 tests fuzz
 MATCH   := $(if $(filter-out $(PARTS) python,$(ONLY)),$(ONLY))
 ifeq ($(ONLY),rabbitmq)
 SOAK := tests rabbitmq4

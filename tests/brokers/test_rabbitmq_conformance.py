@@ -51,6 +51,7 @@ class TestQuorumQueues(RabbitmqSuite):
     queue_type: QueueType = "quorum"
 
 
+@pytest.mark.soak
 class TestSharedQueues(RabbitmqSuite):
     """Every consumer of a group receives, and no key keeps its order."""
 

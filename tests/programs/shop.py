@@ -12,8 +12,10 @@ from datetime import timedelta
 from pathlib import Path
 from textwrap import dedent
 from typing import Any
+from unittest.mock import patch
 
 import pytest
+from typer.main import get_command
 from typer.testing import CliRunner
 
 from postroom.brokers.sqlite import EmbeddedBroker
@@ -25,6 +27,8 @@ from postroom.route import Routes
 from postroom.settings import Settings
 from postroom.store import Kept
 from postroom.stores.sqlite import SqliteStore
+
+_COMMANDS = get_command(app)
 
 CONFIG = """
 store = "sqlite:///shop.db?busy_timeout=200ms"
@@ -67,7 +71,9 @@ class Shop:
 
     def cli(self, *args: str, **environ: str) -> Ended:
         """Run a command in this process."""
-        result = CliRunner().invoke(app, args, env=environ)
+        # The runner would rebuild every command for each call.
+        with patch("typer.testing._get_command", return_value=_COMMANDS):
+            result = CliRunner().invoke(app, args, env=environ)
         return Ended(result.exit_code, result.stdout, result.stderr)
 
     def process(

@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
+from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
 from postroom.store import Query
 from postroom.testing.clock import ManualClock
@@ -204,12 +204,19 @@ class SqliteMachine(OutboxMachine):
 
 LONG = os.environ.get("POSTROOM_PROPERTIES") == "long"
 STEPS = 60 if LONG else 40
-MemoryMachine.TestCase.settings = settings(
-    max_examples=2000 if LONG else 60, stateful_step_count=STEPS
+
+
+@pytest.mark.timeout(3600 if LONG else 600)
+@pytest.mark.parametrize(
+    ("machine", "examples"),
+    [
+        (MemoryMachine, 20),
+        (SqliteMachine, 5),
+        pytest.param(MemoryMachine, 2000 if LONG else 100, marks=pytest.mark.soak),
+        pytest.param(SqliteMachine, 500 if LONG else 25, marks=pytest.mark.soak),
+    ],
 )
-SqliteMachine.TestCase.settings = settings(
-    max_examples=500 if LONG else 15, stateful_step_count=STEPS
-)
-limit = pytest.mark.timeout(3600 if LONG else 600)
-TestMemory = limit(MemoryMachine.TestCase)
-TestSqlite = limit(SqliteMachine.TestCase)
+def test_the_rules_hold_after_every_step(machine, examples):
+    run_state_machine_as_test(
+        machine, settings=settings(max_examples=examples, stateful_step_count=STEPS)
+    )

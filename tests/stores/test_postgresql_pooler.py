@@ -43,6 +43,7 @@ def url(server: Server) -> Iterator[str]:
         yield url
 
 
+@pytest.mark.soak
 class TestBehindPooler(StoreSuite):
     """The whole suite."""
 
