@@ -322,6 +322,8 @@ class Topics:
         finally:
             if not waiting.done():
                 waiting.cancel()
+            elif not waiting.cancelled():
+                waiting.exception()  # else asyncio logs it if this task is being cancelled
         failure = waiting.exception()
         error = None if failure is None else error_of(failure)
         if error is None or error.code() > 0:  # below are librdkafka's own, which are no answer

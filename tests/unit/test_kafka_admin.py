@@ -1,0 +1,30 @@
+"""Waiting for the answers of Kafka's admin client."""
+
+import asyncio
+import gc
+from concurrent.futures import Future
+from types import SimpleNamespace
+
+import pytest
+from confluent_kafka import KafkaError, KafkaException
+
+from postroom.brokers.kafka.topics import Topics
+
+
+async def test_a_request_that_fails_while_it_is_cancelled_logs_nothing(caplog):
+    answer = Future()
+    answer.set_exception(KafkaException(KafkaError(KafkaError._TIMED_OUT)))
+    polls = []
+
+    async def poll(until):
+        polls.append(until)
+        if len(polls) == 2:
+            raise asyncio.CancelledError
+
+    client = SimpleNamespace(wire=SimpleNamespace(told=0), poll=poll)
+
+    with pytest.raises(asyncio.CancelledError):
+        await Topics({}, "kafka")._ended(client, answer, 60)
+    gc.collect()
+
+    assert caplog.messages == []
