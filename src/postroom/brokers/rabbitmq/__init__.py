@@ -1,4 +1,4 @@
-"""RabbitMQ: topics are routing keys of an exchange, groups are queues."""
+"""RabbitMQ driver: topics are routing keys of an exchange, and groups are queues."""
 
 from postroom.brokers.rabbitmq.broker import RabbitmqBroker
 

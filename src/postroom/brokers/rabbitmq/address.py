@@ -23,7 +23,7 @@ _DURATIONS = {
     "connection_timeout": ("connect_timeout", "ms"),
     "socket_timeout": ("connect_timeout", "s"),
 }
-"""Our name for each option, and the unit of a bare number."""
+"""Postroom's name for each option, and the unit of a bare number."""
 _SYNONYMS = {
     "verify=verify_peer": "verify=true",
     "verify=verify_none": "verify=false",
@@ -45,7 +45,7 @@ _IGNORED = frozenset(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Address:
-    """The parts of an `amqp://` address."""
+    """The parts of an `amqp://` URL."""
 
     host: str
     port: int
@@ -69,7 +69,7 @@ class Address:
 
 
 def normalized(url: str) -> str:
-    """Return one URL with Postroom's option names. Raises ValueError, which holds no secret."""
+    """Return one URL with Postroom's option names. Raises ValueError, without credentials."""
     head, _, query = _merged(url).partition("?")
     query = "&".join(filter(None, map(_option, query.split("&"))))
     return f"{head}?{query}" if query else head

@@ -1,4 +1,4 @@
-"""The RabbitMQ driver: both sides of the contract, and the queues for people."""
+"""Implement the broker contract and queue administration for RabbitMQ."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
@@ -43,14 +43,14 @@ from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
 from postroom.message import Message
 
 _ANSWER_EARLY = 0.98
-"""The part of a time-out after which a call answers: the caller's own clock runs too."""
+"""The fraction of its timeout after which `publish` returns, to beat the caller's own timer."""
 
 
 class RabbitmqBroker:
-    """Topics are routing keys of one exchange, groups are queues that are bound by them.
+    """RabbitMQ broker: topics are routing keys of one exchange, and groups are queues bound to it.
 
-    Nothing is declared unless asked: `postroom topology --apply`, `apply_topology`, or the
-    option `declare`. Publishing and consuming have a connection each.
+    Topology is created only on request: by `postroom topology --apply`, `apply_topology` or the
+    option `declare`. Publishing and consuming use separate connections.
 
     Example:
         broker = RabbitmqBroker("amqp://user:password@host/vhost")
@@ -58,7 +58,7 @@ class RabbitmqBroker:
 
     name = "amqp"
 
-    def __init__(  # noqa: PLR0913 - the options of an address
+    def __init__(  # noqa: PLR0913 - one parameter per URL option
         self,
         url: str = "amqp://guest:guest@localhost/",
         *,
@@ -79,13 +79,14 @@ class RabbitmqBroker:
         server_name_indication: str | None = None,
         management: str | None = None,
     ) -> None:
-        """Use the server at that address; nothing connects before it is needed.
+        """Configure the broker; connections are opened on first use.
 
-        `groups` are those whose queues and dead letters people want to see, besides those that
-        subscribe here. The files are in PEM form and need an `amqps://` address; without `verify`
-        any server is believed. With `external` the client certificate says who we are.
-        `management` is the URL or port of the management API, used to verify bindings.
-        Raises ValueError for what could not work.
+        `groups` names the groups whose queues and dead letters are listed, in addition to those
+        that subscribe through this object. Certificate and key files are PEM and need an `amqps://`
+        URL. `verify=False` accepts any server certificate. `external` authenticates with the client
+        certificate. `management` is the URL or port of the management API, used to verify bindings.
+
+        Raises ValueError for an invalid URL or option.
         """
         address = parse(url)
         if heartbeat != timedelta(0):
@@ -137,12 +138,12 @@ class RabbitmqBroker:
         self._prepared: Connection | None = None
 
     def __repr__(self) -> str:
-        """Return where it is, without any secret."""
+        """Return the hosts and the exchange, without credentials."""
         return f"{type(self).__name__}({self.place!r}, exchange={self._names.exchange!r})"
 
     @property
     def features(self) -> BrokerFeatures:
-        """What this broker can do."""
+        """The capabilities of this broker."""
         return BrokerFeatures(
             durable=True,
             refusal_stops_key=False,
@@ -157,7 +158,7 @@ class RabbitmqBroker:
         )
 
     async def open(self) -> None:
-        """Get ready; the connections are made when they are needed."""
+        """Prepare for use; connections are opened on demand."""
         if self._in is None:
             self._in = Link(self._options, "postroom consumer")
             self._out = PublishingLink(
@@ -168,7 +169,7 @@ class RabbitmqBroker:
             )
 
     async def close(self) -> None:
-        """Disconnect; what is out goes back to the queues."""
+        """Disconnect; RabbitMQ requeues unacknowledged deliveries."""
         incoming, self._in = self._in, None
         outgoing, self._out = self._out, None
         for subscription in list(self._subscriptions):
@@ -178,7 +179,7 @@ class RabbitmqBroker:
                 await link.close()
 
     async def ping(self) -> None:
-        """Return once a publish has a chance: the exchange is there, and takes from us."""
+        """Check that the exchange exists and accepts messages. Raises BrokerUnavailable."""
         link = self._publishing()
         patience = self._options.failover_seconds * 2
         try:
@@ -191,7 +192,7 @@ class RabbitmqBroker:
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Send the messages in one write, and return what the broker confirmed of each."""
+        """Publish the messages, wait for their confirms and return one result for each."""
         if not messages:
             return []
         until = asyncio.get_running_loop().time() + timeout.total_seconds() * _ANSWER_EARLY
@@ -214,10 +215,10 @@ class RabbitmqBroker:
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Receive what is in the queue of this group.
+        """Consume from the group's queue.
 
-        Which topics these are is said by the bindings, not here: `check_subscription` and the
-        option `declare` add missing ones.
+        The queue's bindings determine which topics arrive, not `topics`. `check_subscription` and
+        the option `declare` add missing bindings.
         """
         if prefetch < 1:
             raise ValueError("prefetch must be at least 1")
@@ -230,13 +231,13 @@ class RabbitmqBroker:
         return await self._bindings.check(group, topics, repair=repair)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
-        """Return what these groups need, with the topics of each."""
+        """Return the exchanges, queues and bindings that these groups and their topics need."""
         return [each.part for each in declarations(self._names, groups) if not each.passing]
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
-        """Make what is missing of it.
+        """Create the missing exchanges, queues and bindings.
 
-        Raises SettingsError where something is made differently, and changes it not.
+        Raises SettingsError if one exists with different settings, and leaves it unchanged.
         """
         connection = await self._consuming().connection()
         wanted = declarations(self._names, groups, version=connection.version)
@@ -245,20 +246,21 @@ class RabbitmqBroker:
             await self._bindings.mark(group, topics)
 
     def know(self, groups: Iterable[str]) -> None:
-        """Show these groups too, where they have queues: AMQP has no way to list them."""
+        """Include these groups in listings if they have queues, since AMQP cannot list queues."""
         self._groups.update(groups)
 
     async def queues(self) -> Sequence[QueueStatus]:
-        """Return what the queues of the known groups hold, all topics of a group together.
+        """Return the queue status of each known group, with all its topics counted together.
 
-        AMQP does not tell what other processes have in their hands, nor for which group a
-        message in the delay queues waits: only where these are empty, nothing is delayed.
+        `out` counts only this object's deliveries, because AMQP does not report those of other
+        processes. The delay queues are shared by all groups, so `delayed` is 0 if they are empty
+        and None otherwise.
         """
         found = []
         delayed = None if await self._keeping.delays() else 0
         for group in sorted(self._groups):
             if (status := await self._keeping.status(group)) is not None:
-                # Counted last: what was ready until now is in our hands by then.
+                # Count last, so that messages delivered during the query are included.
                 out = sum(one.out for one, name in self._subscriptions.items() if name == group)
                 found.append(replace(status, out=out, delayed=delayed))
         return found
@@ -266,7 +268,7 @@ class RabbitmqBroker:
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
-        """Return what was given up, the oldest first; without a group of those it knows."""
+        """Return the dead letters of one group, or of all known groups, oldest first."""
         groups = [group] if group is not None else sorted(self._groups)
         found = [letter for each in groups for letter in await self._keeping.letters(each, limit)]
         return sorted(found, key=lambda letter: letter.died_at)[:limit]
@@ -274,21 +276,21 @@ class RabbitmqBroker:
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Put dead letters at the end of their group's queue, attempts 0; return how many."""
+        """Append dead letters to their group's queue with attempts reset; return how many."""
         return await self._keeping.replay(group, positions, limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Delete dead letters for good; return how many."""
+        """Delete dead letters permanently; return how many."""
         return await self._keeping.discard(group, positions, limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
-        """End a group's subscription: its queues are deleted, or the bindings of these topics.
+        """Delete a group's queues, or only the bindings and dead letters of these topics.
 
-        Returns how many messages that deleted. What waits for a retry is lost without a count.
-        Of single topics only dead letters are deleted: AMQP cannot pick messages out of a queue
-        that has a single active consumer.
+        Returns the number of deleted messages. Messages that wait for a retry are lost with the
+        queue and are not counted. With `topics`, queued messages remain, because AMQP cannot pick
+        messages out of a queue that has a single active consumer.
         """
         if topics is None:
             self._groups.discard(group)
@@ -348,7 +350,7 @@ class RabbitmqBroker:
             ) from refusal
 
     async def _prepare(self, link: PublishingLink) -> None:
-        """With the option `declare`: make the exchange, once for each connection."""
+        """Declare the exchange once per connection, if the option `declare` is set."""
         if self._declare and (connection := await link.connection()) is not self._prepared:
             await apply(connection, declarations(self._names, {}))
             self._prepared = connection

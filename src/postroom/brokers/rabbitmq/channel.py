@@ -1,4 +1,4 @@
-"""One channel of a connection: calls and their answers, contents, and how it ends."""
+"""Run one AMQP channel: match replies to calls, assemble messages and handle closing."""
 
 import asyncio
 import re
@@ -19,35 +19,35 @@ F = TypeVar("F", bound=Frame)
 _SUCCESS = 200
 _OURS = 0
 _NO_FAULT = frozenset({320, 403, 404})
-"""Forced by an operator, access refused, not found: no message is to blame for these."""
+"""Reply codes that no message causes: connection forced, access refused, not found."""
 # Many errors share the reply code 406, so only the text identifies this one.
 _TOO_LARGE = re.compile(r"406 .*message size \d+ is larger than (?:configured )?max size (\d+)")
 
 
 class Wire(Protocol):
-    """What a channel needs of its connection."""
+    """The connection interface that a channel uses."""
 
     def write(self, data: bytes) -> None:
         """Send bytes."""
 
     def forget(self, channel: "Channel") -> None:
-        """Let the number of a closed channel be used again."""
+        """Free a closed channel's number for reuse."""
 
     def abort(self, reason: str) -> None:
-        """End the connection at once."""
+        """Close the connection immediately."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Closed:
-    """How a channel ended, or the whole connection."""
+    """Why a channel or connection closed."""
 
     reason: str
     code: int = _OURS
-    """The broker's reply code; 0 where nothing was said."""
+    """The broker's reply code, or 0 if it sent none."""
     method: int = 0
-    """What the broker was doing when it closed: class and method."""
+    """The class and method ids of the method that caused the close."""
     silent: bool = False
-    """Nothing came from the broker any more, so we gave it up."""
+    """Whether the client closed it because the broker stopped responding."""
 
     @property
     def size_limit(self) -> int | None:
@@ -57,61 +57,61 @@ class Closed:
 
     @property
     def error_reply(self) -> str | None:
-        """The broker's words, where it closed because of a message that it was given."""
+        """The broker's error text, if a published message caused the close."""
         if self.code in {_OURS, *_NO_FAULT}:
             return None
-        # The frame errors (501 to 505) are said of the connection, without naming a method.
+        # Frame errors (501 to 505) apply to the connection and name no method.
         return (
             self.reason if self.method == frames.PUBLISH or self.code in range(501, 506) else None
         )
 
 
 class ChannelLost(BrokerUnavailable):
-    """The channel, or the connection under it, has ended."""
+    """The channel or its connection has closed."""
 
     def __init__(self, closed: Closed) -> None:
-        """Say how."""
+        """Record why it closed."""
         super().__init__(closed.reason)
         self.closed = closed
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Arrived:
-    """A content from the broker, and the method that brought it."""
+    """A message received from the broker, with the fields of the method that carried it."""
 
     method: int
     tag: int = 0
     redelivered: bool = False
     code: int = 0
-    """Why it was returned."""
+    """The reply code of `basic.return`."""
     text: str = ""
     routing_key: bytes
     header: bytes
-    """The frame with the properties, as it came."""
+    """The unparsed content header, which holds the properties."""
     body: bytes
 
 
 class Listener(Protocol):
-    """Who is told what happens on a channel."""
+    """Receives the events of a channel."""
 
     def acknowledged(self, tag: int, *, multiple: bool, positive: bool) -> None:
-        """Hear a publisher confirm."""
+        """Handle a publisher confirm."""
 
     def arrived(self, content: Arrived) -> None:
-        """Take a delivery or a returned message."""
+        """Handle a delivery or a returned message."""
 
     def cancelled(self) -> None:
-        """Hear that the broker has ended the consumer."""
+        """Handle the broker's cancellation of the consumer."""
 
     def closed(self, how: Closed) -> None:
-        """Hear that nothing more comes."""
+        """Handle the close of the channel."""
 
 
 class Channel:
-    """One channel. Calls are answered in order, so any number may be under way."""
+    """An AMQP channel. Replies arrive in order, so any number of calls may be in flight."""
 
     def __init__(self, connection: Wire, number: int, listener: Listener | None) -> None:
-        """Belong to that connection."""
+        """Use channel `number` of the connection."""
         self.connection = connection
         self.number = number
         self.ended: Closed | None = None
@@ -124,7 +124,7 @@ class Channel:
         self._body: list[bytes] = []
 
     def begin(self, method: Frame) -> "asyncio.Future[Frame]":
-        """Send a method; the future is its answer, or raises ChannelLost."""
+        """Send a method and return a future for its reply, which may fail with ChannelLost."""
         future: asyncio.Future[Frame] = asyncio.get_running_loop().create_future()
         future.add_done_callback(look)
         if self.ended is not None:
@@ -135,7 +135,7 @@ class Channel:
         return future
 
     async def call(self, method: Frame, kind: type[F]) -> F:
-        """Send a method and return its answer, which must be of that kind."""
+        """Send a method and return its reply. A reply not of type `kind` aborts the connection."""
         answer = await self.begin(method)
         if not isinstance(answer, kind):
             self.connection.abort(f"the broker answered {answer.name} to {method.name}")
@@ -143,24 +143,24 @@ class Channel:
         return answer
 
     def write(self, data: bytes) -> None:
-        """Send frames that have no answer. Raises ChannelLost."""
+        """Send frames that get no reply. Raises ChannelLost."""
         if self.ended is not None:
             raise ChannelLost(self.ended)
         self.connection.write(data)
 
     async def close(self) -> None:
-        """Close it and wait for the broker's word; never raises for what the network does."""
+        """Close the channel and wait for `close-ok`. Never raises for network errors."""
         if (closing := self.drop()) is not None:
             with suppress(ChannelLost):
                 await asyncio.shield(closing)
 
     def drop(self) -> "asyncio.Future[Frame] | None":
-        """Close it and wait for nothing; the future, if it was open, is the broker's word."""
+        """Start closing; return a future for `close-ok`, or None if already closed."""
         if self.ended is not None:
             return None
         pending = tuple(self._calls)
         closing = self._closing = self.begin(commands.Channel.Close(_SUCCESS, "", 0, 0))
-        # Only then may its number be used again: until then answers to old calls arrive on it.
+        # Reuse the number only after `close-ok`: replies to earlier calls may arrive until then.
         closing.add_done_callback(lambda _: self.connection.forget(self))
         how = Closed(reason="the channel was closed")
         for call in pending:
@@ -170,7 +170,7 @@ class Channel:
         return closing
 
     def end(self, how: Closed) -> None:
-        """Fail everything that waits, and tell the listener."""
+        """Fail all pending calls and notify the listener."""
         calls, self._calls = self._calls, deque()
         for call in calls:
             if not call.done():
@@ -184,7 +184,7 @@ class Channel:
                 self.listener.closed(how)
 
     def method(self, index: int, data: memoryview, whole: bytes) -> None:
-        """Take a method frame."""
+        """Handle a method frame."""
         match index:
             case frames.ACK | frames.NACK:
                 if self.listener is not None:
@@ -198,7 +198,7 @@ class Channel:
                 self._other(codec.unmarshal(whole)[2])
 
     def header(self, data: memoryview) -> None:
-        """Take the frame with the properties of a content."""
+        """Handle a content header frame."""
         self._header = bytes(data)
         self._missing = frames.LONGLONG.unpack_from(data, 4)[0]
         self._body = []
@@ -206,7 +206,7 @@ class Channel:
             self._complete()
 
     def body(self, data: memoryview) -> None:
-        """Take a piece of the body of a content."""
+        """Handle a content body frame."""
         self._body.append(bytes(data))
         self._missing -= len(data)
         if self._missing <= 0:
@@ -228,7 +228,7 @@ class Channel:
             case commands.Channel.Close():
                 self.connection.write(codec.marshal(commands.Channel.CloseOk(), self.number))
                 if self._closing is not None:
-                    self._calls = deque([self._closing])  # ours is answered too, nothing else is
+                    self._calls = deque([self._closing])  # only our own close still gets a reply
                 else:
                     self.connection.forget(self)
                     self.end(closed_by(method))
@@ -239,7 +239,7 @@ class Channel:
                 self.answered(method)
 
     def answered(self, method: Frame) -> None:
-        """Give the oldest call its answer."""
+        """Complete the oldest pending call with this reply."""
         if self._calls:
             call = self._calls.popleft()
             if not call.done():
@@ -247,7 +247,7 @@ class Channel:
 
 
 class GetOk(Frame):
-    """The answer to `basic.get`, with its content."""
+    """The reply to `basic.get`, with its message."""
 
     name = "Basic.GetOk"
 
@@ -257,7 +257,7 @@ class GetOk(Frame):
 
 
 def closed_by(method: commands.Channel.Close | commands.Connection.Close) -> Closed:
-    """Return what the broker said when it closed."""
+    """Return the reason given in the broker's `close` method."""
     code = method.reply_code or 0
     return Closed(
         reason=f"{code} {method.reply_text}",
@@ -267,7 +267,7 @@ def closed_by(method: commands.Channel.Close | commands.Connection.Close) -> Clo
 
 
 def _arrived(index: int, data: memoryview, *, header: bytes, body: bytes) -> Arrived:
-    """Read the method that announced a content."""
+    """Parse the method that precedes a message's header and body."""
     if index == frames.RETURN:
         code = int.from_bytes(data[4:6])
         text, at = _short(data, 6)
@@ -295,6 +295,6 @@ def _short(data: memoryview, at: int) -> tuple[bytes, int]:
 
 
 def look(future: "asyncio.Future[Any]") -> None:
-    """Nobody has to ask for the failure of a call that was given up."""
+    """Retrieve a future's exception, so that asyncio does not log it for an abandoned call."""
     if not future.cancelled():
         future.exception()

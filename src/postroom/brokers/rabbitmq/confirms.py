@@ -1,4 +1,4 @@
-"""Publishing with confirms: batches in one write, a bounded number in flight, one deadline."""
+"""Publish batches with confirms, a limit on messages in flight and one deadline per call."""
 
 import asyncio
 from collections import deque
@@ -22,8 +22,8 @@ from postroom.errors import (
 _UNREAD = object()
 
 
-class Outgoing(NamedTuple):  # made in a third of a dataclass's time, for every message
-    """A message as it goes on the wire, and what a returned one is known by."""
+class Outgoing(NamedTuple):  # built per message, in a third of a dataclass's time
+    """An encoded message, with the id and routing key that identify it if it is returned."""
 
     data: bytes
     id: str
@@ -32,7 +32,7 @@ class Outgoing(NamedTuple):  # made in a third of a dataclass's time, for every 
 
 
 class _Flight:
-    """Messages that were written together, and what the broker said to each."""
+    """Messages sent in one write, and the result of each."""
 
     __slots__ = ("_index", "done", "first", "low", "missing", "outgoing", "results", "returned")
 
@@ -70,7 +70,7 @@ class _Flight:
         self.low = max(self.low, end)
 
     def give_back(self, content: Arrived) -> bool:
-        """Note a returned message; say whether it is one of these."""
+        """Record a returned message; return whether it belongs to this batch."""
         try:
             message_id = frames.read_header(content.header)[1].text(frames.MESSAGE_ID) or ""
         except frames.Malformed:
@@ -96,10 +96,10 @@ class _Flight:
 
 
 class Confirms:
-    """A channel in confirm mode; any number of calls may be under way."""
+    """A channel in confirm mode that allows concurrent `publish` calls."""
 
     def __init__(self, connection: Connection, *, window: int) -> None:
-        """Have at most `window` messages in flight."""
+        """Allow at most `window` unconfirmed messages."""
         self.connection = connection
         self._window = window
         self._flights: deque[_Flight] = deque()
@@ -125,7 +125,7 @@ class Confirms:
 
     @property
     def number(self) -> int:
-        """The number of its channel, for frames."""
+        """The channel number, for encoding frames."""
         if self._channel is None:
             raise BrokerUnavailable("the channel is not open")
         return self._channel.number
@@ -133,9 +133,9 @@ class Confirms:
     async def publish(
         self, outgoing: Sequence[Outgoing], *, until: float
     ) -> list[BrokerError | None]:
-        """Write the messages and wait for their confirms until that time of the loop.
+        """Write the messages and wait for their confirms until the event loop time `until`.
 
-        One result for each. Never raises for what the broker does.
+        Returns one result per message. Broker errors are returned, never raised.
         """
         flights: list[_Flight] = []
         timed_out = False
@@ -164,10 +164,10 @@ class Confirms:
         unsent = self._why_unsent()
         return results + [unsent] * (len(outgoing) - written)
 
-    # What the channel calls
+    # Channel callbacks
 
     def acknowledged(self, tag: int, *, multiple: bool, positive: bool) -> None:
-        """Settle one message, or all up to it."""
+        """Record the confirm of one message, or with `multiple` of all up to `tag`."""
         before = self._in_flight
         for flight in self._flights:
             position = tag - flight.first
@@ -187,14 +187,14 @@ class Confirms:
             self._room.set()
 
     def arrived(self, content: Arrived) -> None:
-        """Note a message that no queue takes; its confirm follows."""
+        """Record an unroutable message; its confirm follows."""
         any(flight.give_back(content) for flight in self._flights)
 
     def cancelled(self) -> None:
-        """Nothing is consumed here."""
+        """Do nothing: this channel has no consumer."""
 
     def closed(self, how: Closed) -> None:
-        """End all calls."""
+        """Wake all pending calls."""
         self._ended = how
         self._room.set()
         for flight in self._flights:
@@ -202,7 +202,7 @@ class Confirms:
                 flight.done.set_result(None)
 
     async def _write(self, outgoing: Sequence[Outgoing], flights: list[_Flight]) -> None:
-        async with self._turn:  # so that the parts of two calls do not mix
+        async with self._turn:  # keeps the writes of two calls from interleaving
             at = 0
             while at < len(outgoing) and self._ended is None:
                 if self.connection.blocked is not None:
@@ -224,11 +224,11 @@ class Confirms:
                 self.connection.write(b"".join([each.data for each in part]))
 
     def _give_up(self, began: float) -> None:
-        """Let the next call have another channel, and a connection that is not dead.
+        """Retire the channel after a timeout, and abort the connection if nothing was received.
 
-        What is not confirmed may stay so, as in a queue without its majority, and must not take
-        the room of others for ever. Behind a silent wire new copies would only queue. A blocked
-        connection is kept: on it the broker says when that is over.
+        Messages may stay unconfirmed forever, as on a queue that lost its quorum, and must not
+        occupy the window. On an unresponsive connection, resends would only queue up. A blocked
+        connection is kept, because `connection.unblocked` will arrive on it.
         """
         if self.connection.blocked is not None:
             return

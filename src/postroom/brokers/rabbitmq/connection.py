@@ -1,4 +1,4 @@
-"""One connection to RabbitMQ: the handshake, heartbeats, channels, and how it ends."""
+"""Run one AMQP connection: handshake, heartbeats, channels and closing."""
 
 import asyncio
 from collections import deque
@@ -30,20 +30,20 @@ _NOT_AMQP = (StructError, IndexError, ValueError, RecursionError, exceptions.Unm
 
 
 class Connection(asyncio.Protocol):
-    """A connection; `open_connection` makes one that is ready."""
+    """An AMQP connection. `open_connection` returns one that is ready for use."""
 
     def __init__(self, address: Address, *, heartbeat: int) -> None:
-        """Talk to that server."""
+        """Prepare to connect to `address`; `heartbeat` is in seconds."""
         self.blocked: str | None = None
-        """Why the broker takes no messages now."""
+        """The reason from `connection.blocked`, or None if the broker accepts messages."""
         self.frame_max = 0
         self.version = (0, 0)
         self.unblocking = asyncio.Event()
-        """Set whenever `blocked` has changed."""
+        """Wakes its waiters whenever `blocked` changes."""
         self.ended: Closed | None = None
         self.done = asyncio.Event()
         self.heard_at = 0.0
-        """When anything came last, by the clock of the loop."""
+        """The event loop time at which data was last received."""
         self._address = address
         self._heartbeat = heartbeat
         self._loop = asyncio.get_running_loop()
@@ -58,10 +58,10 @@ class Connection(asyncio.Protocol):
         self._start.add_done_callback(look)
         self._beat: asyncio.TimerHandle | None = None
 
-    # What the driver calls
+    # Driver interface
 
     async def shake_hands(self, *, external: bool, name: str, oldest: tuple[int, int]) -> None:
-        """Log in and agree on the limits. Raises BrokerUnavailable."""
+        """Log in and negotiate the limits. Raises BrokerUnavailable."""
         self.write(ProtocolHeader(0, 9, 1).marshal())
         product, version = await self._start
         self.version = _version(version)
@@ -113,7 +113,7 @@ class Connection(asyncio.Protocol):
         return channel
 
     def forget(self, channel: Channel) -> None:
-        """Let the number of a closed channel be used again."""
+        """Free a closed channel's number for reuse."""
         if self._channels.pop(channel.number, None) is not None:
             self._free.append(channel.number)
 
@@ -123,7 +123,7 @@ class Connection(asyncio.Protocol):
             self._transport.write(data)
 
     async def close(self) -> None:
-        """Close in good order; the caller limits the time."""
+        """Close gracefully. The caller sets the timeout."""
         if self.ended is None:
             try:
                 await self._zero.begin(commands.Connection.Close(_SUCCESS, "", 0, 0))
@@ -133,23 +133,23 @@ class Connection(asyncio.Protocol):
                 self.abort("the connection was closed")
 
     def abort(self, reason: str, *, silent: bool = False) -> None:
-        """End it at once, without a word to the broker."""
+        """Close immediately, without the closing handshake."""
         self._end(Closed(reason=reason, silent=silent))
 
-    # What the loop calls
+    # Event loop callbacks
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin to listen."""
+        """Store the transport."""
         # uvloop's transports have the same methods, but do not inherit from asyncio.Transport.
         self._transport = cast("asyncio.Transport", transport)
         self.heard_at = self._loop.time()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tell everybody."""
+        """Close all channels and fail their pending calls."""
         self._end(Closed(reason=f"connection lost: {exc or 'closed by the broker'}"))
 
     def data_received(self, data: bytes) -> None:
-        """Take frames apart; what is left waits for the rest of it."""
+        """Dispatch the complete frames and buffer the remainder."""
         self.heard_at = self._loop.time()
         if self._rest:
             data = self._rest + data
@@ -232,7 +232,7 @@ class Connection(asyncio.Protocol):
             self._beat.cancel()
         transport, self._transport = self._transport, None
         if transport is not None:
-            # What is written already still goes out where the broker said good-bye first.
+            # If the broker initiated the close, flush what is already written.
             transport.close() if how.code else transport.abort()
         if not self._start.done():
             self._start.set_exception(ChannelLost(how))
@@ -251,7 +251,7 @@ async def open_connection(
     server_name: str | None = None,
     oldest: tuple[int, int] = (0, 0),
 ) -> Connection:
-    """Connect and log in; the caller limits the time. Raises BrokerUnavailable."""
+    """Connect and log in. The caller sets the timeout. Raises BrokerUnavailable."""
     loop = asyncio.get_running_loop()
     make: Callable[[], Connection] = lambda: Connection(address, heartbeat=heartbeat)  # noqa: E731
     try:

@@ -154,8 +154,8 @@ class Browser:
         """Put back the letters that are still held."""
         if self._quorum or any(one.has(*mapping.DELIVERY_COUNTS) for one in self._held.values()):
             if not all(one.has(mapping.POSITION) for one in self._held.values()):
-                # `x-death` has whole seconds, so only the queue knows the order of these letters.
-                # After a partial read their copies would land behind the unread ones.
+                # `x-death` has whole seconds, so only queue order can sort these letters. After a
+                # partial read their copies would land behind the unread ones.
                 await self.read()
             total = len(self._held)
             # A full queue refuses the last copies, so letters that were requeued before go first.

@@ -1,7 +1,7 @@
-"""AMQP 0-9-1 on the wire, where it must be fast or forgiving: contents, tables, frames.
+"""Encode and parse AMQP 0-9-1 frames, message properties and field tables.
 
-Control methods are left to pamqp. What a batch is made of is packed here, because a batch has
-hundreds; what others have sent is read here, because it may be anything.
+pamqp handles the control methods. Messages are encoded here for speed, because a batch has
+hundreds, and parsed here because other producers may send malformed ones.
 """
 
 import json
@@ -15,7 +15,7 @@ from struct import error as StructError  # noqa: N812 - it is a class
 METHOD, HEADER, BODY, HEARTBEAT = 1, 2, 3, 8
 END = b"\xce"
 OVERHEAD = 8
-"""Bytes of a frame besides its content."""
+"""The bytes that a frame adds to its payload."""
 
 FRAME = Struct(">BHI")
 METHOD_ID = Struct(">I")
@@ -33,24 +33,24 @@ CONTENT_TYPE, HEADERS, DELIVERY_MODE = 1 << 15, 1 << 13, 1 << 12
 MESSAGE_ID, TIMESTAMP, TYPE = 1 << 7, 1 << 6, 1 << 5
 CORRELATION_ID, EXPIRATION, USER_ID = 1 << 10, 1 << 8, 1 << 4
 CONTENT_ENCODING = 1 << 14
-# Each property by its flag, in the order of the wire: s(hort text), t(able), o(ctet), m(oment).
+# Property types by flag, in wire order: s = short string, t = table, o = octet, m = timestamp.
 _PROPERTIES = dict(
     zip((1 << bit for bit in range(15, 1, -1)), "sstoossssmssss", strict=True),
 )
 
 Table = dict[bytes, bytes]
-"""Names, and values as they are on the wire, with their kind."""
+"""Field names and their encoded values, including the type tag."""
 VOID = b"V"
 _MAX_DEPTH = 64
 """Tables and arrays that are nested deeper are read as an ellipsis."""
 
 
 class Malformed(ValueError):
-    """Bytes that are not what AMQP says."""
+    """The bytes are not valid AMQP."""
 
 
 def short(text: str) -> bytes:
-    """Return a short text; raises ValueError where it has more than 255 bytes."""
+    """Encode a short string. Raises ValueError if it exceeds 255 bytes."""
     data = text.encode()
     if len(data) > 255:  # noqa: PLR2004 - one byte holds the length
         raise ValueError(f"has {len(data)} bytes, 255 are possible")
@@ -58,13 +58,13 @@ def short(text: str) -> bytes:
 
 
 def text_value(text: str) -> bytes:
-    """Return a text as a value of a table."""
+    """Encode a string as a table value."""
     data = text.encode()
     return b"S" + LONG.pack(len(data)) + data
 
 
 def number_value(number: int) -> bytes:
-    """Return a whole number of up to 64 bits as a value of a table."""
+    """Encode a signed 64-bit integer as a table value."""
     return b"l" + SIGNED.pack(number)
 
 
@@ -86,16 +86,17 @@ def tagged_method(method: int, channel: int, tag: int, flags: bytes) -> bytes:
 
 
 def content_frames(channel: int, properties: bytes, flags: int, body: bytes, most: int) -> bytes:
-    """Return the frames of a content, none of them larger than `most`."""
+    """Return a message's header and body frames, each at most `most` bytes."""
     return message_frames(b"", channel, (properties,), flags, body, most)
 
 
 def message_frames(
     method: bytes, channel: int, properties: Iterable[bytes], flags: int, body: bytes, most: int
 ) -> bytes:
-    """Return the frame of a method, and those of its content; the properties are in pieces.
+    """Return the method frame followed by the message's header and body frames.
 
-    Raises ValueError where the properties do not fit into one frame of `most` bytes.
+    `properties` holds the encoded properties in pieces. Raises ValueError if they do not fit into
+    one frame of `most` bytes.
     """
     size, length = len(body), 14 + sum(map(len, properties))
     if length + OVERHEAD > most:
@@ -103,7 +104,7 @@ def message_frames(
     head = _HEAD.pack(HEADER, channel, length, 60, 0, size, flags)
     room = most - OVERHEAD
     if 0 < size <= room:
-        # One join, because a batch has hundreds: every step here counts.
+        # Hot path: a single join, because a batch has hundreds of messages.
         return b"".join(
             (method, head, *properties, END, FRAME.pack(BODY, channel, size), body, END)
         )
@@ -114,14 +115,14 @@ def message_frames(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Properties:
-    """The properties of a content, each as it is on the wire."""
+    """The properties of a message, still encoded."""
 
     fields: Mapping[int, bytes]
-    """By their flags; the headers are apart."""
+    """The properties other than the headers, by flag."""
     headers: Table
 
     def text(self, flag: int) -> str | None:
-        """Return a short text, None where there is none."""
+        """Return a short string property, or None if it is absent."""
         data = self.fields.get(flag)
         return None if data is None else readable(data[1:])
 
@@ -131,7 +132,7 @@ class Properties:
         return None if value == VOID else as_text(value)
 
     def number(self, name: bytes) -> int | None:
-        """Return a header as a number, None where there is none or it is something else."""
+        """Return an integer header, or None if it is absent or has another type."""
         value = self.headers.get(name)
         if value is None:
             return None
@@ -139,7 +140,7 @@ class Properties:
         return found if isinstance(found, int) and not isinstance(found, bool) else None
 
     def packed(self, *, without: int = 0, extra: Table | None = None) -> tuple[int, bytes]:
-        """Return flags and bytes, without some fields and with more headers."""
+        """Return flags and encoded properties, omitting `without` and adding `extra` headers."""
         fields = {flag: data for flag, data in self.fields.items() if not flag & without}
         table = {**self.headers, **(extra or {})}
         if table:
@@ -184,13 +185,13 @@ def _property_end(content: bytes, at: int, kind: str) -> int:
 
 
 def pack_table(table: Table) -> bytes:
-    """Return a table."""
+    """Encode a table, with its length prefix."""
     entries = b"".join(_SHORT[len(name)] + name + value for name, value in table.items())
     return LONG.pack(len(entries)) + entries
 
 
 def read_table(data: bytes) -> Table:
-    """Return the entries of a table, without its length. Raises Malformed."""
+    """Parse a table that is given without its length prefix. Raises Malformed."""
     found, at = Table(), 0
     try:
         while at < len(data):
@@ -238,8 +239,8 @@ def _value_end(data: bytes, at: int) -> int:
     raise Malformed(f"a value of the unknown kind {chr(kind)!r}")
 
 
-def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one for each kind
-    """Return a value of a table as Python has it. Raises Malformed."""
+def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one return per type
+    """Decode a table value to a Python object. Raises Malformed."""
     kind = value[0]
     if kind in _NUMBERS:
         number = _NUMBERS[kind].unpack_from(value, 1)[0]
@@ -262,7 +263,7 @@ def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one for 
 
 
 def as_text(value: bytes) -> str:
-    """Return a value of a table as text: text as it is, everything else as JSON."""
+    """Return a table value as text: strings unchanged, timestamps in ISO 8601, others as JSON."""
     if value[:1] in {b"S", b"x"}:
         return readable(value[5:])
     found = decoded(value)
@@ -270,7 +271,7 @@ def as_text(value: bytes) -> str:
 
 
 def readable(data: bytes) -> str:
-    """Return the text of these bytes; what is not UTF-8 becomes backslash escapes."""
+    """Decode UTF-8, with backslash escapes for invalid bytes."""
     return data.decode("utf-8", "backslashreplace")
 
 
@@ -293,7 +294,7 @@ def _moment(seconds: int) -> str:
 
 
 def _plain(value: object) -> object:
-    """Return the value without the numbers that JSON has no word for."""
+    """Replace NaN and infinities with strings, because JSON cannot represent them."""
     if isinstance(value, float) and not math.isfinite(value):
         return str(value)
     if isinstance(value, dict):

@@ -1,7 +1,7 @@
-"""What people see of the queues, and what they do with dead letters, by AMQP alone.
+"""Report queue status, and list, replay and discard dead letters, using only AMQP.
 
-AMQP can count a queue and take messages out of it. Whoever looks at dead letters takes them in
-hand and gives them back, so two people who look at the same time see each a part.
+AMQP can count and consume a queue, but not browse it. A reader takes the dead letters and puts them
+back, so concurrent readers each see only a part.
 """
 
 import logging
@@ -26,7 +26,7 @@ _log = logging.getLogger(__name__)
 
 
 class Keeping:
-    """The queues of the groups, and their dead letters."""
+    """Administers the groups' queues and dead letters."""
 
     def __init__(
         self,
@@ -36,22 +36,22 @@ class Keeping:
         copy: Callable[[str, str, Copy], Awaitable[None]],
         publishing: Callable[[], PublishingLink],
     ) -> None:
-        """Look through that connection, and put back by `copy` (exchange, routing key, what)."""
+        """Read through `connect`, and replay with `copy(exchange, routing_key, message)`."""
         self._names = names
         self._connect = connect
         self._copy = copy
         self._publishing = publishing
 
     async def delays(self) -> bool:
-        """Whether any message waits for its retry, of whatever group.
+        """Return whether a message of any group is in the delay queues.
 
-        They only move to lower levels: whoever looks from above misses none that was there.
+        Messages only move to lower levels, so checking from the top down misses none.
         """
         names = [self._names.delay(level) for level in reversed(range(LEVELS))]
         return any(queue.message_count for queue in await passive(await self._connect(), *names))
 
     async def status(self, group: str) -> QueueStatus | None:
-        """Count the queues of a group; None where it has none."""
+        """Return the counts of a group's queues, or None if they do not exist."""
         connection = await self._connect()
         names = self._names.queue(group), self._names.dead(group)
         queues, dead = [await passive(connection, each) for each in names]

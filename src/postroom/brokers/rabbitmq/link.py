@@ -1,4 +1,4 @@
-"""The connections of one broker object: for publishing, and for all else."""
+"""Manage the publishing and consuming connections, and declare and inspect topology."""
 
 import asyncio
 from collections import deque
@@ -25,7 +25,7 @@ MISSING, REFUSED, DIFFERENT = 404, 403, 406
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """How to connect."""
+    """Connection options."""
 
     address: Address
     tls: Tls | None
@@ -44,16 +44,16 @@ class Options:
 
 
 class Link(OnDemand[Connection]):
-    """A connection to RabbitMQ."""
+    """A connection to RabbitMQ that is opened on demand."""
 
     def __init__(self, options: Options, name: str) -> None:
-        """Connect by these options, under a name that operators see."""
+        """Connect with these options; `name` is the connection name shown by RabbitMQ."""
         nodes = deque(options.address.nodes)
         super().__init__(lambda: _any_node(nodes, options, name), patience=options.connect_timeout)
 
 
 async def _any_node(nodes: deque[Address], options: Options, name: str) -> Connection:
-    """Connect to the first node that answers."""
+    """Connect to the first node that accepts the connection."""
     errors = []
     for node in tuple(nodes):
         # Rotate first: after a lost connection or a cancelled attempt, start with the next node.
@@ -83,10 +83,10 @@ async def _connected(node: Address, options: Options, name: str) -> Connection:
 
 
 class PublishingLink(Link):
-    """A connection for publishing only: one that is blocked must not hold up consumers."""
+    """A connection used only for publishing, so that blocking it does not stall consumers."""
 
     def __init__(self, options: Options, name: str, *, exchange: str, window: int) -> None:
-        """Publish to that exchange, with so many messages in flight."""
+        """Publish to `exchange`, with at most `window` unconfirmed messages per channel."""
         super().__init__(options, name)
         self._exchange = exchange
         self._window = window
@@ -94,9 +94,10 @@ class PublishingLink(Link):
         self._confirms: dict[bool, Confirms] = {}
 
     async def confirms(self, *, copies: bool) -> Confirms:
-        """Return a channel for messages, or the one for copies; raises BrokerUnavailable.
+        """Return the confirm channel for messages, or the one for copies.
 
-        They are apart: a message on which the broker closes its channel ends no retry.
+        They are separate so that a message that closes its channel cannot fail a retry. Raises
+        BrokerUnavailable.
         """
         connection = await self.connection()
         if connection.blocked is not None:
@@ -112,17 +113,17 @@ class PublishingLink(Link):
             return found
 
     async def probe(self, exchange: str | None = None) -> None:
-        """Return once a publish has a chance. Raises BrokerUnavailable."""
+        """Check that the exchange accepts messages. Raises BrokerUnavailable."""
         connection = await self.connection()
         if connection.blocked is not None:
             raise _blocked(connection.blocked)
         await self._check(connection, self._exchange if exchange is None else exchange)
 
     async def _check(self, connection: Connection, exchange: str) -> None:
-        """Publish an empty message in a transaction, and take it back.
+        """Publish an empty message in a transaction, and roll it back.
 
-        The one way that AMQP has to learn, without leaving anything behind, whether the exchange
-        is there, whether we may write to it, and whether the broker takes messages at all.
+        This is the only way in AMQP to check, without side effects, that the exchange exists, that
+        the user may write to it, and that the broker is not blocking publishers.
         """
         channel = await connection.channel()
         blocked = asyncio.ensure_future(connection.unblocking.wait())
@@ -146,17 +147,17 @@ class PublishingLink(Link):
 
 
 async def apply(connection: Connection, wanted: Sequence[Declaration]) -> None:
-    """Make what is missing of these. Raises SettingsError where something is made differently."""
+    """Create what is missing. Raises SettingsError if an object exists with different settings."""
     pending = list(wanted)
     while not await _made(connection, pending):
         pass
 
 
 async def _made(connection: Connection, wanted: list[Declaration]) -> bool:
-    """Declare them, and return False if that must be repeated.
+    """Send the declarations, and return False if they must be repeated.
 
     That happens if another process deleted the gate, or if a queue from RabbitMQ 3 lacks the
-    delivery limit; `wanted` then gets that form of the queue.
+    delivery limit. In the second case, its declaration in `wanted` is replaced by one without it.
     """
     passing = [each.method for each in wanted if each.passing]
     channel = await connection.channel()
@@ -195,7 +196,7 @@ def _not_declared(what: Declaration, closed: Closed) -> BrokerUnavailable | Sett
 
 
 async def passive(connection: Connection, *queues: str) -> list[commands.Queue.DeclareOk]:
-    """Return what these queues hold, asked in this order, up to the first that does not exist."""
+    """Return the counts of these queues in order, stopping at the first that does not exist."""
     channel = await connection.channel()
     found: list[commands.Queue.DeclareOk] = []
     calls = [channel.begin(commands.Queue.Declare(queue=each, passive=True)) for each in queues]
@@ -213,7 +214,7 @@ async def passive(connection: Connection, *queues: str) -> list[commands.Queue.D
 
 
 async def consume(channel: Channel, queue: str, prefetch: int) -> None:
-    """Begin to consume. Raises BrokerUnavailable."""
+    """Set the prefetch limit and start consuming. Raises BrokerUnavailable."""
     try:
         await channel.call(
             commands.Basic.Qos(prefetch_count=min(prefetch, 65_535)), commands.Basic.QosOk

@@ -1,4 +1,4 @@
-"""Messages as AMQP contents, and back."""
+"""Convert between Postroom messages and AMQP messages."""
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -17,9 +17,9 @@ PREFIX = "postroom-"
 KEY, VERSION = b"postroom-key", b"postroom-version"
 DELIVER_AT, EXPIRES_AT = b"postroom-deliver-at", b"postroom-expires-at"
 
-# What a copy carries that the driver itself publishes: for a retry, or as a dead letter.
+# Headers of the copies that the driver publishes for retries and dead letters.
 TOPIC = b"postroom-topic"
-"""Where the message was published, once the routing key says something else."""
+"""The original topic, because a copy has a different routing key."""
 ATTEMPTS = b"postroom-attempts"
 """Failed attempts so far."""
 DUE_AT = b"postroom-due-at"
@@ -32,14 +32,14 @@ OURS = frozenset(
     | set(_AS_HEADERS.values())
 )
 _ESCAPE = b"postroom-header-"
-"""Before the name of a header that would mean something to the driver or to RabbitMQ."""
+"""Prefix for header names that the driver or RabbitMQ reserves."""
 _SPECIAL = (
     b"postroom-header-",
     *(b"x-death", b"x-first-death-", b"x-last-death-", b"x-delivery-count", b"x-acquired-count"),
     *(b"x-delay", b"x-opt-", b"x-stream-"),
 )
 DELIVERY_COUNTS = frozenset({b"x-delivery-count", b"x-acquired-count"})
-"""What a quorum queue adds to a delivery."""
+"""Headers that a quorum queue adds to a delivery."""
 _EVENTS = Binding("cloudEvents:", "cloudEvents_", "ce-")
 _ROUTING = frozenset({b"CC", b"BCC"})
 _FLAGS = (
@@ -51,9 +51,9 @@ _LARGEST = 2**63
 
 
 def properties_of(message: Message, stamp: bytes) -> tuple[int, tuple[bytes, ...]]:
-    """Return flags and properties, in pieces. Raises RefusedForGood, which names the field.
+    """Return the property flags and the encoded properties, in pieces.
 
-    `stamp` is the time of publishing as it goes on the wire.
+    `stamp` is the encoded publish time. Raises RefusedForGood, which names the invalid field.
     """
     try:
         table = _table(message)
@@ -72,7 +72,7 @@ def properties_of(message: Message, stamp: bytes) -> tuple[int, tuple[bytes, ...
 
 
 def _table(message: Message) -> bytes:
-    """Return the headers, without the length of all."""
+    """Encode the header table, without its length prefix."""
     pack = frames.LONG.pack
     entries: list[bytes] = []
     for name, text in message.headers.items():
@@ -99,7 +99,7 @@ def _short(text: str) -> bytes:
 
 @lru_cache(maxsize=4096)
 def _name(name: str) -> bytes:
-    """Return the name of a header for the wire, and the kind of a text."""
+    """Encode a header name, escaped if reserved, followed by the type tag of a string."""
     event = _EVENTS.sent(name)
     data = (event or name).encode()
     special = data in OURS or data in _ROUTING or data.lower().startswith(_SPECIAL)
@@ -119,11 +119,11 @@ _EXPIRES_AT_NAME = frames.short(EXPIRES_AT.decode())
 def message_of(
     properties: Properties, routing_key: bytes, payload: bytes, queues: Collection[str] = ()
 ) -> Message:
-    """Return what arrived as a message, whoever sent it. Raises Malformed.
+    """Convert an AMQP message from any producer to a `Message`. Raises Malformed.
 
-    A content without `type` has its topic for a type; one without an id has the empty id, which
-    a consumer never takes for one. A CloudEvent has what it says of itself. `queues` are the
-    names of the receiving group's queues.
+    A missing `type` defaults to the topic. A missing id becomes the empty string, which consumers
+    treat as no id. A CloudEvent is read from its own attributes. `queues` are the names of the
+    receiving group's queues.
     """
     topic = _topic_of(properties, frames.readable(routing_key), queues)
     kind = properties.text(frames.TYPE)
@@ -165,7 +165,7 @@ def deaths(properties: Properties) -> list[dict[str, object]]:
 
 
 def moment_of(properties: Properties, name: bytes) -> datetime | None:
-    """Return a header as a moment, None where there is none."""
+    """Return a header in microseconds as a datetime, or None if it is absent or not an integer."""
     micros = properties.number(name)
     return None if micros is None else nearest_moment(micros)
 
@@ -176,7 +176,7 @@ def _user_headers(properties: Properties) -> Mapping[str, str]:
         for name, value in properties.headers.items()
         if name not in OURS and value != frames.VOID and not _is_rabbits(name)
     }
-    # Others have a property for what travels as a header of ours.
+    # Other producers set these as AMQP properties; Postroom uses headers.
     if correlation := properties.text(frames.CORRELATION_ID):
         found.setdefault("correlation-id", correlation)
     if encoding := properties.text(frames.CONTENT_ENCODING):
@@ -186,7 +186,7 @@ def _user_headers(properties: Properties) -> Mapping[str, str]:
 
 @lru_cache(maxsize=4096)
 def _header_of(name: bytes) -> str:
-    """Return by which name we know a header."""
+    """Return the `Message.headers` name of an AMQP header."""
     if name.startswith(_ESCAPE):
         return frames.readable(name.removeprefix(_ESCAPE))
     text = frames.readable(name)
@@ -194,7 +194,7 @@ def _header_of(name: bytes) -> str:
 
 
 def _is_rabbits(name: bytes) -> bool:
-    """Whether the header is from or for RabbitMQ; ours of such names are escaped."""
+    """Whether RabbitMQ writes or interprets the header. Postroom escapes such names on publish."""
     return name.startswith(b"x-") and (
         _is_history(name) or name == b"x-delay" or name.startswith((b"x-opt-", b"x-stream-"))
     )
@@ -220,10 +220,10 @@ class Copy:
 
 
 def copy_of(properties: Properties, body: bytes, extra: Table) -> Copy:
-    """Return a copy with everything of the original, and these headers.
+    """Return a copy of the original with the `extra` headers added.
 
-    What RabbitMQ wrote when it moved the original is left out (it would take the copy for one
-    that goes round in circles).
+    RabbitMQ's delivery and dead-letter history is omitted, or RabbitMQ would detect a dead-letter
+    cycle. So are the driver's headers from earlier attempts.
     """
     kept = {
         name: value
@@ -249,7 +249,7 @@ def republished(properties: Properties, body: bytes) -> Copy:
 
 
 def extras(**values: str | int | None) -> Table:
-    """Return headers by the last parts of their names, without those that are None."""
+    """Return a `postroom-NAME` header for each keyword argument that is not None."""
     return {
         f"{PREFIX}{name.replace('_', '-')}".encode(): (
             text_value(value) if isinstance(value, str) else number_value(value)

@@ -1,4 +1,4 @@
-"""Messages of a batch as frames, or why one never can be."""
+"""Encode messages as AMQP frames, refusing those that can never be published."""
 
 import time
 from collections.abc import Sequence
@@ -14,10 +14,10 @@ _TOPICS = 10_000
 
 
 class Packer:
-    """Packs for one exchange; what is the same for every message of a topic is kept."""
+    """Encodes messages for one exchange, and caches the method frame per channel and topic."""
 
     def __init__(self, exchange: str, limit: int) -> None:
-        """Refuse payloads over the limit."""
+        """Refuse payloads over `limit` bytes."""
         self._exchange = exchange
         self._limit = limit
         self._methods: dict[tuple[int, str], bytes] = {}
@@ -25,7 +25,7 @@ class Packer:
     def pack(
         self, messages: Sequence[Message], *, channel: int, most: int
     ) -> list[Outgoing | RefusedForGood]:
-        """Return each as frames for that channel, none of them larger than `most`."""
+        """Encode each message as frames of at most `most` bytes, or return its refusal."""
         stamp = frames.LONGLONG.pack(int(time.time()))
         return [self._packed(each, channel, stamp, most) for each in messages]
 
@@ -64,7 +64,7 @@ class Packer:
 def packed_copy(
     copy: Copy, *, exchange: str, routing_key: str, channel: int, most: int
 ) -> Outgoing | None:
-    """Return a copy as frames; None where its properties do not fit into one."""
+    """Encode a copy as frames, or return None if its properties do not fit into one frame."""
     method = frames.publish_method(channel, exchange, routing_key, mandatory=True)
     try:
         data = frames.message_frames(

@@ -1,4 +1,4 @@
-"""A consumer's side: waiting for deliveries, and the four ways to end one."""
+"""Receive deliveries from a queue, and acknowledge, retry, release or reject them."""
 
 import asyncio
 import logging
@@ -20,7 +20,7 @@ from postroom.message import Message
 _log = logging.getLogger(__name__)
 
 _NEARLY = timedelta(milliseconds=20)
-"""What comes so little before its time is handed out: clocks are not that exact."""
+"""Tolerance for clock differences: a message this close to its due time is delivered."""
 
 
 class OversizedError(Exception):
@@ -29,17 +29,17 @@ class OversizedError(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Copies:
-    """How a subscription publishes its copies; raises BrokerUnavailable or OversizedError."""
+    """Callbacks that publish copies. They raise BrokerUnavailable or OversizedError."""
 
     delayed: Callable[[Copy, timedelta], Awaitable[None]]
     dead: Callable[[Copy], Awaitable[None]]
 
 
 class Subscription:
-    """Iterates over deliveries; ends when it is left, raises when the broker is lost."""
+    """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the channel is lost."""
 
     def __init__(self, copies: Copies, queues: tuple[str, str]) -> None:
-        """Send copies by these means; `queues` are the names of the group's queues."""
+        """Publish copies through `copies`; `queues` are the names of the group's queues."""
         self.queues = queues
         self.copies = copies
         self._channel: Channel | None = None
@@ -51,17 +51,17 @@ class Subscription:
         self._moving: set[asyncio.Task[None]] = set()
 
     def attach(self, channel: Channel) -> None:
-        """Answer on that channel."""
+        """Acknowledge deliveries on this channel."""
         self._channel = channel
 
     @property
     def out(self) -> int:
-        """How many are here: in the consumer's hands, or waiting for it."""
+        """The number of unacknowledged deliveries, both in flight and prefetched."""
         return len(self._out) + len(self._ready)
 
     @property
     def over(self) -> bool:
-        """Whether what was handed out is in other hands now."""
+        """Whether the subscription has ended, so that its deliveries cannot be acknowledged."""
         return self._left or self._channel is None or self._channel.ended is not None
 
     def __aiter__(self) -> Self:
@@ -85,18 +85,17 @@ class Subscription:
             await self._changed.wait()
 
     def handed_out(self, delivery: "RabbitmqDelivery") -> None:
-        """Count it."""
+        """Count a delivery as in flight."""
         self._out.add(delivery)
 
     def ended(self, delivery: "RabbitmqDelivery") -> None:
-        """Count it no more."""
+        """Stop counting a delivery as in flight."""
         self._out.discard(delivery)
 
     def give_back(self, delivery: "RabbitmqDelivery") -> None:
-        """Hand it out again, before everything that came after it.
+        """Redeliver a message locally, ahead of all later ones.
 
-        It stays with this consumer. The broker has nothing better: it would put the message
-        behind those that are here already, and count a failure.
+        A requeue in RabbitMQ would put it behind the prefetched messages and count as a failure.
         """
         again = delivery.again()
         at = sum(other.tag < again.tag for other in self._ready)
@@ -104,14 +103,14 @@ class Subscription:
         self._changed.set()
 
     def answer(self, tag: int, method: int, flags: bytes) -> None:
-        """Tell the broker what became of a delivery. Raises DeliveryLost."""
+        """Send `basic.ack` or `basic.reject` for a delivery. Raises DeliveryLost."""
         if self.over or self._channel is None:
             raise _lost()
         data = frames.tagged_method(method, self._channel.number, tag, flags)
         self._channel.write(data)
 
     async def leave(self) -> None:
-        """End; the broker gives what is out to others."""
+        """Close the channel; RabbitMQ requeues unacknowledged deliveries."""
         if self._moving:
             await asyncio.wait(self._moving, timeout=_PATIENCE)
         self._left = True
@@ -123,14 +122,14 @@ class Subscription:
                 self._channel.connection.abort("the broker did not answer in time")
 
     def fail(self, reason: str) -> None:
-        """Raise this from now on."""
+        """Make iteration raise BrokerUnavailable from now on."""
         self._failure = self._failure or reason
         self._changed.set()
 
-    # What the channel calls
+    # Channel callbacks
 
     def arrived(self, content: Arrived) -> None:
-        """Take a delivery; what nobody can read goes to the dead letters as it is."""
+        """Buffer a delivery. A malformed one is rejected, which dead-letters it unchanged."""
         if self.over:
             return
         try:
@@ -142,14 +141,14 @@ class Subscription:
         self._changed.set()
 
     def acknowledged(self, tag: int, *, multiple: bool, positive: bool) -> None:
-        """Nothing is published here."""
+        """Do nothing: this channel does not publish."""
 
     def cancelled(self) -> None:
-        """Hear that the queue is gone, or that its leader moved."""
+        """Fail the subscription, because its queue was deleted or the queue's leader moved."""
         self.fail("the broker ended the consumer: its queue was deleted or has moved")
 
     def closed(self, how: Closed) -> None:
-        """Hear that the channel or the connection has ended."""
+        """Fail the subscription, unless `leave` closed the channel."""
         if not self._left:
             self.fail(how.reason)
 
@@ -168,14 +167,14 @@ _PATIENCE = 5.0
 
 
 class RabbitmqDelivery:
-    """One message in a consumer's hands.
+    """A message delivered to a consumer.
 
-    Where an answer raises BrokerUnavailable the delivery has not ended: try again, or leave the
-    subscription, which gives it back.
+    If a method raises BrokerUnavailable, the delivery is still open. Call it again, or leave the
+    subscription, which requeues the message.
     """
 
     def __init__(self, subscription: Subscription, content: Arrived) -> None:
-        """Read what arrived. Raises Malformed."""
+        """Parse the message. Raises Malformed."""
         _, self.properties = frames.read_header(content.header)
         self.message: Message = mapping.message_of(
             self.properties, content.routing_key, content.body, subscription.queues
@@ -188,37 +187,37 @@ class RabbitmqDelivery:
 
     @property
     def tag(self) -> int:
-        """The broker's number for it, in the order of the queue."""
+        """The delivery tag, which increases in queue order."""
         return self._content.tag
 
     @property
     def attempt(self) -> int | None:
-        """1 for the first; one more for every `retry` before."""
+        """The attempt number: 1 plus the number of earlier `retry` calls."""
         return self._failed + 1
 
     @property
     def redelivered(self) -> bool:
-        """Whether it was handed out before; a copy may have been handled."""
+        """Whether the message was delivered before, and so may already have been handled."""
         return self._again or self._content.redelivered or self._failed > 0
 
     @property
     def native_id(self) -> str | None:
-        """None: what RabbitMQ numbers are deliveries, and each time anew."""
+        """Always None: a delivery tag changes with every delivery of a message."""
         return None
 
     def hand_out(self) -> Self:
-        """Let it be answered."""
+        """Mark the delivery as in flight, and return it."""
         self._reopen()
         return self
 
     def again(self) -> "RabbitmqDelivery":
-        """Return another delivery of the same."""
+        """Return a redelivery of the same message."""
         other = RabbitmqDelivery(self._subscription, self._content)
         other._again = True
         return other
 
     def out_of_time(self) -> Coroutine[Any, Any, None] | None:
-        """Return what has to be done with it instead of handing it out, if anything."""
+        """Return a coroutine that dead-letters or delays it if expired or not due, else None."""
         now = datetime.now(UTC)
         if self.message.expires_at is not None and self.message.expires_at <= now:
             self._reopen()
@@ -230,21 +229,21 @@ class RabbitmqDelivery:
         return None
 
     async def ack(self) -> None:
-        """Tell the broker that the message is done."""
+        """Acknowledge the message."""
         self._end()
         self._done()
 
     async def retry(self, delay: timedelta, reason: str) -> None:
-        """Have it delivered again after the delay, counted as a failed attempt."""
+        """Count a failed attempt, and redeliver the message after the delay."""
         await self._delay(min(delay, LONGEST_SPAN), self._failed + 1, printable(reason))
 
     async def release(self) -> None:
-        """Give it back at once, uncounted."""
+        """Redeliver the message immediately, without counting an attempt."""
         self._end()
         self._subscription.give_back(self)
 
     async def reject(self, reason: str) -> None:
-        """Move it to the dead letters of its group, with the reason."""
+        """Move the message to its group's dead-letter queue, with the reason."""
         await self._bury(reason, self._failed + 1)
 
     async def _delay(self, delay: timedelta, failed: int, reason: str | None) -> None:
@@ -270,12 +269,12 @@ class RabbitmqDelivery:
         await self._replace(lambda: self._subscription.copies.dead(copy), printable(reason))
 
     async def _replace(self, publish: Callable[[], Awaitable[None]], reason: str | None) -> None:
-        """Publish the copy, and only then let go of the original."""
+        """Publish the copy, and acknowledge the original only after the confirm."""
         self._end()
         try:
             await publish()
         except OversizedError as error:
-            # As it came, by the broker itself: it fits, but not together with what we add.
+            # The message fits only without our headers, so let RabbitMQ dead-letter it unchanged.
             self._subscription.answer(self.tag, frames.REJECT, b"\0")
             _log.warning(
                 "message %r is dead-lettered without further attempts or a stored reason, because "
@@ -312,5 +311,5 @@ _last_position = count(1)
 
 
 def _position(now: int) -> int:
-    """Return a number for a dead letter: later ones have higher ones, in one process no two."""
+    """Return a dead letter's position: increasing with time, and unique within the process."""
     return now * 1024 + next(_last_position) % 1024

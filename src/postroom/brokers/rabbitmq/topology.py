@@ -1,14 +1,14 @@
-"""What has to exist in RabbitMQ: the exchange, a queue for each group, dead letters, delays.
+"""Define the RabbitMQ topology: the exchange, and the group, dead-letter and delay queues.
 
-A retry with a delay goes through a cascade of queues whose messages expire after 0.1 s, 0.2 s,
-0.4 s and so on. The routing key says in binary through which of them: of each delay the broker
-itself makes the sum, no message waits behind one with a longer delay, and the last exchange leads
-back to the queue of the group. The cascade is shared by all groups of a virtual host.
+A delayed retry passes through a cascade of queues with TTLs of 0.1 s, 0.2 s, 0.4 s and so on. The
+bits of its routing key select the queues whose TTLs add up to the delay, so no message waits behind
+one with a longer delay. The last exchange routes it back to the group's queue. All groups of a
+virtual host share the cascade.
 
-A relay may be sending while the first bindings of a topic are made, and RabbitMQ takes a message as
-soon as one queue is bound: a group bound a moment later would never see it. AMQP makes one binding
-at a time, so the queues are bound to a gate first, an exchange that one binding opens to all of
-them. A queue gets one copy however many ways lead to it.
+A relay may be publishing while a topic's first bindings are created. RabbitMQ accepts a message as
+soon as one queue is bound, so a group bound a moment later would miss it. AMQP creates bindings one
+at a time, so the queues are first bound to a gate: a temporary exchange that a single binding then
+connects for all of them. A queue receives a message once, however many bindings match.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -31,12 +31,12 @@ LONGEST = UNIT * (2**LEVELS - 1)
 _NO_DELIVERY_LIMIT_FROM = (4, 0)
 DELIVERY_LIMIT = "x-delivery-limit"
 OLDEST_SERVER = {"classic": (3, 8), "quorum": (3, 10)}
-"""Single active consumers came with 3.8, at-least-once dead-lettering with 3.10."""
+"""Single active consumer needs 3.8, and at-least-once dead-lettering needs 3.10."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Names:
-    """What everything is called."""
+    """Builds the names of exchanges and queues."""
 
     exchange: str
     queue_type: QueueType
@@ -47,7 +47,7 @@ class Names:
         return f"{self.exchange}.{group}"
 
     def dead(self, group: str) -> str:
-        """Return the name of the queue of a group's dead letters."""
+        """Return the name of a group's dead-letter queue."""
         return f"{self.exchange}.{group}.dead"
 
     def queues(self, group: str) -> tuple[str, str]:
@@ -55,9 +55,9 @@ class Names:
         return self.queue(group), self.dead(group)
 
     def gate(self, routes: Sequence[tuple[str, str]]) -> str:
-        """Return the name of the exchange behind which these bindings of queues are made.
+        """Return the name of the gate exchange for these (queue, topic) bindings.
 
-        Whoever makes the same ones at the same time, or after a crash, uses the same.
+        The name is deterministic, so concurrent runs and a rerun after a crash share the gate.
         """
         return f"{self.exchange}.gate.{_word(repr(sorted(routes)))}"
 
@@ -76,9 +76,9 @@ class Names:
 
 
 def delay_route(names: Names, group: str, delay: timedelta) -> tuple[str, str]:
-    """Return the exchange and the routing key for a copy that is to wait for so long.
+    """Return the exchange and routing key that delay a copy by `delay`.
 
-    Rounded up to whole units; at most `LONGEST`.
+    The delay is rounded up to a multiple of `UNIT` and capped at `LONGEST`.
     """
     units = max(1, min(-(-delay // UNIT), 2**LEVELS - 1))
     bits = ".".join(str(units >> level & 1) for level in reversed(range(LEVELS)))
@@ -86,26 +86,26 @@ def delay_route(names: Names, group: str, delay: timedelta) -> tuple[str, str]:
 
 
 def _word(text: str) -> str:
-    """Return a text, whatever is in it, as one word of a routing key or a name."""
+    """Hash arbitrary text to one word that is valid in a routing key or a name."""
     return sha256(text.encode()).hexdigest()[:32]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Declaration:
-    """One part, and the method that makes it."""
+    """A topology part, and the AMQP method that creates it."""
 
     part: TopologyPart
     method: Frame
     passing: bool = False
-    """Whether it is of use only while the others are made."""
+    """Whether it is temporary: needed only while the other parts are created."""
 
 
 def declarations(
     names: Names, groups: Mapping[str, Sequence[str]], *, version: tuple[int, int] = (0, 0)
 ) -> list[Declaration]:
-    """Return everything that these groups, with their topics, need; in the order of making.
+    """Return the declarations that these groups and their topics need, in creation order.
 
-    Raises ValueError for names that RabbitMQ does not take.
+    Raises ValueError for names that RabbitMQ does not accept.
     """
     found = [_exchange(names.exchange, "direct")]
     if groups:
@@ -131,7 +131,7 @@ def without_delivery_limit(declaration: Declaration) -> Declaration | None:
 
 
 def _gate(names: Names, routes: Sequence[tuple[str, str]]) -> Iterator[Declaration]:
-    """Lead to all queues by one binding for each topic."""
+    """Declare a gate, so that one binding per topic connects all of its queues atomically."""
     gate = names.gate(routes)
     yield _passing(_exchange(gate, "direct", durable=False))
     for queue, topic in routes:
@@ -155,7 +155,7 @@ def _group(names: Names, group: str, version: tuple[int, int]) -> Iterator[Decla
         queue,
         names.queue_type,
         version,
-        # What is rejected without us (a delivery limit, a policy) is kept too.
+        # Also keep what RabbitMQ itself dead-letters, as for a delivery limit or a policy.
         dead_letters=("", dead),
         single_active=names.single_active,
     )
@@ -208,11 +208,11 @@ def _queue(
         if dead_letters[1] is not None:
             arguments["x-dead-letter-routing-key"] = dead_letters[1]
         if queue_type == "quorum":
-            # Without these a quorum queue forgets a message before its next queue has it.
+            # Without these, a quorum queue drops a message before the target queue has it.
             arguments["x-dead-letter-strategy"] = "at-least-once"
             arguments["x-overflow"] = "reject-publish"
     if queue_type == "quorum" and version >= _NO_DELIVERY_LIMIT_FROM:
-        # RabbitMQ 4 drops what came back twenty times; giving back is no failure here.
+        # RabbitMQ 4 defaults to a delivery limit of 20, but a requeue is not a failure here.
         arguments[DELIVERY_LIMIT] = -1
     told = ", ".join(f"{key}={value}" for key, value in arguments.items())
     return Declaration(
@@ -222,7 +222,7 @@ def _queue(
 
 
 def _binding(queue: str, exchange: str, routing_key: str) -> Declaration:
-    if len(routing_key.encode()) > 255:  # noqa: PLR2004 - the wire has one byte for it
+    if len(routing_key.encode()) > 255:  # noqa: PLR2004 - one byte holds the length
         raise ValueError(f"the topic {routing_key[:40]!r}... has more than 255 bytes")
     return Declaration(
         part=TopologyPart(kind="binding", name=f"{exchange} -> {queue}", detail=routing_key),
