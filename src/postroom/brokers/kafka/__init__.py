@@ -1,4 +1,4 @@
-"""A broker driver for Kafka, with the client library confluent-kafka (librdkafka)."""
+"""Kafka driver, built on confluent-kafka (librdkafka)."""
 
 from postroom.brokers.kafka.broker import KafkaBroker
 

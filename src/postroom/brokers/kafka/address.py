@@ -1,4 +1,4 @@
-"""Where a Kafka is, who we are there, and how the wire is protected."""
+"""Parse `kafka://` URLs, and build the connection, TLS and SASL settings of the clients."""
 
 import logging
 import os
@@ -24,13 +24,13 @@ _SHAPE = (
 )
 
 _logger = logging.getLogger("postroom.kafka.client")
-"""Takes what librdkafka says by itself; quiet unless the program sets up logging."""
+"""Receives librdkafka's own log; silent unless the application configures logging."""
 _logger.addHandler(logging.NullHandler())
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Address:
-    """The parts of a `kafka://` address."""
+    """The parts of a `kafka://` URL."""
 
     servers: tuple[str, ...]
     username: str | None
@@ -41,7 +41,7 @@ class Address:
 
     @property
     def place(self) -> str:
-        """What may be printed."""
+        """Hosts and ports, safe to print."""
         return ",".join(self.servers)
 
 
@@ -66,14 +66,14 @@ def parse(url: str, environ: Mapping[str, str] = os.environ) -> Address:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Security(Tls):
-    """How the wire is protected, and how we show who we are."""
+    """TLS and SASL settings."""
 
     tls: bool = False
     sasl: str | None = None
-    """The mechanism in which name and password are shown."""
+    """The SASL mechanism."""
 
     def check(self, address: Address) -> None:
-        """Raise ValueError for what could not work."""
+        """Raise ValueError for invalid or incomplete settings."""
         files = (self.cacertfile, self.certfile, self.keyfile)
         if not self.tls and (any(files) or not self.verify):
             raise ValueError("certificates need the option tls=true")
@@ -89,7 +89,7 @@ class Security(Tls):
 
 
 def client_config(address: Address, security: Security) -> dict[str, Any]:
-    """Return what every client of librdkafka is made with."""
+    """Return the configuration shared by all librdkafka clients."""
     sasl = security.sasl or ("PLAIN" if address.username else None)
     protocol = f"{'SASL_' if sasl else ''}{'SSL' if security.tls else 'PLAINTEXT'}"
     config: dict[str, Any] = {
@@ -99,7 +99,7 @@ def client_config(address: Address, security: Security) -> dict[str, Any]:
         "logger": _logger,
         "log_level": 4,
         "allow.auto.create.topics": False,
-        # A broker that comes back is seen within a second.
+        # Reconnect within a second of a broker's restart.
         "reconnect.backoff.ms": 50,
         "reconnect.backoff.max.ms": 1000,
         "socket.timeout.ms": 10_000,

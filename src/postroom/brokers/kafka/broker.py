@@ -1,4 +1,4 @@
-"""The Kafka driver: both sides of the contract."""
+"""Implement the broker contract for Kafka."""
 
 import asyncio
 import time
@@ -23,14 +23,14 @@ from postroom.errors import BrokerError, BrokerUnavailable, SettingsError
 from postroom.message import Message
 
 _LOOK = 5.0
-"""Seconds between two looks whether the topics of a subscription are still the same."""
+"""Seconds between checks whether a subscription's topics were recreated."""
 
 
 class KafkaBroker:
-    """Topics are topics, groups are consumer groups; a key's messages are in one partition.
+    """Kafka broker: groups are consumer groups, and a key's messages go to one partition.
 
-    Nothing is made unless asked: `postroom topology --apply`, `apply_topology`, or the option
-    `declare`.
+    Topics are created only on request: by `postroom topology --apply`, `apply_topology` or the
+    option `declare`.
 
     Example:
         broker = KafkaBroker("kafka://one:9092,two:9092")
@@ -38,7 +38,7 @@ class KafkaBroker:
 
     name = "kafka"
 
-    def __init__(  # noqa: PLR0913 - the options of an address
+    def __init__(  # noqa: PLR0913 - one parameter per URL option
         self,
         url: str = "kafka://localhost:9092",
         *,
@@ -58,14 +58,15 @@ class KafkaBroker:
         compression: str | None = None,
         config: Mapping[str, Any] | None = None,
     ) -> None:
-        """Use the cluster at that address; nothing connects before it is needed.
+        """Configure the broker; connections are opened on first use.
 
-        `group_prefix` stands before the name of every group and of its dead letters.
-        `partitions` and `replication` are for topics that are made; the broker's own without
-        them. A payload over `max_message_bytes` is refused for good, and so is without it what
-        the topic's `max.message.bytes` does not allow. The files are in PEM form and need `tls`.
-        `config` holds librdkafka properties for all clients, and `oauth_cb`.
-        Raises ValueError for what could not work or would void a guarantee.
+        `group_prefix` is prepended to the names of groups and dead-letter topics. `partitions` and
+        `replication` apply to new topics, and default to the broker's settings. A payload over
+        `max_message_bytes`, or a record over the topic's `max.message.bytes`, is refused
+        permanently. Certificate and key files are PEM and need `tls`. `config` holds librdkafka
+        properties for all clients, and `oauth_cb`.
+
+        Raises ValueError for an invalid URL or option, or one that would break a guarantee.
         """
         address = parse(url)
         given = {**address.properties, **(config or {})}
@@ -118,15 +119,15 @@ class KafkaBroker:
         self._dead: DeadLetterWriter | None = None
         self._subscriptions: set[Subscription] = set()
         self._made: set[str] = set()
-        """Topics that the option `declare` has made, or found."""
+        """Topics that the option `declare` has created or found."""
 
     def __repr__(self) -> str:
-        """Return where it is, without any secret."""
+        """Return the servers, without credentials."""
         return f"{type(self).__name__}({self.place!r})"
 
     @property
     def features(self) -> BrokerFeatures:
-        """What this broker can do."""
+        """The capabilities of this broker."""
         return BrokerFeatures(
             durable=True,
             refusal_stops_key=True,
@@ -142,14 +143,14 @@ class KafkaBroker:
         )
 
     async def open(self) -> None:
-        """Get ready; the connections are made when they are needed."""
+        """Prepare for use; connections are opened on demand."""
         if self._topics is None:
             self._topics = Topics(self._config, self.place)
             self._producing = Producing(self._config, self._topics, limit=self._limit)
             self._dead = DeadLetterWriter(self._config, self._topics, self._producing)
 
     async def close(self) -> None:
-        """Disconnect; what is out goes to other consumers of the group."""
+        """Disconnect; unacknowledged messages go to other consumers of the group."""
         topics, self._topics = self._topics, None
         producing, self._producing = self._producing, None
         dead, self._dead = self._dead, None
@@ -163,15 +164,15 @@ class KafkaBroker:
             await topics.close()
 
     async def ping(self) -> None:
-        """Return once a publish has a chance: a broker answers, and knows us."""
+        """Check that a broker responds and accepts the login. Raises BrokerUnavailable."""
         await self._known().ping(self._patience)
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Send the messages in order, and return what the broker confirmed of each.
+        """Publish the messages in order, and return one result for each.
 
-        Of two messages of a key the second is not sent, or not kept, where the first was not.
+        If a message is not stored, no later message of its key in this call is stored either.
         """
         if not messages:
             return []
@@ -180,7 +181,7 @@ class KafkaBroker:
         if producing is None:
             return [_closed()] * len(messages)
         if self._declare:
-            # The publish itself says of which messages anything is wrong.
+            # The publish below reports any failure for each message.
             with suppress(BrokerUnavailable, SettingsError, ValueError, TimeoutError):
                 async with asyncio.timeout(deadline.sending - time.monotonic()):
                     await self._declared({message.topic for message in messages})
@@ -189,7 +190,7 @@ class KafkaBroker:
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Receive what is sent to these topics; a new group begins with the oldest."""
+        """Consume these topics. A new group starts at the oldest record."""
         if prefetch < 1:
             raise ValueError("prefetch must be at least 1")
         return self._subscribe(tuple(topics), group, prefetch)
@@ -197,9 +198,9 @@ class KafkaBroker:
     async def check_subscription(
         self, group: str, topics: Sequence[str], *, repair: bool
     ) -> Sequence[Problem]:
-        """Report topics that are missing or may not be read.
+        """Report topics that are missing or lack read permission.
 
-        There is nothing to repair: `subscribe` names its topics itself, and fails on such a one.
+        There is nothing to repair, because `subscribe` names its topics and fails on such a topic.
         """
         if repair or self._declare:
             return []
@@ -215,25 +216,25 @@ class KafkaBroker:
         ]
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
-        """Return what these groups need, with the topics of each."""
+        """Return the topics that these groups need, including their dead-letter topics."""
         return topology.parts(
             self._names, groups, partitions=self._partitions, replication=self._replication
         )
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
-        """Make what is missing of it.
+        """Create the missing topics.
 
-        Raises SettingsError for a topic that has another number of partitions than we were
-        told, and changes it not.
+        Raises SettingsError if a topic's partition count differs from the option `partitions`, and
+        leaves the topic unchanged.
         """
         await self._make(groups, ())
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
-        """Return the longest retention of these topics; None where one keeps everything."""
+        """Return the longest retention of these topics, or None if unlimited or unknown."""
         return await self._known().kept_for(topics, self._patience)
 
     async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
-        """Return those of these topics whose `cleanup.policy` has `compact` in it."""
+        """Return those of the topics whose `cleanup.policy` includes `compact`."""
         return await self._known().compacted(topics, self._patience)
 
     async def _declared(self, topics: set[str]) -> None:
@@ -279,7 +280,8 @@ class KafkaBroker:
     async def _ids(self, topics: Sequence[str]) -> dict[str, str]:
         """Return the ids of these topics.
 
-        Raises BrokerUnavailable where one is missing: it would never come by itself.
+        Raises BrokerUnavailable if one is missing or unreadable. Subscribing does not create
+        topics.
         """
         ids = {}
         found = await self._known().look(topics, self._patience, to_read=True)
@@ -290,17 +292,17 @@ class KafkaBroker:
         return ids
 
     async def _watch(self, subscription: Subscription, ids: Mapping[str, str]) -> None:
-        """End a subscription of which a topic was made again: its offsets mean nothing there.
+        """Fail the subscription if one of its topics is recreated, which invalidates its offsets.
 
-        The client goes on at the old offset where the new topic has as many records already.
+        The client would continue at the old offset if the new topic already has that many records.
         """
         while True:
             await asyncio.sleep(_LOOK)
             try:
                 found = await self._known().look(ids, self._patience, to_read=True)
             except BrokerUnavailable:
-                continue  # whether anybody answers, the subscription asks
-            except Exception as error:  # noqa: BLE001 - nobody else would hear of it
+                continue  # the subscription detects outages itself
+            except Exception as error:  # noqa: BLE001 - it would be lost with this task
                 subscription.fail(f"its topics cannot be watched: {error!r}")
                 return
             for name, topic in found.items():
@@ -324,12 +326,12 @@ class KafkaBroker:
             "auto.offset.reset": "earliest",
             "isolation.level": "read_committed",
             "session.timeout.ms": session,
-            # The thread polls whatever the handlers do; where it does not, we are frozen.
+            # The thread polls independently of handlers, so a missed poll means a frozen process.
             "max.poll.interval.ms": session,
         }
 
     async def _bury(self, group: str, partition: Partition, record: Received, reason: str) -> None:
-        """Keep a dead letter. Raises BrokerUnavailable where it was not confirmed."""
+        """Write a dead letter. Raises BrokerUnavailable if it was not confirmed."""
         if self._dead is None:
             raise _closed()
         copy = dead_letter(

@@ -1,4 +1,4 @@
-"""The codes of errors that librdkafka makes itself; the library writes them with an underscore."""
+"""Name the client-side error codes of librdkafka, which are private in confluent-kafka."""
 
 from confluent_kafka import KafkaError
 

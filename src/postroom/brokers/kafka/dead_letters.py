@@ -13,7 +13,7 @@ TRUNCATED = "postroom-truncated"
 
 _TIMEOUT = 10.0
 _PART_SIZES = (900_000, 200_000, 50_000, 8_000, 500)
-"""Tried in turn, because a consumer may lack the right to read the topic's limit."""
+"""Tried in order, because a consumer may lack permission to read the topic's limit."""
 _SHORT = 255
 
 

@@ -1,4 +1,7 @@
-"""The thread of a subscription: it alone talks to Kafka, and never stops to poll."""
+"""Poll Kafka, commit offsets and handle rebalances in a subscription's own thread.
+
+Only this thread uses the Kafka consumer, and it keeps polling however long handlers take.
+"""
 
 import threading
 import time
@@ -32,49 +35,49 @@ _TICK = 0.05
 _BETWEEN_COMMITS = 0.1
 _COMMIT_PATIENCE = 10.0
 _HANDOVER = 1.0
-"""Seconds to wait for what is out, before a partition goes to another consumer as planned."""
+"""Seconds to wait for in-flight messages before a rebalance moves their partition."""
 _SILENCE = 2.0
-"""Seconds without a word from Kafka, after which it is asked whether it is there."""
+"""Seconds without a record after which the cluster is probed."""
 _DEAF = 5.0
-"""Seconds without a word after all brokers were down, after which this client itself must ask.
+"""Seconds without a record, after all brokers were down, until this client checks its connection.
 
-Another one, who is asked whether Kafka is there, may have found it again, and this one not.
+The probe uses another client, which may have reconnected while this one has not.
 """
 _AT_ONCE = 500
 _MANY_BYTES = 16_777_216
-"""Of a partition, in our hands; more are not taken from Kafka."""
+"""Unfinished bytes of a partition at which fetching from it pauses."""
 Place = tuple[str, int]
 
 _OVER = frozenset({codes.UNKNOWN_TOPIC, codes.UNKNOWN_PARTITION, codes.FATAL})
-"""The client's own errors with which the subscription cannot go on."""
+"""Client-side errors that end the subscription."""
 
 
 class Hearing:
-    """What a thread tells its subscription; called in that thread."""
+    """Callbacks from the polling thread to its subscription; they run in that thread."""
 
     def changed(self) -> None:
-        """Look again: something arrived, or may be handed out now."""
+        """Signal that records arrived or became deliverable."""
         raise NotImplementedError
 
     def assigned(self) -> None:
-        """Hear that the group has given us partitions."""
+        """Signal that partitions were assigned."""
         raise NotImplementedError
 
     def failed(self, reason: str) -> None:
-        """Hear that there is nothing more to come."""
+        """Signal that the subscription has failed."""
         raise NotImplementedError
 
     def doubtful(self) -> None:
-        """Hear that no broker may be reachable; the client goes on trying."""
+        """Signal that the cluster may be unreachable; the client keeps trying."""
         raise NotImplementedError
 
     def ended(self) -> None:
-        """Hear that the thread has left the group."""
+        """Signal that the thread has left the group."""
         raise NotImplementedError
 
 
 class Listener:
-    """Receives for one subscription. `lock` guards the partitions."""
+    """The polling thread of one subscription. `lock` guards the partitions."""
 
     def __init__(
         self,
@@ -85,15 +88,15 @@ class Listener:
         prefetch: int,
         patience: float,
     ) -> None:
-        """Receive these topics, given with their ids, as that configuration says.
+        """Prepare to consume `topics`, a mapping of names to topic ids.
 
-        After `patience` without a poll we are out.
+        After `patience` seconds without a poll, the group removes this consumer.
         """
         self.lock = threading.Condition()
-        """Guards the partitions; notified when a delivery has its answer."""
+        """Guards the partitions; notified when a delivery ends."""
         self.partitions: dict[Place, Partition] = {}
         self.polled = time.monotonic()
-        """When the thread was last alive."""
+        """The monotonic time of the last poll."""
         self._wire = Wire()
         self._config = {**config, "error_cb": self._heard, "on_commit": self._committed}
         self._topics = topics
@@ -107,21 +110,21 @@ class Listener:
         """Whether to commit at the end."""
         self._frozen = threading.Event()
         self._asked = False
-        """Whether a commit is on its way."""
+        """Whether a commit is in flight."""
         self._asked_at = 0.0
         self._next_commit = 0.0
         self._heard_at = time.monotonic()
-        """When Kafka last said anything, or was asked whether it is there."""
+        """When a record last arrived, or the cluster was last probed."""
         self._down_at: float | None = None
-        """When this client lost all brokers; None once it has heard from one."""
+        """When this client lost all brokers; None after the next record or connection check."""
         self._thread = threading.Thread(target=self._run, name="postroom-kafka", daemon=True)
 
     def start(self) -> None:
-        """Begin."""
+        """Start the thread."""
         self._thread.start()
 
     def stop(self, *, commit: bool = True) -> None:
-        """Commit what is done, and leave the group."""
+        """Make the thread leave the group, after a final commit unless `commit` is False."""
         self._commits = commit
         self._stop.set()
         self._frozen.clear()
@@ -129,12 +132,12 @@ class Listener:
             self.lock.notify_all()
 
     def freeze(self, *, frozen: bool = True) -> None:
-        """Stop to poll, as a process does that hangs; for tests."""
+        """Stop polling to simulate a frozen process; for tests."""
         (self._frozen.set if frozen else self._frozen.clear)()
 
     @property
     def expelled(self) -> bool:
-        """Whether the thread was not alive for so long that the group has gone on without us."""
+        """Whether the last poll is so long ago that the group has removed this consumer."""
         return time.monotonic() - self.polled > self._patience
 
     def _run(self) -> None:
@@ -149,7 +152,7 @@ class Listener:
             )
             while not self._stop.is_set():
                 self._turn(consumer)
-        except Exception as error:  # noqa: BLE001 - whatever it is, the subscription must hear it
+        except Exception as error:  # noqa: BLE001 - every error must reach the subscription
             self._hearing.failed(told(error_of(error)))
         finally:
             if consumer is not None:
@@ -165,7 +168,7 @@ class Listener:
             self._heard_at, self._down_at = self.polled, None
             self._take_in([first, *consumer.consume(_AT_ONCE, 0)])
         elif self.polled - self._heard_at > _SILENCE:
-            # The client itself takes a quarter of a minute to doubt a wire that has gone dead.
+            # The client itself takes about 15 s to detect a dead connection.
             self._heard_at = self.polled
             self._hearing.doubtful()
         if self._down_at is not None and self.polled - self._down_at > _DEAF:
@@ -187,8 +190,8 @@ class Listener:
             if error is None:
                 records.append(_received(message))
             elif error.code() > 0 or error.code() in _OVER or error.fatal():
-                # Above 0 is what Kafka answered: the client tells it where trying again is no use,
-                # and tries again all the same.
+                # Positive codes come from the broker. The client reports them only if retrying
+                # cannot help, but still keeps retrying.
                 self._hearing.failed(told(error))
         with self.lock:
             for place, record in records:
@@ -223,9 +226,9 @@ class Listener:
             self._asked = False
 
     def _committed(self, error: KafkaError | None, offsets: list[TopicPartition]) -> None:
-        """Hear what became of a commit; what failed is asked for again.
+        """Record the result of a commit; offsets that failed are committed again later.
 
-        Only what the answer itself names is believed: it may be that of an earlier commit.
+        Only the offsets in the reply are trusted, because it may belong to an earlier commit.
         """
         self._asked = False
         if error is not None:
@@ -239,7 +242,7 @@ class Listener:
         self._hearing.changed()
 
     def _commit_for_good(self, consumer: Consumer, places: Iterable[Place]) -> None:
-        """Commit exactly what is done, while the partitions are still ours."""
+        """Commit the exact positions synchronously, while the partitions are still assigned."""
         with self.lock:
             asked = {
                 place: wanted
@@ -248,7 +251,7 @@ class Listener:
                 and (wanted := partition.wanted(final=True)) is not None
             }
         if asked:
-            with suppress(KafkaException):  # what is not committed comes again
+            with suppress(KafkaException):  # uncommitted records are redelivered
                 consumer.commit(offsets=self._offsets(asked), asynchronous=False)
 
     def _offsets(self, asked: Mapping[Place, tuple[int, int]]) -> list[TopicPartition]:
@@ -263,8 +266,8 @@ class Listener:
         try:
             known = consumer.committed(given, timeout=_COMMIT_PATIENCE) if given else []
         except KafkaException as error:
-            # Not raised: of what leaves this call the client makes something that is no exception,
-            # and that no `except` catches.
+            # Do not raise: the client turns an exception from this callback into an object that is
+            # not an exception, which no `except` catches.
             self._hearing.failed(told(error_of(error)))
             return
         if wrong := next((one.error for one in known if one.error is not None), None):
@@ -272,8 +275,8 @@ class Listener:
             return
         with self.lock:
             for one in known:
-                # Kafka drops the offsets of a deleted topic. A consumer that was stopping, or did
-                # not know yet, may have written them back for the next topic of that name.
+                # Kafka drops the offsets of a deleted topic, but a consumer that was stopping or
+                # had not noticed may have committed them again for the recreated topic.
                 if one.offset == OFFSET_INVALID or outlived(one.metadata, self._topics[one.topic]):
                     one.offset = OFFSET_BEGINNING
                 start = None if one.offset == OFFSET_BEGINNING else one.offset
@@ -296,7 +299,7 @@ class Listener:
         self._lose(places)
 
     def _bring_to_rest(self, places: Iterable[Place]) -> None:
-        """Hand out no more of these, and wait a moment for what is out."""
+        """Stop delivering from these partitions, and wait briefly for in-flight messages."""
         with self.lock:
             leaving = [self.partitions[place] for place in places if place in self.partitions]
             for partition in leaving:
@@ -317,7 +320,7 @@ class Listener:
                     partition.lost = True
         self._hearing.changed()
 
-    # How much
+    # Flow control
 
     def _pause_and_resume(self, consumer: Consumer) -> None:
         pause, resume = [], []
@@ -330,13 +333,13 @@ class Listener:
                 elif partition.paused and count <= self._many // 2 and size <= _MANY_BYTES // 2:
                     partition.paused = False
                     resume.append(TopicPartition(topic, number))
-        with suppress(KafkaException):  # it was taken from us meanwhile
+        with suppress(KafkaException):  # the partition was revoked meanwhile
             if pause:
                 consumer.pause(pause)
             if resume:
                 consumer.resume(resume)
 
-    # The wire
+    # Connection
 
     def _heard(self, error: KafkaError) -> None:
         self._wire.noted(error)

@@ -1,4 +1,4 @@
-"""Messages as Kafka records, and back."""
+"""Convert between Postroom messages and Kafka records."""
 
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
@@ -16,7 +16,7 @@ ID, TYPE, CONTENT_TYPE = "postroom-id", "postroom-type", "postroom-content-type"
 VERSION = "postroom-version"
 DELIVER_AT, EXPIRES_AT = "postroom-deliver-at", "postroom-expires-at"
 
-# What a dead letter carries besides: where it was, and why it is dead.
+# Extra headers of a dead letter: its origin and the reason.
 TOPIC, PARTITION, OFFSET = "postroom-topic", "postroom-partition", "postroom-offset"
 REASON, DIED_AT, GROUP = "postroom-reason", "postroom-died-at", "postroom-group"
 
@@ -25,10 +25,10 @@ OURS = frozenset(
     | {TOPIC, PARTITION, OFFSET, REASON, DIED_AT, GROUP}
 )
 _ESCAPE = "postroom-header-"
-"""Before the name of a header that would mean something to the driver."""
+"""Prefix for header names that the driver reserves."""
 _EVENTS = Binding("ce_")
 _EVENT_TYPE = "content-type"
-"""Where others say what the payload is: CloudEvents, by their binding, and many besides."""
+"""The content type header of the CloudEvents binding and of many other producers."""
 _LONGEST_TOPIC = 249
 _TOPIC_SIGNS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-")
 
@@ -40,14 +40,14 @@ _BATCH, _MARGIN, _HEADER, _WIDEST = 61, 100, 10, 4
 
 
 class Record(NamedTuple):
-    """One record as it goes out."""
+    """A record to publish."""
 
     topic: str
     key: bytes | None
     value: bytes | None
     headers: Headers
     bound: int = _UNBOUND
-    """A number that `size` does not exceed."""
+    """An upper bound of `size` that is cheap to compute."""
 
     @property
     def size(self) -> int:
@@ -63,7 +63,7 @@ def _counted(data: bytes | None) -> int:
 
 
 def _varint(number: int) -> int:
-    """Return how many bytes a length takes: zigzag, seven bits in each."""
+    """Return the size in bytes of a length encoded as a zigzag varint."""
     return max(1, -(-(number * 2).bit_length() // 7))
 
 
@@ -102,7 +102,7 @@ def record_of(message: Message) -> Record:
 
 @lru_cache(maxsize=4096)
 def check_topic(topic: str) -> None:
-    """Raise RefusedForGood for a name that no topic of Kafka can have."""
+    """Raise RefusedForGood if the name is not a valid Kafka topic name."""
     if (
         not topic
         or len(topic) > _LONGEST_TOPIC
@@ -117,7 +117,7 @@ def check_topic(topic: str) -> None:
 
 @lru_cache(maxsize=4096)
 def _kinds(kind: str, content_type: str) -> tuple[tuple[str, bytes], tuple[str, bytes], int]:
-    """Return two headers, and a bound for what all headers of ours but the id take."""
+    """Return the type and content type headers, and a size bound for all overhead but the id."""
     data, second = kind.encode(), content_type.encode()
     bound = _BATCH + _MARGIN + len(data) + len(second) + _OURS
     return (TYPE, data), (CONTENT_TYPE, second), bound
@@ -128,7 +128,7 @@ _OURS = sum(_HEADER + len(name) + len(str(2**63)) + 10 for name in OURS)
 
 @lru_cache(maxsize=4096)
 def _named(name: str) -> str:
-    """Return the name of a header for the wire."""
+    """Return a header's name in Kafka, escaped if it is reserved."""
     if "\0" in name:
         raise RefusedForGood("the name of a header has a NUL in it")
     name.encode()
@@ -141,11 +141,11 @@ def _named(name: str) -> str:
 def message_of(
     topic: str, key: bytes | None, value: bytes | None, headers: Iterable[tuple[str, bytes | None]]
 ) -> Message:
-    """Return what arrived as a message, whoever sent it; never fails.
+    """Convert a record from any producer to a `Message`; never raises.
 
-    A record without `postroom-type` has its topic for a type; one without an id has the empty
-    id, which a consumer never takes for one; a tombstone has an empty payload. A CloudEvent has
-    what it says of itself. A header with a null value is absent.
+    A missing `postroom-type` defaults to the topic. A missing id becomes the empty string, which
+    consumers treat as no id. A tombstone has an empty payload, and a header with a null value is
+    omitted. A CloudEvent is read from its own attributes.
     """
     found = {name: data for name, data in dict(headers).items() if data is not None}
     said = {name: found.pop(name) for name in OURS if name in found} if found else {}
@@ -171,7 +171,7 @@ _SPECVERSION = _EVENTS.sent(SPECVERSION)
 
 
 def headers_of(read: Callable[[], Any]) -> Headers:
-    """Return what the library reads as a record's headers; none where it cannot."""
+    """Return the headers from `read`, or an empty list if the client cannot decode them."""
     try:
         return [(str(name), _bytes(value)) for name, value in read() or ()]
     except (UnicodeDecodeError, SystemError, TypeError, ValueError):
@@ -188,7 +188,7 @@ def dead_letter(
     reason: str,
     at: datetime,
 ) -> Record:
-    """Return the record as it came, for a topic of dead letters, with what became of it."""
+    """Return a copy of the record for a dead-letter topic, with its origin and the reason."""
     kept = [one for one in record.headers if one[0] not in _ABOUT_DEATH]
     if not any(name == TOPIC for name, _ in kept):
         kept.append((TOPIC, record.topic.encode()))

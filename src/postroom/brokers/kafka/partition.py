@@ -1,4 +1,4 @@
-"""What is known of one partition while it is ours: received, out, held back, done."""
+"""Track the records of one assigned partition: received, in flight, held and done."""
 
 import heapq
 import re
@@ -9,7 +9,7 @@ from postroom.brokers.kafka.mapping import Headers
 from postroom.message import Message
 
 _NOTE = re.compile(r"postroom:(?:1|2:(?P<topic>[^:]*)):(?P<reserve>\d+)")
-"""The first form had no topic."""
+"""The metadata of a committed offset. Version 1 had no topic id."""
 
 
 @dataclass(slots=True)
@@ -22,64 +22,64 @@ class Received:
     value: bytes | None
     headers: Headers
     stamp: int = 0
-    """When it was published, in milliseconds since 1970, as the record says."""
+    """The record's timestamp, in milliseconds since 1970."""
     again: bool = False
-    """Whether it was handed out before."""
+    """Whether it may have been delivered before."""
 
     @property
     def size(self) -> int:
-        """About how many bytes it takes."""
+        """Its approximate size in bytes."""
         return len(self.value or b"") + len(self.key or b"") + 200
 
 
 @dataclass(slots=True)
 class Partition:
-    """Hands out in the order of offsets, and knows up to where everything is done.
+    """Delivers records in offset order, and tracks the offset that may be committed.
 
-    Kafka keeps one number for a group and partition: what is below it is done. It may only
-    rise over what is done without a gap. Beside it Kafka keeps a text of ours: up to where
-    records may have been handed out; it is written before they are.
+    Kafka stores one offset per group and partition, and everything below it counts as done, so it
+    must never pass an unfinished record. The commit's metadata holds the *reserve*: the offset
+    below which records may have been delivered. It is committed before they are delivered.
     """
 
     topic: str
     number: int
     start: int | None
-    """The committed offset from which reading began; None where none was committed."""
+    """The committed offset at which reading began, or None if there was none."""
     seen: int
-    """Records below this were handed out before, by whomever."""
+    """Records below this offset may have been delivered before, to any consumer."""
     ahead: int
-    """How many records may be handed out before the text is written again."""
+    """How many records each commit reserves ahead of delivery."""
     lost: bool = False
     leaving: bool = False
-    """Whether it is about to go to another consumer: nothing more is handed out."""
+    """Whether it is being revoked, so that no more records are delivered."""
     paused: bool = False
     size: int = 0
     pending: OrderedDict[int, Received] = field(default_factory=OrderedDict)
-    """What is not done, by offset."""
+    """The unfinished records, by offset."""
     end: int | None = None
     """One more than the highest offset that arrived."""
     handed: int = 0
-    """One more than the highest offset that was handed out."""
+    """One more than the highest offset that was delivered."""
     reserved: int = 0
-    """Below this Kafka knows that records may have been handed out."""
+    """The reserve that Kafka has confirmed; only records below it may be delivered."""
     committed: tuple[int, int] | None = None
-    """What Kafka has confirmed: position and reserve."""
+    """The last confirmed commit: position and reserve."""
     out: set[int] = field(default_factory=set)
-    """What is in somebody's hands, by offset."""
+    """The offsets of the records in flight."""
     _free: list[int] = field(default_factory=list)
     _delayed: list[tuple[float, int]] = field(default_factory=list)
     _blockers: dict[bytes, set[int]] = field(default_factory=dict)
     _held: dict[bytes, list[int]] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        """Begin where the group was."""
+        """Start at the group's committed offset."""
         self.end = self.start
         self.reserved = self.seen
         if self.start is not None:
             self.committed = (self.start, self.seen)
 
     def receive(self, record: Received) -> None:
-        """Take what has arrived."""
+        """Add a fetched record."""
         if self.end is not None and record.offset < self.end:
             self._begin_again()
         record.again = record.offset < self.seen
@@ -89,7 +89,7 @@ class Partition:
         self._queue(record)
 
     def take(self) -> Received | None:
-        """Return the next record that may be handed out."""
+        """Mark the next deliverable record as in flight and return it, or return None."""
         if self.lost or self.leaving or not self._free or self._free[0] >= self.reserved:
             return None
         offset = heapq.heappop(self._free)
@@ -98,23 +98,23 @@ class Partition:
         return self.pending[offset]
 
     def has(self, record: Received) -> bool:
-        """Say whether the record is ours and not done."""
+        """Return whether the record is unfinished and the partition is still assigned."""
         return not self.lost and self.pending.get(record.offset) is record
 
     def done(self, record: Received) -> None:
-        """Let the record go."""
+        """Mark the record as done."""
         self.out.discard(record.offset)
         del self.pending[record.offset]
         self.size -= record.size
 
     def release(self, record: Received) -> None:
-        """Hand it out again, before everything that came after it."""
+        """Redeliver the record, ahead of all later ones."""
         record.again = True
         self.out.discard(record.offset)
         self._queue(record)
 
     def retry(self, record: Received, due: float) -> None:
-        """Hand it out again when it is due; what follows in its key waits behind it."""
+        """Redeliver the record at the monotonic time `due`, and hold its key until then."""
         offset = record.offset
         self.out.discard(offset)
         record.again = True
@@ -131,7 +131,7 @@ class Partition:
             held.extend(mine)
 
     def wake(self, now: float) -> None:
-        """Free what is due, and what waited behind it."""
+        """Make due retries deliverable, along with the records held behind them."""
         while self._delayed and self._delayed[0][0] <= now:
             _, offset = heapq.heappop(self._delayed)
             record = self.pending.get(offset)
@@ -151,7 +151,7 @@ class Partition:
 
     @property
     def next_due(self) -> float | None:
-        """When the next delay ends."""
+        """The monotonic time at which the next retry is due."""
         return self._delayed[0][0] if self._delayed else None
 
     @property
@@ -161,13 +161,13 @@ class Partition:
 
     @property
     def starving(self) -> bool:
-        """Whether something waits to be handed out, and Kafka has to be told first."""
+        """Whether the next record cannot be delivered until a higher reserve is committed."""
         return bool(self._free) and self._free[0] >= self.reserved
 
     def wanted(self, *, final: bool = False) -> tuple[int, int] | None:
-        """Return position and reserve as Kafka should have them; None if it has them.
+        """Return the position and reserve to commit, or None if there is nothing new.
 
-        At the end the reserve is exact.
+        With `final`, the reserve is exact and does not run ahead of delivery.
         """
         position = self.position
         if position is None:
@@ -183,12 +183,12 @@ class Partition:
         return None if asked == self.committed else asked
 
     def confirm(self, asked: tuple[int, int]) -> None:
-        """Hear that Kafka has it."""
+        """Record a confirmed commit."""
         self.committed = asked
         self.reserved = max(self.reserved, asked[1])
 
     def _begin_again(self) -> None:
-        """Forget everything: the offsets have begun anew (a topic made again, an offset reset)."""
+        """Reset all state after the offsets restarted (a recreated topic or an offset reset)."""
         for collection in (
             self.pending,
             self.out,
@@ -210,26 +210,26 @@ class Partition:
 
 
 def note(reserve: int, topic_id: str) -> str:
-    """Return the text that goes with a committed offset."""
+    """Return the metadata to commit with an offset."""
     return f"postroom:2:{topic_id}:{reserve}"
 
 
 def noted(text: str | None, committed: int, prefetch: int) -> int:
-    """Return up to where records may have been handed out.
+    """Return the offset below which records may have been delivered.
 
-    Where somebody else has committed, what follows up to the prefetch counts as handed out.
+    If another program made the commit, the next `prefetch` records count as delivered.
     """
     reserve = told_reserve(text)
     return committed + prefetch if reserve is None else max(reserve, committed)
 
 
 def told_reserve(text: str | None) -> int | None:
-    """Return what such a text says; None for one that is not ours."""
+    """Return the reserve in commit metadata, or None if Postroom did not write it."""
     found = _NOTE.fullmatch(text or "")
     return None if found is None else int(found["reserve"])
 
 
 def outlived(text: str | None, topic_id: str) -> bool:
-    """Say whether such a text is of an earlier topic, and this one only has its name."""
+    """Return whether commit metadata belongs to an earlier topic of the same name."""
     found = _NOTE.fullmatch(text or "")
     return found is not None and bool(found["topic"] and topic_id) and found["topic"] != topic_id

@@ -1,4 +1,4 @@
-"""A batch of messages on its way: judged before, sent in a thread, answered one by one."""
+"""Publish a batch: validate it, send it from a thread and return one result per message."""
 
 import asyncio
 import math
@@ -33,22 +33,22 @@ _COMPRESSIBLE = 64 * 2**20
 """Larger records are not tried: Kafka closes the connection on a request over 100 MiB."""
 _TOO_LARGE = frozenset({KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE})
 _SENDING, _ANSWERING = 0.9, 0.97
-"""The parts of a time-out after which nothing is sent, and after which there is an answer."""
+"""The fractions of the timeout at which sending stops, and at which the call returns."""
 
 
 class Deadline(NamedTuple):
-    """The end of a call, in seconds of the monotonic clock."""
+    """The deadlines of a call, in monotonic seconds."""
 
     sending: float
     """Nothing is sent later."""
     answering: float
-    """Whatever librdkafka does, the caller has its answers by then."""
+    """The call returns by then, even if librdkafka hangs."""
     span: float
-    """The whole time-out, in seconds."""
+    """The whole timeout, in seconds."""
 
     @classmethod
     def after(cls, seconds: float) -> Self:
-        """Return the end of a call that begins now."""
+        """Return the deadlines of a call that starts now with this timeout."""
         now = time.monotonic()
         return cls(now + _SENDING * seconds, now + _ANSWERING * seconds, seconds)
 
@@ -68,10 +68,10 @@ class _Item(NamedTuple):
 
 
 class Producing:
-    """Publishes; every call has a producer to itself, so that none waits for another's topic."""
+    """Publishes records, with a producer per call so that a stalled topic blocks no other call."""
 
     def __init__(self, config: Mapping[str, Any], topics: Topics, *, limit: int | None) -> None:
-        """Refuse payloads over the limit, and whatever the broker says is too large."""
+        """Refuse payloads over `limit` bytes, and records over their topic's limit."""
         self._config = config
         self._topics = topics
         self._limit = limit
@@ -82,17 +82,17 @@ class Producing:
         self._making_spare = False
         self._stopped = threading.Event()
         self._doubtful = False
-        """Whether the last call had no answer, so that the next one asks before it sends."""
+        """Whether the last call had an unknown outcome, so that the next one probes first."""
 
     async def close(self) -> None:
-        """Disconnect; what is on its way is answered as not known."""
+        """Disconnect; messages in flight get OutcomeUnknown."""
         self._stopped.set()
         await asyncio.to_thread(self._end)
 
     async def publish(
         self, messages: Sequence[Message], deadline: Deadline
     ) -> list[BrokerError | None]:
-        """Return one result for each message, in time."""
+        """Publish the messages, and return one result for each by the deadline."""
         records = [self._record(message) for message in messages]
         keys = [message.key for message in messages]
         return await self.send(records, keys, deadline)
@@ -103,7 +103,7 @@ class Producing:
         keys: Sequence[str | None],
         deadline: Deadline,
     ) -> list[BrokerError | None]:
-        """Send records that are made already."""
+        """Send records that are already encoded; `keys` are their ordering keys."""
         names = {one.topic for one in records if isinstance(one, Record)}
         try:
             if self._doubtful:
@@ -135,21 +135,21 @@ class Producing:
                 todo.append(_Item(place, key, record, oversized=True))
             else:
                 answers.put(place, key, _trouble(record, topics))
-        # What is before a refusal in its key is on its way all the same.
+        # Messages that precede a refused one of their key are still sent.
         answers.blocked.clear()
         if not todo:
             return answers.found
         found = await self._answered(todo, answers, deadline, min(limits.values()))
         for item in todo:
             if isinstance(found[item.place], OutcomeUnknown):
-                # It may be gone, and the library waits for it to come back.
+                # The topic may have been deleted, and librdkafka would wait for it to reappear.
                 self._topics.forget(item.record.topic)
         return found
 
     async def _answered(
         self, todo: Sequence[_Item], answers: "_Answers", deadline: Deadline, batch_bytes: int
     ) -> list[BrokerError | None]:
-        """Send in a thread; return the answers when it has them, or when time is over."""
+        """Send in a thread; return the results when it finishes or the deadline passes."""
         lifetime = max(math.ceil(deadline.span), 1)
         bounds = _Bounds(deadline.sending, lifetime, batch_bytes)
         judged_before = answers.found.copy()
@@ -159,7 +159,7 @@ class Producing:
         if (await asyncio.wait((sending,), timeout=left))[0]:
             sending.result()
             return answers.found
-        # No thread was free, or the library does not return. What begins now sends nothing.
+        # No thread was free, or librdkafka hangs. A job that starts this late sends nothing.
         sending.cancel()
         self._doubtful = True
         for item in todo:
@@ -175,7 +175,7 @@ class Producing:
         except RefusedForGood as error:
             return error
 
-    # In a thread of the call
+    # These run in the call's worker thread
 
     def _deliver(self, todo: Sequence[_Item], answers: "_Answers", bounds: _Bounds) -> None:
         for oversized, items in groupby(todo, key=lambda item: item.oversized):
@@ -201,7 +201,7 @@ class Producing:
             refused = any(_refusal(one) for one in reports)
             for item, report in zip(items, reports, strict=True):
                 if refused and (report is UNSENT or _refusal(report)):
-                    # Refused was the whole batch, perhaps for the sake of another message.
+                    # Kafka refuses a whole batch, possibly because of another message.
                     left.append((item, report))
                 else:
                     answers.put(item.place, item.key, _answer(report))
@@ -210,7 +210,7 @@ class Producing:
     def _one_by_one(
         self, left: list[tuple[_Item, Report]], answers: "_Answers", bounds: _Bounds
     ) -> None:
-        """Send single records, of a key one after the other: each answer is its own."""
+        """Send each record in its own batch, one per key at a time, to get individual results."""
         while left:
             wave: list[_Item] = []
             later: list[tuple[_Item, Report]] = []
@@ -273,14 +273,14 @@ class Producing:
         return Sender(self._config, batch_bytes=batch_bytes, lifetime=lifetime, careful=careful)
 
     def _make_spare(self, bounds: _Bounds) -> None:
-        """Have another one connect meanwhile.
+        """Create a spare producer in the background.
 
-        A new producer takes up to a second until it sends. Else the first message that is
-        published beside another would wait for that, long after the start.
+        A new producer needs up to a second before it can send. Without a spare, the first
+        concurrent publish would incur that delay, possibly long after startup.
         """
         _, lifetime, batch_bytes = bounds
         try:
-            with suppress(BrokerUnavailable):  # whoever needs one will hear of it
+            with suppress(BrokerUnavailable):  # reported by the next call that needs a producer
                 self._give_back(
                     Sender(self._config, batch_bytes=batch_bytes, lifetime=lifetime, careful=False)
                 )
@@ -292,8 +292,8 @@ class Producing:
             if not sender.spent and not self._stopped.is_set():
                 self._idle.append(sender)
                 return
-        # Destroying one joins its threads: nobody waits for that with an answer in hand.
-        with suppress(RuntimeError):  # closing: whoever closes waits for this thread anyway
+        # Destroying a producer joins its threads, which must not delay the results.
+        with suppress(RuntimeError):  # closing: `close` waits for this thread anyway
             self._threads.submit(sender.destroy)
 
     def _end(self) -> None:
@@ -303,7 +303,7 @@ class Producing:
 
 
 class _Answers:
-    """What became of each message, and which keys must wait."""
+    """The result of each message, and the keys that a failure has blocked."""
 
     def __init__(self, count: int) -> None:
         self.found: list[BrokerError | None] = [None] * count
@@ -337,7 +337,7 @@ def _trouble(
 
 
 def _parts(todo: Sequence[_Item]) -> Iterator[list[_Item]]:
-    """Divide so that no key goes to two topics in one part: a refusal in one stops only itself."""
+    """Split so that no key spans two topics in a part: a refusal stops only its own partition."""
     if len({item.record.topic for item in todo}) == 1:
         yield list(todo)
         return

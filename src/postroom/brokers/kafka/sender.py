@@ -1,4 +1,4 @@
-"""One producer of librdkafka, for one call at a time, in a thread of that call."""
+"""Send records through one librdkafka producer, used by one call and thread at a time."""
 
 import time
 from collections.abc import Callable, Mapping, Sequence
@@ -16,36 +16,40 @@ from postroom.errors import BrokerUnavailable
 
 _SLICE = 0.1
 _DRAIN = 0.5
-"""Seconds to wait for what is in flight elsewhere after one partition has failed."""
+"""Seconds to wait for the other partitions' in-flight records after one partition has failed."""
 _BATCH = 1_000_000
 _BUFFER_KILOBYTES = 131_072
 _LARGEST = 1_000_000_000
 
 
 class Unsent(Enum):
-    """A report besides confirms and errors (which cannot be compared with anything else)."""
+    """A report that is neither a confirm nor an error. Compare it with `is`.
+
+    KafkaError cannot be compared with other types.
+    """
 
     UNSENT = auto()
-    """The broker never had it, or has thrown it away."""
+    """The broker never received the record, or discarded it."""
 
 
 UNSENT = Unsent.UNSENT
 Report = KafkaError | None | Unsent | BrokerUnavailable
-"""None is a confirm; an error with the code `_PURGE_INFLIGHT` is no answer in time.
+"""The result of one record.
 
-BrokerUnavailable: no producer could be created, so nothing was sent.
+None is a confirm, and an error with the code `_PURGE_INFLIGHT` is a timeout. BrokerUnavailable
+means that no producer could be created, so nothing was sent.
 """
 _Failures = dict[int, tuple[KafkaError, int | None]]
-"""Errors and partitions, by the number of the record."""
+"""The error and partition of each failed record, by its index."""
 
 
 class Sender:
-    """Sends records in order; of each partition nothing follows what was refused.
+    """Sends records in order, and stores nothing in a partition after a refused record.
 
-    librdkafka alone would close the gap that a refused batch leaves and send what follows. With
-    its `enable.gapless.guarantee` it stops for good instead, and this sender is spent. One that
-    is `careful` sends single records in batches of their own, and goes on after a refusal: its
-    caller gives it one record of a key at a time.
+    By default, librdkafka skips a refused batch and sends the later ones. With
+    `enable.gapless.guarantee` it stops permanently instead, and this sender is `spent`. A `careful`
+    sender puts each record in its own batch and continues after a refusal, so its caller must pass
+    only one record per key at a time.
     """
 
     def __init__(
@@ -53,35 +57,35 @@ class Sender:
     ) -> None:
         """Connect in the background. Raises BrokerUnavailable.
 
-        What was not sent within `lifetime` seconds is never sent: librdkafka has threads of its
-        own, which run first when a frozen process goes on.
+        Records not sent within `lifetime` seconds are discarded. This is needed because
+        librdkafka's own threads run first when a frozen process resumes.
         """
         self.batch_bytes = batch_bytes
         self.lifetime = lifetime
         self.careful = careful
         self.spent = False
-        """Whether a new one has to be made."""
+        """Whether this sender is unusable and must be replaced."""
         self._whole = True
-        """Whether every report has reached us, so that silence is a confirm."""
+        """Whether no delivery report was lost, so that a record without one is confirmed."""
         self._producer = _producer(
             {
                 "linger.ms": 5,
                 "partitioner": "murmur2_random",
-                # How much may wait is bounded; how large one may be is judged before.
+                # Bounds the whole buffer; record sizes are checked before sending.
                 "queue.buffering.max.kbytes": _BUFFER_KILOBYTES,
                 "request.timeout.ms": 10_000,
                 "topic.metadata.propagation.max.ms": 2_000,
                 "topic.metadata.refresh.interval.ms": 30_000,
                 **config,
-                # No `error_cb`: with one a fatal error is raised in whatever callback runs, whose
-                # report may be lost. The reports say what there is to know.
+                # No `error_cb`: with one, a fatal error is raised inside whichever callback runs,
+                # and that report may be lost. The delivery reports carry all needed errors.
                 "delivery.report.only.error": True,
                 "enable.idempotence": True,  # and so acks=all, and order within a partition
                 "enable.gapless.guarantee": not careful,
                 "batch.size": min(batch_bytes, int(config.get("batch.size", _BATCH))),
                 "batch.num.messages": 1 if careful else config.get("batch.num.messages", 10_000),
                 "message.max.bytes": _LARGEST,
-                # Each call purges what it leaves; this is for one that was frozen.
+                # Each call purges its unsent records; this covers a frozen process.
                 "delivery.timeout.ms": lifetime * 1000,
                 # At level 4, each producer warns that the gapless guarantee is experimental.
                 "log_level": 7 if "debug" in config else 3,
@@ -91,7 +95,7 @@ class Sender:
     def send(
         self, records: Sequence[Record], *, until: float, stopped: Callable[[], bool]
     ) -> list[Report]:
-        """Send; return what became of each, at that moment (monotonic) at the latest."""
+        """Send the records, and return a report for each by the monotonic time `until`."""
         failures: _Failures = {}
         given = self._give(records, failures, until)
         self._wait(until, stopped)
@@ -103,12 +107,12 @@ class Sender:
         return self._judge(len(records), given, failures, settled=settled)
 
     def destroy(self) -> None:
-        """End it and its threads; takes as long as they do."""
+        """Destroy the producer; blocks until its threads have ended."""
         self.spent = True
         del self._producer
 
     def _give(self, records: Sequence[Record], failures: _Failures, until: float) -> int:
-        """Hand the records to librdkafka; return how many it took."""
+        """Queue the records in librdkafka; return how many were passed to it."""
         produce: Callable[..., None] = self._producer.produce
         for number, record in enumerate(records):
             report = partial(_failed, failures, number)
@@ -123,7 +127,7 @@ class Sender:
                         return number
                     self._serve(0.01)
                 except KafkaException as error:
-                    # The client does not always say of this code that it is fatal.
+                    # The client does not always flag these codes as fatal.
                     if error_of(error).fatal() or error_of(error).code() in _AT_AN_END:
                         self.spent = True
                         return number
@@ -144,7 +148,7 @@ class Sender:
             self._flush(min(left, _SLICE))
 
     def _purge(self) -> None:
-        """Take back what was not answered; no answer is believed any more."""
+        """Discard the unconfirmed records, and mark the sender as spent."""
         self.spent = True
         self._producer.purge()
         for _ in range(3):
@@ -165,12 +169,12 @@ class Sender:
             self._broken()
 
     def _broken(self) -> None:
-        """Take no silence for a confirm any more: a report may be lost."""
+        """Stop treating a missing report as a confirm, because one may have been lost."""
         self.spent = True
         self._whole = False
 
     def _judge(self, count: int, given: int, failures: _Failures, *, settled: bool) -> list[Report]:
-        """Return what became of each; who has no failure is confirmed, if all is settled."""
+        """Return a report per record. One without a failure is confirmed only if `settled`."""
         failed = {partition for error, partition in failures.values() if refuses(error)}
         reports: list[Report] = []
         for number in range(count):
@@ -184,7 +188,7 @@ class Sender:
             code = error.code()
             self.spent = self.spent or code in _AT_AN_END
             if code == codes.PURGE_QUEUE or (
-                # Behind a refused batch: the broker takes no sequence number out of turn.
+                # After a refused batch, the broker rejects later sequence numbers as out of order.
                 code in _NOT_KEPT and partition is not None and partition in failed
             ):
                 reports.append(UNSENT)
@@ -224,9 +228,9 @@ _AT_AN_END = frozenset(
         codes.FATAL,
     }
 )
-"""The producer has stopped for good."""
+"""Errors that stop the producer permanently."""
 
 
 def _failed(failures: _Failures, number: int, error: KafkaError, message: KafkaMessage) -> None:
-    """Keep a report: librdkafka makes one for each record that is not confirmed."""
+    """Record a delivery report; librdkafka sends one only for unconfirmed records."""
     failures[number] = (error, message.partition())

@@ -1,4 +1,4 @@
-"""A consumer's side: waiting for deliveries, and the four ways to end one."""
+"""Receive deliveries from Kafka, and acknowledge, retry, release or reject them."""
 
 import asyncio
 import time
@@ -16,14 +16,14 @@ _JOINING = 3.0
 """Seconds to wait for the first partitions; a group may have more consumers than partitions."""
 _LEAVING = 15.0
 _GIVING_UP = 0.5
-"""Seconds to wait for the thread: to commit and leave, and where the broker is gone."""
+"""Seconds to wait for the thread to leave the group: normally, and after a failure."""
 
 Bury = Callable[[Partition, Received, str], Awaitable[None]]
 Probe = Callable[[], Awaitable[None]]
 
 
 class Subscription(Hearing):
-    """Iterates over deliveries; ends when it is left, raises when the broker is lost."""
+    """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the broker is lost."""
 
     def __init__(
         self,
@@ -35,9 +35,9 @@ class Subscription(Hearing):
         bury: Bury,
         probe: Probe,
     ) -> None:
-        """Receive these topics, given with their ids, as that configuration says.
+        """Prepare to consume `topics`, a mapping of names to topic ids.
 
-        `bury` keeps a dead letter, `probe` tells whether a broker can be reached; both raise
+        `bury` writes a dead letter, and `probe` checks that a broker is reachable. Both raise
         BrokerUnavailable.
         """
         self.bury = bury
@@ -55,11 +55,11 @@ class Subscription(Hearing):
 
     @property
     def out(self) -> int:
-        """How many are in the consumer's hands."""
+        """The number of deliveries in flight."""
         return len(self._out)
 
     async def join(self) -> None:
-        """Join the group, and wait a while for partitions. Raises BrokerUnavailable."""
+        """Join the group, and wait briefly for partitions. Raises BrokerUnavailable."""
         self.listener.start()
         joined = asyncio.ensure_future(self._joined.wait())
         over = asyncio.ensure_future(self._over.wait())
@@ -74,13 +74,13 @@ class Subscription(Hearing):
             raise BrokerUnavailable(self._failure)
 
     async def leave(self) -> None:
-        """End; what is out comes to others."""
+        """Leave the group; unacknowledged messages go to other consumers."""
         self._left = True
         self._changed.set()
         with self.listener.lock:
             self._out.clear()
-        # Without a broker nothing can be committed, and the library takes a quarter of a minute to
-        # give up; its thread ends by itself.
+        # Without a broker nothing can be committed, and librdkafka takes about 15 s to time out.
+        # The thread then ends on its own.
         here = self._failure is None
         self.listener.stop(commit=here)
         if self._probing is not None:
@@ -90,7 +90,7 @@ class Subscription(Hearing):
         ending.cancel()
 
     def fail(self, reason: str) -> None:
-        """Raise this from now on."""
+        """Make iteration raise BrokerUnavailable from now on."""
         self._failure = self._failure or reason
         self._changed.set()
 
@@ -116,7 +116,7 @@ class Subscription(Hearing):
                 pass
 
     def _take(self) -> "tuple[KafkaDelivery | None, float | None]":
-        """Return the next delivery, or the seconds until a delay ends."""
+        """Return the next delivery, or the seconds until the next retry is due."""
         now = time.monotonic()
         due: float | None = None
         with self.listener.lock:
@@ -128,7 +128,7 @@ class Subscription(Hearing):
                 partition.wake(now)
                 record = partition.take()
                 if record is not None:
-                    # The others come first the next time.
+                    # Round robin: move this partition to the end.
                     partitions[place] = partitions.pop(place)
                     delivery = KafkaDelivery(self, partition, record)
                     self._out.add(delivery)
@@ -138,7 +138,7 @@ class Subscription(Hearing):
         return None, None if due is None else due - now
 
     def end(self, delivery: "KafkaDelivery", how: Callable[[], None]) -> None:
-        """Take the delivery out of the consumer's hands, in this way. Raises DeliveryLost."""
+        """End a delivery by calling `how` under the lock. Raises DeliveryLost."""
         with self.listener.lock:
             self._check(delivery)
             self._out.discard(delivery)
@@ -147,7 +147,7 @@ class Subscription(Hearing):
         self._changed.set()
 
     def check(self, delivery: "KafkaDelivery") -> None:
-        """Raise DeliveryLost where the delivery is not ours any more."""
+        """Raise DeliveryLost if this consumer no longer owns the delivery."""
         with self.listener.lock:
             self._check(delivery)
 
@@ -156,34 +156,34 @@ class Subscription(Hearing):
         if self._left or not held or self.listener.expelled:
             raise DeliveryLost("the group has given this delivery to another consumer")
 
-    # What the thread tells
+    # Callbacks from the polling thread
 
     def changed(self) -> None:
-        """Look again."""
+        """Wake the iterator."""
         self._tell(self._changed.set)
 
     def assigned(self) -> None:
-        """Hear that partitions are ours."""
+        """Wake `join`, because partitions were assigned."""
         self._tell(self._joined.set)
 
     def failed(self, reason: str) -> None:
-        """Hear that nothing more comes."""
+        """Fail the subscription."""
         self._tell(lambda: self.fail(reason))
         self._tell(self._joined.set)
 
     def doubtful(self) -> None:
-        """Hear that no broker may be reachable."""
+        """Probe the cluster, which may be unreachable."""
         self._tell(self._ask)
 
     def ended(self) -> None:
-        """Hear that the thread has ended."""
+        """Record that the thread has ended."""
         self._tell(self._over.set)
 
     def _tell(self, what: Callable[[], object]) -> None:
         try:
             self._loop.call_soon_threadsafe(what)
         except RuntimeError:
-            return  # the loop is closed, and nobody listens
+            return  # the event loop is closed
 
     def _ask(self) -> None:
         if not self._left and (self._probing is None or self._probing.done()):
@@ -197,13 +197,13 @@ class Subscription(Hearing):
 
 
 class KafkaDelivery:
-    """One message in a consumer's hands."""
+    """A message delivered to a consumer."""
 
     attempt: int | None = None
-    """Kafka does not count."""
+    """Always None: Kafka does not count attempts."""
 
     def __init__(self, subscription: Subscription, partition: Partition, record: Received) -> None:
-        """Hand out that record of that partition."""
+        """Wrap a record of the partition."""
         self.partition = partition
         self.record = record
         self.message: Message = record.message
@@ -212,7 +212,7 @@ class KafkaDelivery:
 
     @property
     def native_id(self) -> str | None:
-        """Topic, partition and offset; with the time, because a topic may be made anew."""
+        """The topic, partition and offset, plus the timestamp in case the topic is recreated."""
         place, record = self.partition, self.record
         return f"{place.topic}/{place.number}/{record.offset}@{record.stamp}"
 
@@ -223,21 +223,21 @@ class KafkaDelivery:
         return f"topic {place.topic}, partition {place.number}, offset {self.record.offset}"
 
     async def ack(self) -> None:
-        """Let the offset pass it; it is committed within a fraction of a second."""
+        """Mark the message as done; the offset is committed once earlier ones are done too."""
         self._subscription.end(self, lambda: self.partition.done(self.record))
 
     async def retry(self, delay: timedelta, reason: str) -> None:
-        """Keep it here for the delay, and its key's later messages behind it."""
-        del reason  # whoever counts the attempts says it when it gives up
+        """Keep the message in memory for the delay, and hold later messages of its key."""
+        del reason  # the caller counts attempts, and passes the reason to `reject`
         due = time.monotonic() + min(delay, LONGEST).total_seconds()
         self._subscription.end(self, lambda: self.partition.retry(self.record, due))
 
     async def release(self) -> None:
-        """Hand it out again, before everything that came after it."""
+        """Redeliver the message, ahead of all later ones."""
         self._subscription.end(self, lambda: self.partition.release(self.record))
 
     async def reject(self, reason: str) -> None:
-        """Copy it to the dead letters of its group; only then is it done."""
+        """Copy the message to its group's dead-letter topic, then mark it as done."""
         self._subscription.check(self)
         await self._subscription.bury(self.partition, self.record, printable(reason))
         self._subscription.end(self, lambda: self.partition.done(self.record))

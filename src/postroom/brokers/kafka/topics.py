@@ -1,4 +1,4 @@
-"""What the broker says of its topics, and how they are made when asked."""
+"""Describe and create topics through the admin client, and cache their metadata."""
 
 import asyncio
 import time
@@ -26,15 +26,15 @@ T = TypeVar("T")
 
 _SLICE = 0.05
 _ANY_TOPIC = "__consumer_offsets"
-"""Whether it is there, and whether we may see it, is no matter: only that somebody says so."""
+"""The topic that `ping` asks about. Any reply will do, even if it is missing or forbidden."""
 _LARGEST = "max.message.bytes"
 _FRESH = 60.0
-"""Seconds for which an answer about a topic is believed."""
+"""Seconds for which topic metadata is cached."""
 _DEAF = 3.0
-"""Seconds without an answer, after which another client is asked.
+"""Seconds without a reply after which the admin client is replaced.
 
-Where no broker was ready for a moment, as after a restart, librdkafka may forget them all and
-never ask its first address again (its issue 5301).
+If no broker was ready for a moment, as after a restart, librdkafka may forget all brokers and never
+retry its bootstrap servers (librdkafka issue 5301).
 """
 _NO_ID = str(Uuid(0, 0))
 _MISSING = frozenset({KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.TOPIC_EXCEPTION})
@@ -43,24 +43,24 @@ _FORBIDDEN = frozenset({KafkaError.TOPIC_AUTHORIZATION_FAILED})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Topic:
-    """What is known of a topic that we may use."""
+    """The metadata of an accessible topic."""
 
     name: str
     id: str
-    """Another one than that of an earlier topic of this name; empty where the broker has none."""
+    """Changes when the topic is recreated; empty if the broker has no topic ids."""
     partitions: int
     limit: int | None
-    """The largest batch that it takes, in bytes; None where we may not ask."""
+    """The maximum batch size in bytes, or None if it was not or could not be read."""
     until: float
 
 
 class _Client:
-    """A client of librdkafka, and what is known of its connections."""
+    """An admin client and the state of its connections."""
 
     def __init__(self, config: Mapping[str, Any]) -> None:
         self.wire = Wire()
         self.deaf_since: float | None = None
-        """When it failed for the first time since the last answer."""
+        """The time of its first failure since the last reply."""
         self._fetches_tokens = "oauth_cb" in config
         self._polling: asyncio.Task[None] | None = None
         heard: dict[str, Any] = {**config, "error_cb": self.wire.noted}
@@ -99,10 +99,10 @@ class _Client:
 
 
 class Topics:
-    """Asks the cluster, and remembers for a while what it said."""
+    """Queries the cluster for topic metadata, and caches it."""
 
     def __init__(self, config: Mapping[str, Any], place: str) -> None:
-        """Connect when something is asked."""
+        """Connect on first use."""
         self._place = place
         self._config = config
         self._client: _Client | None = None
@@ -119,17 +119,17 @@ class Topics:
         await asyncio.gather(*self._ending)
 
     async def ping(self, timeout: float) -> None:
-        """Return once a broker answers. Raises BrokerUnavailable."""
-        # Not by `describe_cluster`: where no broker is ready, librdkafka ends the process on it.
+        """Return once a broker responds. Raises BrokerUnavailable."""
+        # Avoid `describe_cluster`: librdkafka crashes the process on it if no broker is ready.
         await self._ask([_ANY_TOPIC], timeout, to_read=True)
 
     async def look(
         self, names: Iterable[str], timeout: float, *, to_read: bool = False
     ) -> dict[str, Topic | BrokerError]:
-        """Return what is known of these topics; what is not known is asked first.
+        """Return the metadata of these topics, from the cache or the cluster.
 
-        A topic that is not there, or that we may not write to (or read from), is RefusedForNow.
-        Raises BrokerUnavailable.
+        A topic that is missing or lacks write permission maps to RefusedForNow. `to_read` checks
+        read permission instead, and bypasses the cache. Raises BrokerUnavailable.
         """
         now = time.monotonic()
         found: dict[str, Topic | BrokerError] = {}
@@ -145,7 +145,7 @@ class Topics:
         return found
 
     async def kept_for(self, names: Iterable[str], timeout: float) -> timedelta | None:
-        """Return the longest time for which one of them keeps messages; None without a limit."""
+        """Return the longest retention of these topics, or None if unlimited or unknown."""
         until = time.monotonic() + timeout
         found = await self._settings(await self._hearing(timeout), names, "retention.ms", until)
         times = [int(value) for value in found.values()]
@@ -154,7 +154,7 @@ class Topics:
         return timedelta(milliseconds=max(times))
 
     async def compacted(self, names: Iterable[str], timeout: float) -> list[str]:
-        """Return those that are compacted, as far as we may ask."""
+        """Return the compacted topics among those whose configuration can be read."""
         until = time.monotonic() + timeout
         found = await self._settings(await self._hearing(timeout), names, "cleanup.policy", until)
         return sorted(name for name, value in found.items() if "compact" in value)
@@ -168,13 +168,13 @@ class Topics:
         return max(map(int, found.values()), default=0)
 
     def forget(self, name: str) -> None:
-        """Ask again the next time."""
+        """Remove a topic from the cache."""
         self._known.pop(name, None)
 
     async def create(
         self, names: Mapping[str, Mapping[str, str]], *, partitions: int, replication: int
     ) -> dict[str, KafkaError | None]:
-        """Make these topics, with their settings; return what became of each."""
+        """Create these topics with their settings; return the error, or None, for each."""
         if not names:
             return {}
         client = await self._hearing(10)
@@ -238,7 +238,7 @@ class Topics:
     async def _settings(
         self, client: _Client, names: Iterable[str], setting: str, until: float
     ) -> dict[str, str]:
-        """Return a setting of topics by name; nothing of those of which we may not ask."""
+        """Return one setting by topic name, omitting topics for which it cannot be read."""
         resources = [ConfigResource(ResourceType.TOPIC, name) for name in names]
         futures: dict[ConfigResource, Future[Any]] = await self._begun(
             lambda: client.admin.describe_configs(
@@ -254,7 +254,7 @@ class Topics:
         return found
 
     async def _hearing(self, timeout: float) -> _Client:
-        """Return a client that may answer: another one where this one has not for long."""
+        """Return the admin client, replacing it first if it has been unresponsive for too long."""
         if self._client is not None and self._client.deaf:
             self._drop()
         if self._client is None and "oauth_cb" not in self._config:
@@ -284,7 +284,7 @@ class Topics:
         if self._client is None:
             return
         clients, self._client = [self._client], None
-        # Whoever gives up the last reference joins its threads: not the event loop.
+        # Dropping the last reference joins the client's threads, so do it off the event loop.
         ending = asyncio.ensure_future(asyncio.to_thread(clients.clear))
         self._ending.add(ending)
         ending.add_done_callback(self._ending.discard)
@@ -298,13 +298,13 @@ class Topics:
     async def _ended(
         self, client: _Client, future: "Future[Any]", timeout: float
     ) -> KafkaError | None:
-        """Wait for an answer; return the error that it is, None where it is none.
+        """Wait for an admin request; return its error, or None if it succeeded.
 
-        Raises BrokerUnavailable as soon as it is known that no broker can be reached.
+        Raises BrokerUnavailable on timeout, or as soon as no broker is known to be reachable.
         """
         wire = client.wire
         until = time.monotonic() + timeout
-        await client.poll(until)  # what it said before is of the past
+        await client.poll(until)  # drain errors from before this request
         told_before = wire.told
         waiting = asyncio.wrap_future(future)
         try:
@@ -326,7 +326,7 @@ class Topics:
                 waiting.exception()  # else asyncio logs it if this task is being cancelled
         failure = waiting.exception()
         error = None if failure is None else error_of(failure)
-        if error is None or error.code() > 0:  # below are librdkafka's own, which are no answer
+        if error is None or error.code() > 0:  # negative codes are client-side, not replies
             client.answered()
         else:
             client.failed()

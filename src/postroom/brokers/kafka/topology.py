@@ -1,4 +1,4 @@
-"""What has to exist in Kafka: the topics, and one of dead letters for each group."""
+"""Define and create the Kafka topology: the topics, and a dead-letter topic per group."""
 
 import asyncio
 import time
@@ -14,9 +14,9 @@ from postroom.brokers.kafka.wire import told
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, SettingsError
 
 _ROOM_FOR_REASON = 65_536
-"""How much larger a dead letter may be than the message: it says why."""
+"""Extra bytes that a dead letter may need for its reason and other headers."""
 _LIMIT = 1_048_588
-"""What Kafka takes where nothing is set."""
+"""Kafka's default `max.message.bytes`."""
 _PARTITIONS_OF_DEAD = 1
 _LOOK = 0.02
 
@@ -26,7 +26,7 @@ Wanted = Mapping[str, Mapping[str, str]]
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """What everything is called."""
+    """Builds the names of consumer groups and dead-letter topics."""
 
     prefix: str
 
@@ -35,20 +35,20 @@ class Names:
         return f"{self.prefix}{group}"
 
     def dead(self, group: str) -> str:
-        """Return the name of the topic of a group's dead letters."""
+        """Return the name of a group's dead-letter topic."""
         return f"{self.prefix}{group}.dead"
 
 
 def wanted(
     names: Names, groups: Mapping[str, Sequence[str]], topics: Iterable[str] = ()
 ) -> dict[str, Mapping[str, str]]:
-    """Return the topics that these groups need, and these topics. Raises ValueError for names."""
+    """Return `topics` and those that the groups need. Raises ValueError for an invalid name."""
     found: dict[str, Mapping[str, str]] = {topic: {} for topic in topics}
     for group, mine in groups.items():
         found |= {topic: {} for topic in mine}
         found[names.dead(group)] = {
             "max.message.bytes": str(_LIMIT + _ROOM_FOR_REASON),
-            # Until somebody has looked at it.
+            # Dead letters must not expire before someone has read them.
             "retention.ms": "-1",
         }
     for name in found:
@@ -66,7 +66,7 @@ def parts(
     partitions: int | None,
     replication: int | None,
 ) -> list[TopologyPart]:
-    """Return the same for people."""
+    """Return the topics that these groups need, described for display."""
     dead = {names.dead(group) for group in groups}
     found = []
     for name, settings in wanted(names, groups).items():
@@ -88,7 +88,7 @@ async def make(
     replication: int | None,
     timeout: float,
 ) -> None:
-    """Make what is missing. Raises SettingsError and BrokerUnavailable."""
+    """Create the missing topics. Raises SettingsError or BrokerUnavailable."""
     there = await topics.look(wanted, timeout, to_read=True)
     missing = {}
     for name, settings in wanted.items():
@@ -118,7 +118,7 @@ async def make(
 
 
 async def _visible(topics: Topics, names: Iterable[str], timeout: float) -> None:
-    """Return when the brokers tell of these topics: making one is known later than done."""
+    """Wait until these topics appear in the metadata, which lags behind their creation."""
     until = time.monotonic() + timeout
     left = list(names)
     while left:

@@ -1,4 +1,4 @@
-"""What librdkafka says of its connections, and its errors as ours."""
+"""Track a client's connection errors, and map librdkafka errors to Postroom's."""
 
 from confluent_kafka import KafkaError, KafkaException
 
@@ -15,7 +15,7 @@ _HOPELESS = frozenset(
         KafkaError.CLUSTER_AUTHORIZATION_FAILED,
     }
 )
-"""Trying again at once does not help: a person has to do something."""
+"""Errors that an operator must fix; an immediate retry does not help."""
 _THIS_MESSAGE = frozenset(
     {
         KafkaError.UNKNOWN_TOPIC_OR_PART,
@@ -33,23 +33,23 @@ _THIS_MESSAGE = frozenset(
         KafkaError.UNSUPPORTED_COMPRESSION_TYPE,
     }
 )
-"""The broker said no to what was sent, and keeps none of it."""
+"""Errors that mean the records were refused and none of them was stored."""
 
 
 class Wire:
-    """Hears from a client about its connections."""
+    """The connection state of one client, as reported to its `error_cb`."""
 
     def __init__(self) -> None:
         self.down = False
-        """Whether no broker can be reached, as far as anybody has told."""
+        """Whether the client has reported that all brokers are down."""
         self.said = ""
-        """The last trouble."""
+        """The text of the last error."""
         self.told = 0
-        """How many troubles there were."""
+        """The number of errors so far."""
         self.hopeless = False
 
     def noted(self, error: KafkaError) -> None:
-        """Take an error that belongs to no call (`error_cb`)."""
+        """Record an error that belongs to no request (`error_cb`)."""
         self.told += 1
         code = error.code()
         if code == codes.ALL_BROKERS_DOWN:
@@ -59,33 +59,33 @@ class Wire:
         self.hopeless = self.hopeless or code in _HOPELESS
 
     def answered(self) -> None:
-        """Hear that a broker has answered."""
+        """Clear the error state, because a broker has responded."""
         self.down = self.hopeless = False
 
     def unavailable(self, place: str, what: str = "cannot be reached") -> BrokerUnavailable:
-        """Return it as an error."""
+        """Return a BrokerUnavailable that includes the last error."""
         return BrokerUnavailable(f"{place} {what}{self.said and ': '}{self.said}")
 
 
 def error_of(error: BaseException) -> KafkaError:
-    """Return what an exception of the library carries."""
+    """Return the KafkaError inside an exception, or a generic one that describes it."""
     if isinstance(error, KafkaException) and error.args and isinstance(error.args[0], KafkaError):
         return error.args[0]
     return KafkaError(codes.FAIL, repr(error))
 
 
 def refuses(error: KafkaError) -> bool:
-    """Say whether the broker said no to this message; it is not there."""
+    """Return whether the error means that the message was refused and not stored."""
     return error.code() in _THIS_MESSAGE
 
 
 def told(error: KafkaError) -> str:
-    """Return it as text that may be printed."""
+    """Return the error as text, with credentials redacted."""
     return redacted(f"{error.name()}: {error.str()}")
 
 
 def judged(error: KafkaError) -> BrokerError:
-    """Return an answer to one message as one of our classes, by its code."""
+    """Map a message's delivery error to a BrokerError, by its code."""
     if refuses(error):
         return RefusedForNow(told(error))
     if error.code() in _HOPELESS:
