@@ -1,4 +1,4 @@
-"""NATS JetStream: topics are subjects of a stream, groups are durable pull consumers."""
+"""NATS JetStream driver: topics are subjects of a stream, and groups are durable pull consumers."""
 
 from postroom.brokers.nats.broker import NatsBroker
 

@@ -1,4 +1,4 @@
-"""Where a NATS server is, and who we are there."""
+"""Parse `nats://` and `tls://` URLs, with credentials from the URL or the environment."""
 
 import os
 from collections.abc import Mapping
@@ -9,7 +9,7 @@ from postroom.brokers.places import cluster_of
 
 USERNAME = "POSTROOM_NATS_USERNAME"
 PASSWORD = "POSTROOM_NATS_PASSWORD"  # noqa: S105 - the name of a variable
-TOKEN = "POSTROOM_NATS_TOKEN"  # noqa: S105 - the same
+TOKEN = "POSTROOM_NATS_TOKEN"  # noqa: S105 - the name of a variable
 _PORT = 4222
 _SHAPE = (
     "not an address such as nats://host:4222 or tls://user:password@one:4222,two:4222 "
@@ -19,10 +19,10 @@ _SHAPE = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Address:
-    """The parts of a `nats://` or `tls://` address."""
+    """The parts of a `nats://` or `tls://` URL."""
 
     servers: tuple[str, ...]
-    """Each as `host:port`; any one of them will do."""
+    """Interchangeable servers, each as `host:port`."""
     username: str | None
     password: str | None = field(repr=False)
     token: str | None = field(repr=False)
@@ -30,14 +30,14 @@ class Address:
 
     @property
     def place(self) -> str:
-        """What may be printed."""
+        """Hosts and ports, safe to print."""
         return ",".join(self.servers)
 
 
 def parse(url: str, environ: Mapping[str, str] = os.environ) -> Address:
-    """Take an address apart; who we are comes from the environment if it does not say.
+    """Parse a URL or a list of URLs; the environment fills in missing credentials.
 
-    A name without a password is a token, unless the environment has a password for it. One
+    A user without a password is a token, unless the environment has a password for that user. One
     `tls://` in a list requires TLS of all servers. Raises ValueError, which never repeats what
     could be a password.
     """

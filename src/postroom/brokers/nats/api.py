@@ -1,4 +1,4 @@
-"""Questions to JetStream: streams, consumers, single messages."""
+"""Call the JetStream API for streams, consumers and single messages."""
 
 import json
 from base64 import b64decode
@@ -19,10 +19,10 @@ _BAD_REQUEST = 400
 
 
 class Refused(BrokerUnavailable):
-    """JetStream answered with an error."""
+    """JetStream replied with an error."""
 
     def __init__(self, what: str, error: Mapping[str, Any]) -> None:
-        """Keep the number by which errors are told apart."""
+        """Keep JetStream's `err_code` as `number`, and its status as `code`."""
         self.number = error.get("err_code")
         self.code = error.get("code")
         words = printable(str(error.get("description")))
@@ -30,7 +30,7 @@ class Refused(BrokerUnavailable):
 
 
 class Stored(NamedTuple):
-    """A message as it lies in a stream."""
+    """A message as stored in a stream."""
 
     subject: bytes
     sequence: int
@@ -40,15 +40,15 @@ class Stored(NamedTuple):
 
 
 class Api:
-    """Asks over one connection, each time for so long."""
+    """A JetStream API client on one connection."""
 
     def __init__(self, connection: Connection, *, timeout: float) -> None:
-        """Wait for answers so many seconds."""
+        """Wait up to `timeout` seconds for each reply."""
         self.connection = connection
         self._timeout = timeout
 
     async def ask(self, what: str, question: object = None) -> dict[str, Any]:
-        """Return the answer. Raises Refused, and BrokerUnavailable where there is none."""
+        """Send an API request and return its reply. Raises Refused or BrokerUnavailable."""
         data = b"" if question is None else json.dumps(question).encode()
         subject = f"$JS.API.{what}"
         try:
@@ -68,7 +68,7 @@ class Api:
         return answer
 
     async def store(self, message: Packed, stream: str) -> None:
-        """Publish one message. Raises BrokerUnavailable where that stream does not confirm it."""
+        """Publish one message. Raises BrokerUnavailable unless `stream` confirms it."""
         try:
             arrived = await self.connection.deliver(message, self._timeout)
         except NobodyAnswers as error:
@@ -78,33 +78,33 @@ class Api:
             raise BrokerUnavailable(refusal.reason) from refusal
 
     async def stream(self, name: str, *, subjects: str | None = None) -> dict[str, Any] | None:
-        """Return a stream's configuration and state, None where there is none of that name.
+        """Return a stream's configuration and state, or None if it does not exist.
 
-        With `subjects` the state counts the messages of each subject that matches.
+        With `subjects`, the state includes the message count of each matching subject.
         """
         question = None if subjects is None else {"subjects_filter": subjects}
         return await self._known(f"STREAM.INFO.{name}", question, NO_STREAM)
 
     async def make_stream(self, config: Mapping[str, Any]) -> None:
-        """Make a stream. Raises SettingsError for what the server does not make."""
+        """Create a stream. Raises SettingsError if the server refuses the configuration."""
         await self._make(f"STREAM.CREATE.{config['name']}", config, "stream", config["name"])
 
     async def change_stream(self, config: Mapping[str, Any]) -> None:
-        """Change a stream. Raises SettingsError for what the server does not change."""
+        """Update a stream. Raises SettingsError if the server refuses the configuration."""
         await self._make(f"STREAM.UPDATE.{config['name']}", config, "stream", config["name"])
 
     async def consumer(self, stream: str, name: str) -> dict[str, Any] | None:
-        """Return a consumer's configuration and state, None where there is none."""
+        """Return a consumer's configuration and state, or None if it does not exist."""
         return await self._known(f"CONSUMER.INFO.{stream}.{name}", None, NO_CONSUMER, NO_STREAM)
 
     async def make_consumer(self, stream: str, config: Mapping[str, Any]) -> None:
-        """Make a durable consumer, or change it. Raises SettingsError."""
+        """Create or update a durable consumer. Raises SettingsError."""
         name = config["durable_name"]
         question = {"stream_name": stream, "config": {**config, "name": name}}
         await self._make(f"CONSUMER.CREATE.{stream}.{name}", question, "consumer", name)
 
     async def consumers(self, stream: str) -> list[dict[str, Any]]:
-        """Return all consumers of a stream, by name; none where there is no stream."""
+        """Return a stream's consumers sorted by name; empty if the stream does not exist."""
         found: list[dict[str, Any]] = []
         while True:
             question = {"offset": len(found)}
@@ -115,13 +115,13 @@ class Api:
                 return sorted(found, key=lambda one: str(one.get("name")))
 
     async def delete_consumer(self, stream: str, name: str) -> None:
-        """Delete a consumer, if there is one."""
+        """Delete a consumer, if it exists."""
         await self._known(f"CONSUMER.DELETE.{stream}.{name}", None, NO_CONSUMER, NO_STREAM)
 
     async def message(self, stream: str, question: Mapping[str, object]) -> Stored | None:
-        """Return a stored message, None where there is none (or no stream).
+        """Return a stored message, or None if it or the stream does not exist.
 
-        The question is `seq`, `seq` with `next_by_subj`, or `last_by_subj`.
+        `question` holds `seq`, `seq` with `next_by_subj`, or `last_by_subj`.
         """
         what = f"STREAM.MSG.GET.{stream}"
         answer = await self._known(what, dict(question), NO_MESSAGE, NO_STREAM)
@@ -137,7 +137,7 @@ class Api:
         )
 
     async def delete_message(self, stream: str, sequence: int) -> bool:
-        """Delete one message; False where it was not there."""
+        """Delete one message; return False if it did not exist."""
         what = f"STREAM.MSG.DELETE.{stream}"
         question = {"seq": sequence, "no_erase": True}
         try:
@@ -149,7 +149,7 @@ class Api:
         return True
 
     async def purge(self, stream: str, subject: str) -> int:
-        """Delete what a stream has of a subject; return how many."""
+        """Delete a subject's messages from a stream; return how many."""
         answer = await self._known(f"STREAM.PURGE.{stream}", {"filter": subject}, NO_STREAM)
         return int((answer or {}).get("purged", 0))
 
@@ -173,13 +173,13 @@ class Api:
 
 
 def moment(text: str) -> datetime:
-    """Return a moment as JetStream writes it."""
+    """Parse a JetStream timestamp."""
     whole, _, rest = text.removesuffix("Z").partition(".")
     return datetime.fromisoformat(f"{whole}.{rest[:6]:0<6}").replace(tzinfo=UTC)
 
 
 def covers(pattern: str, subject: str) -> bool:
-    """Whether a pattern of subjects takes everything of that subject, itself perhaps a pattern."""
+    """Whether `pattern` matches everything that `subject`, which may have wildcards, matches."""
     ours, theirs = pattern.split("."), subject.split(".")
     for place, word in enumerate(ours):
         if word == ">":
@@ -192,5 +192,5 @@ def covers(pattern: str, subject: str) -> bool:
 
 
 def taken(patterns: Sequence[str], subject: str) -> bool:
-    """Whether any of them takes the subject."""
+    """Whether any of the patterns covers the subject."""
     return any(covers(pattern, subject) for pattern in patterns)

@@ -1,4 +1,4 @@
-"""What a consumer writes down in JetStream: failed attempts, and dead letters."""
+"""Record a group's failed attempts and dead letters in JetStream."""
 
 import json
 from collections.abc import Awaitable, Callable, Iterator
@@ -15,29 +15,28 @@ from postroom.errors import BrokerUnavailable, RefusedForGood
 
 _LONGEST_NAME = 1024
 _SHORT = 100
-"""Characters that are kept of a reason that does not fit."""
+"""Characters kept of a reason that does not fit."""
 
 Reach = Callable[[], Awaitable[Api]]
-"""Gives what asks JetStream; raises BrokerUnavailable."""
+"""Returns an API client; raises BrokerUnavailable."""
 
 
 class Ledger:
-    """The failed attempts of one group, and its dead letters.
+    """The failed attempts and dead letters of one group.
 
-    JetStream counts deliveries, and a message that is given back or whose consumer dies is
-    delivered again without having failed. So failures are written down, and looked up where a
-    message was delivered before.
+    JetStream's delivery count also includes releases and consumer crashes, which are not failures.
+    So failures are recorded in a stream, and looked up when a message is redelivered.
     """
 
     def __init__(self, names: Names, group: str, reach: Reach) -> None:
-        """Write for that group."""
+        """Keep the records of `group`."""
         self._names = names
         self._group = group
         self._reach = reach
 
     @property
     def books(self) -> Books:
-        """What a delivery needs of it."""
+        """The callbacks that a delivery uses."""
         return Books(failed=self.failed, forget=self.forget, bury=self.bury)
 
     async def failed_sequences(self) -> set[int]:
@@ -55,14 +54,14 @@ class Ledger:
         found = await api.message(self._names.tries, {"last_by_subj": subject})
         try:
             noted = json.loads(found.data) if found is not None else {}
-            # In a stream that was deleted and made again, numbers begin anew.
+            # A recreated stream reuses sequence numbers.
             same = noted.get("stamp") == delivery.place.stamp
             return max(int(noted["failed"]), 0) if same else 0
         except (ValueError, TypeError, KeyError, AttributeError):
             return 0
 
     async def failed(self, delivery: NatsDelivery, failures: int, reason: str) -> None:
-        """Note a failed attempt. Raises BrokerUnavailable."""
+        """Record a failed attempt. Raises BrokerUnavailable."""
         note = {
             "stamp": delivery.place.stamp,
             "id": delivery.message.id,
@@ -78,12 +77,12 @@ class Ledger:
         await api.store(packed, self._names.tries)
 
     async def forget(self, delivery: NatsDelivery) -> None:
-        """Drop the count. Raises BrokerUnavailable."""
+        """Delete the record of failed attempts. Raises BrokerUnavailable."""
         api = await self._reach()
         await api.purge(self._names.tries, self._names.tried(self._group, delivery.place.sequence))
 
     async def bury(self, delivery: NatsDelivery, failures: int, reason: str) -> None:
-        """Keep a dead letter. Raises BrokerUnavailable."""
+        """Store a dead letter in the first form that fits. Raises BrokerUnavailable."""
         api = await self._reach()
         subject, limit = self._names.letters(self._group), api.connection.max_payload
         for lines, payload in self._letters(delivery, failures, reason):
@@ -105,11 +104,11 @@ class Ledger:
     def _letters(
         self, delivery: NatsDelivery, failures: int, reason: str
     ) -> Iterator[tuple[Lines, bytes]]:
-        """Yield ever smaller forms of the dead letter, as headers and payload."""
+        """Yield successively smaller forms of the dead letter, as headers and payload."""
         message, payload, kept = delivery.message, delivery.arrived.data, delivery.read.kept()
         name = f"{self._names.consumer(self._group)}.{delivery.place.sequence}"
         extra = {
-            # Sent again after a lost answer, it is stored once.
+            # Lets the server deduplicate a resend after a lost PubAck.
             mapping.NATIVE_ID: f"{name}.{delivery.place.stamp}".encode(),
             mapping.TOPIC: quoted(message.topic),
             mapping.GROUP: quoted(self._group),
@@ -129,5 +128,5 @@ class Ledger:
 
 
 def joined(lines: Lines) -> bytes:
-    """Return headers as they go on the wire."""
+    """Encode header lines."""
     return b"".join(line(name, value) for name, value in lines)

@@ -1,4 +1,4 @@
-"""The NATS driver: both sides of the contract."""
+"""Implement the broker contract and queue administration for NATS JetStream."""
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -23,16 +23,16 @@ from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, Refu
 from postroom.message import Message
 
 _ANSWER_EARLY = 0.95
-"""The part of a time-out after which a call answers: the caller's own clock runs too."""
+"""The fraction of its timeout after which `publish` returns, to beat the caller's own timer."""
 _ROOM = 8192
-"""Bytes left free in a message, for the reason of a dead letter."""
+"""Bytes of `max_payload` reserved for a dead letter's reason."""
 
 
 class NatsBroker:
-    """Topics are subjects of one stream, groups are its durable pull consumers.
+    """NATS broker: topics are subjects of one stream, and groups are its durable pull consumers.
 
-    Nothing is made unless asked: `postroom topology --apply`, `apply_topology`, or the option
-    `declare`. Publishing and consuming have a connection each.
+    Streams and consumers are created only on request: by `postroom topology --apply`,
+    `apply_topology` or the option `declare`. Publishing and consuming use separate connections.
 
     Example:
         broker = NatsBroker("nats://user:password@host")
@@ -40,7 +40,7 @@ class NatsBroker:
 
     name = "nats"
 
-    def __init__(  # noqa: PLR0913 - the options of an address
+    def __init__(  # noqa: PLR0913 - one parameter per URL option
         self,
         url: str = "nats://localhost",
         *,
@@ -64,13 +64,15 @@ class NatsBroker:
         creds: str | None = None,
         max_bytes: int | None = None,
     ) -> None:
-        """Use the servers at that address; nothing connects before it is needed.
+        """Configure the broker; connections are opened on first use.
 
-        `subjects`, `replicas`, `max_age`, `duplicate_window` and `ack_wait` are for what is made;
-        the server's own without them. A payload over `max_message_bytes` is refused for good, and
-        so is without it what the server's `max_payload` does not allow. The files are in PEM form
-        and need a `tls://` address. `creds` is the path of a credentials or NKey seed file.
-        `max_bytes` limits the size of a new stream. Raises ValueError for what could not work.
+        `subjects`, `replicas`, `max_age`, `duplicate_window` and `ack_wait` apply to new streams
+        and consumers, and default to the server's settings. `max_bytes` limits the size of a new
+        stream. A payload over `max_message_bytes`, or a message that does not fit the server's
+        `max_payload`, is refused permanently. Certificate and key files are PEM and need a `tls://`
+        URL. `creds` is the path of a credentials or NKey seed file.
+
+        Raises ValueError for an invalid URL or option.
         """
         address = parse(url)
         check_stream_name(stream)
@@ -107,12 +109,12 @@ class NatsBroker:
         self._keeping = keeping.Keeping(self._names, lambda: self._consuming().api())
 
     def __repr__(self) -> str:
-        """Return where it is, without any secret."""
+        """Return the servers and the stream, without credentials."""
         return f"{type(self).__name__}({self.place!r}, stream={self._names.stream!r})"
 
     @property
     def features(self) -> BrokerFeatures:
-        """What this broker can do."""
+        """The capabilities of this broker."""
         return BrokerFeatures(
             durable=True,
             refusal_stops_key=True,
@@ -127,7 +129,7 @@ class NatsBroker:
         )
 
     async def open(self) -> None:
-        """Get ready; the connections are made when they are needed."""
+        """Prepare for use; connections are opened on demand."""
         if self._in is None:
             self._in = Link(self._options, "postroom consumer")
             self._out = PublishingLink(
@@ -139,7 +141,7 @@ class NatsBroker:
             )
 
     async def close(self) -> None:
-        """Disconnect; what is out goes back."""
+        """Return unacknowledged deliveries to the server, and disconnect."""
         incoming, self._in = self._in, None
         outgoing, self._out = self._out, None
         for subscription in tuple(self._subscriptions):
@@ -150,7 +152,7 @@ class NatsBroker:
                 await link.close()
 
     async def ping(self) -> None:
-        """Return once a publish has a chance: the stream is there, and JetStream answers."""
+        """Check that JetStream responds and the stream exists. Raises BrokerUnavailable."""
         link = self._publishing()
         patience = self._options.connect_timeout.total_seconds() * 2
         try:
@@ -162,22 +164,22 @@ class NatsBroker:
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Send the messages, and return what the stream confirmed of each.
+        """Publish the messages, wait for their PubAcks and return one result for each.
 
-        Of two messages of a key the second is written once the first is confirmed.
+        A key's next message is written only after the previous one is confirmed.
         """
         return await self._published(messages, [each.key for each in messages], timeout)
 
     async def publish_pipelined(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Send the messages in order, and return what the stream confirmed of each."""
+        """Publish like `publish`, in order, but without waiting between messages of a key."""
         return await self._published(messages, [None] * len(messages), timeout)
 
     async def _published(
         self, messages: Sequence[Message], keys: Sequence[str | None], timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Send the messages; those of one of these keys one after the other."""
+        """Publish the messages, one at a time for each of the given keys."""
         if not messages:
             return []
         until = asyncio.get_running_loop().time() + timeout.total_seconds() * _ANSWER_EARLY
@@ -201,10 +203,10 @@ class NatsBroker:
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Receive what the consumer of this group has.
+        """Consume from the group's JetStream consumer.
 
-        The consumer's filter decides the topics. `check_subscription` and the option `declare`
-        add missing ones.
+        That consumer's filter determines which topics arrive, not `topics`. `check_subscription`
+        and the option `declare` add missing ones.
         """
         if prefetch < 1:
             raise ValueError("prefetch must be at least 1")
@@ -222,52 +224,52 @@ class NatsBroker:
         return await checks.check_space(await self._consuming().api(), self._names)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
-        """Return what these groups need, with the topics of each."""
+        """Return the streams and consumers that these groups and their topics need."""
         return topology.parts(self._names, self._making, groups)
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
-        """Make what is missing of it; subjects are added, and never removed.
+        """Create the missing streams and consumers; add missing subjects, and remove none.
 
-        Raises SettingsError where something is made differently, and changes it not.
+        Raises SettingsError if one exists with different settings, and leaves it unchanged.
         """
         await topology.make(await self._consuming().api(), self._names, self._making, groups)
 
-    async def kept_for(self, topics: Sequence[str]) -> timedelta | None:  # noqa: ARG002 - one for all
-        """Return how long the stream keeps messages; None where it has no limit."""
+    async def kept_for(self, topics: Sequence[str]) -> timedelta | None:  # noqa: ARG002 - one stream
+        """Return the stream's `max_age`, or None if it has none."""
         found = await (await self._consuming().api()).stream(self._names.stream)
         nanos = int((found or {}).get("config", {}).get("max_age") or 0)
         return timedelta(microseconds=nanos // 1000) if nanos else None
 
     async def queues(self) -> Sequence[QueueStatus]:
-        """Return what the groups of the stream have to do, all topics of a group together.
+        """Return the queue status of each group, with all its topics counted together.
 
-        JetStream counts what waits for a retry with what is in a consumer's hands.
+        JetStream counts messages that wait for a retry as in flight (`out`).
         """
         return await self._keeping.queues()
 
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
-        """Return what was given up, the oldest first."""
+        """Return the dead letters of one group, or of all groups, oldest first."""
         return await self._keeping.letters(group, limit)
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Put dead letters at the end of what their group has to do, attempts 0."""
+        """Republish dead letters to their group with attempts reset; return how many."""
         return await self._keeping.replay(group, keeping.chosen(positions), limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Delete dead letters for good; return how many."""
+        """Delete dead letters permanently; return how many."""
         return await self._keeping.discard(group, keeping.chosen(positions), limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
-        """End a group: its consumer and its dead letters are deleted, or those of these topics.
+        """Delete a group's consumer and dead letters, or only these topics' filters and letters.
 
-        Returns how many messages it had not done (of single topics: only its dead letters). The
-        messages themselves stay in the stream.
+        Returns the number of deleted dead letters, plus the group's unfinished messages if `topics`
+        is None. The messages themselves stay in the stream.
         """
         return await self._keeping.drop(group, topics)
 
@@ -305,7 +307,7 @@ class NatsBroker:
     async def _explained(
         self, results: Sequence[BrokerError | None], link: PublishingLink, until: float
     ) -> Sequence[BrokerError | None]:
-        """Find out why nobody answered: no message is to blame where the stream itself is away."""
+        """Classify *no responders* results: an unavailable stream is not the message's fault."""
         away: BrokerUnavailable | None = None
         subjects: list[str] = []
         try:
@@ -323,7 +325,7 @@ class NatsBroker:
         ]
 
     async def _prepare(self, api: Api) -> None:
-        """With the option `declare`: make the streams, once for each connection."""
+        """Create the streams if the option `declare` is set; called once per connection."""
         if self._declare:
             await topology.make(api, self._names, self._making, {})
 

@@ -14,8 +14,10 @@ from postroom.errors import BrokerUnavailable, SettingsError
 
 _REPAIRS = 5
 _SETTLE = 0.2
-"""Seconds before a repair is verified. Updates replace the whole configuration, so a process that
-starts at the same moment can overwrite ours."""
+"""Seconds before a repair is verified.
+
+An update replaces the whole configuration, so a process that starts concurrently can overwrite it.
+"""
 _NEARLY_FULL = 0.8
 
 
@@ -52,7 +54,7 @@ async def _stream(api: Api, names: Names) -> Mapping[str, Any] | None:
     try:
         return await api.stream(names.stream)
     except NotPermitted:
-        # Consuming does not need this right, and the relay reports a subject that is missing.
+        # Consuming does not need this permission, and the relay reports a missing subject.
         return {"config": {"subjects": [">"]}}
 
 

@@ -1,4 +1,4 @@
-"""One connection to a NATS server: requests and their answers, subscriptions, and how it ends."""
+"""Run one NATS connection: requests and replies, subscriptions and closing."""
 
 import asyncio
 import random
@@ -32,7 +32,7 @@ _HOUR = timedelta(hours=1)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """How to connect."""
+    """Connection options."""
 
     address: Address
     tls: Tls | None
@@ -43,7 +43,7 @@ class Options:
     creds: str | None = None
 
     def __post_init__(self) -> None:
-        """Raise ValueError for what could not work."""
+        """Raise ValueError for invalid options."""
         check_span("heartbeat", self.heartbeat, least=timedelta(seconds=1), most=_HOUR)
         check_span(
             "connect_timeout",
@@ -59,26 +59,26 @@ class Options:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Closed:
-    """How a connection ended."""
+    """Why a connection closed."""
 
     reason: str
     error_reply: str | None = None
-    """The server's words, where it closed because of something that it was sent."""
+    """The server's error text, if something that was sent caused the close."""
     silent: bool = False
-    """Nothing came from the server any more, so we gave it up."""
+    """Whether the client closed it because the server stopped responding."""
 
 
 class ConnectionLost(BrokerUnavailable):
-    """The connection has ended."""
+    """The connection has closed."""
 
     def __init__(self, closed: Closed) -> None:
-        """Say how."""
+        """Record why it closed."""
         super().__init__(closed.reason)
         self.closed = closed
 
 
 class NobodyAnswers(BrokerUnavailable):
-    """Nobody listens to the subject of a request: no such stream or consumer, or no leader."""
+    """A request got *no responders*: the stream or consumer is missing, or has no leader."""
 
 
 class NotPermitted(BrokerUnavailable):
@@ -86,26 +86,26 @@ class NotPermitted(BrokerUnavailable):
 
 
 class Listener(Protocol):
-    """Who is told what becomes of numbered messages."""
+    """Receives the results of numbered publishes."""
 
     def answered(self, number: int, arrived: Arrived) -> None:
-        """Take the answer to a message."""
+        """Handle the reply to a message."""
 
     def denied(self, subject: str) -> None:
-        """Hear that we may not publish there; in lower case."""
+        """Handle a denied publish; `subject` is in lower case."""
 
     def ended(self) -> None:
-        """Hear that no more answers come."""
+        """Handle the close of the connection."""
 
 
 class Connection:
-    """A connection that is never made anew: who needs another opens another.
+    """A connection that never reconnects; the caller opens a new one instead.
 
-    So nothing that was written to a lost one is ever sent later, behind its caller's back.
+    So data written to a lost connection is never sent later without the caller knowing.
     """
 
     def __init__(self, options: Options, name: str) -> None:
-        """Connect by these options, under a name that operators see."""
+        """Use these options; `name` is the connection name shown by the server."""
         self._options = options
         self._name = name
         self._loop = asyncio.get_running_loop()
@@ -124,27 +124,27 @@ class Connection:
 
     @property
     def place(self) -> str:
-        """Where it leads, as it may be printed."""
+        """Hosts and ports, safe to print."""
         return self._options.address.place
 
     @property
     def inbox(self) -> bytes:
-        """Where answers come to; a number behind it says to which message."""
+        """The prefix of reply subjects; the number appended to it identifies the message."""
         return self._inbox
 
     @property
     def max_payload(self) -> int:
-        """The most bytes, headers included, that the server takes in a message."""
+        """The server's maximum message size in bytes, including headers."""
         limit = int(self._client.info.get("max_payload", 0))
         return limit if limit > 0 else self._client.max_payload
 
     @property
     def heard_at(self) -> float:
-        """When something came last, in the time of the loop."""
+        """The event loop time at which data was last received."""
         return self._wire.heard_at
 
     async def open(self, server: str) -> None:
-        """Connect and log in; the caller limits the time. Raises BrokerUnavailable."""
+        """Connect and log in. The caller sets the timeout. Raises BrokerUnavailable."""
         try:
             await self._connect(server)
         except (errors.Error, OSError, ValueError, TimeoutError) as error:
@@ -168,7 +168,7 @@ class Connection:
         patience = self._options.connect_timeout.total_seconds()
         # Read for each connection, so that a rotated file is picked up.
         login = login_options(self._options.creds) if self._options.creds else {}
-        # nats-py says whole seconds of what it gives to asyncio as it is.
+        # nats-py annotates these as int, but passes them to asyncio unchanged, so floats work.
         times: dict[str, Any] = {
             "connect_timeout": patience,
             "ping_interval": self._options.heartbeat.total_seconds(),
@@ -198,15 +198,15 @@ class Connection:
         self._wire.write(data)
 
     async def request(self, subject: str, data: bytes = b"", *, timeout: float) -> Arrived:
-        """Publish and return the answer.
+        """Send a request and return its reply.
 
-        Raises NobodyAnswers, BrokerUnavailable where none came in time, and ConnectionLost.
+        Raises NobodyAnswers, NotPermitted, ConnectionLost, or BrokerUnavailable on timeout.
         """
         after = b" %d\r\n%b\r\n" % (len(data), data)
         return await self.deliver(Packed(b"PUB %b " % subject.encode(), after, subject), timeout)
 
     async def deliver(self, message: Packed, timeout: float) -> Arrived:
-        """Publish a packed message and return the answer; raises as `request` does."""
+        """Publish an encoded message and return its reply; raises as `request` does."""
         self._last_asked += 1
         token = _ASKED + str(self._last_asked).encode()
         future: asyncio.Future[Arrived] = self._loop.create_future()
@@ -226,29 +226,29 @@ class Connection:
         return arrived
 
     def listen(self, subject: bytes, handler: Callable[[Arrived], None]) -> int:
-        """Subscribe; return a number for `unlisten`. Raises ConnectionLost."""
+        """Subscribe, and return the subscription id for `unlisten`. Raises ConnectionLost."""
         self._last_sid += 1
         self.write(b"SUB %b %d\r\n" % (subject, self._last_sid))
         self._listeners[self._last_sid] = handler
         return self._last_sid
 
     def unlisten(self, sid: int) -> None:
-        """End a subscription; what the server has sent already still comes."""
+        """Unsubscribe; messages that the server has already sent still arrive."""
         if self.ended is None:
             self._wire.write(b"UNSUB %d\r\n" % sid)
 
     def abort(self, reason: str, *, silent: bool = False) -> None:
-        """End the connection at once."""
+        """Close immediately, discarding unsent data."""
         self._end(Closed(reason=reason, silent=silent))
         self._wire.abort()
 
     async def close(self) -> None:
-        """Disconnect after what was written; the caller limits the time."""
+        """Flush and disconnect. The caller sets the timeout."""
         self._end(Closed(reason="the connection was closed"))
         with suppress(errors.Error, OSError):
             await self._client.close()
 
-    # What the client calls
+    # Client callbacks
 
     def _arrived(self, sid: int, arrived: Arrived) -> None:
         listener = self._listeners.get(sid)
@@ -256,7 +256,7 @@ class Connection:
             return
         try:
             listener(arrived)
-        except Exception as error:  # noqa: BLE001 - nobody would ever read on
+        except Exception as error:  # noqa: BLE001 - it would end the client's read loop
             self.abort(f"what came cannot be understood: {printable(repr(error))}")
 
     def _answered(self, arrived: Arrived) -> None:
@@ -335,12 +335,12 @@ async def open_connection(options: Options, name: str) -> Connection:
 
 
 def _blame(words: str) -> str | None:
-    """Return the words where a message may be to blame for them."""
+    """Return the server's error text if a message may have caused it, else None."""
     return words if any(each in words for each in ("maximum", "parser", "protocol")) else None
 
 
 def _told(error: BaseException | None) -> str:
-    """Return what an error of the client says, without what it adds to each, and no secret."""
+    """Return a client error's text, without the `nats: ` prefix and with secrets redacted."""
     if error is None or isinstance(error, errors.UnexpectedEOF):
         return "the server has ended it"
     if isinstance(error, errors.SecureConnWantedError):  # raised from nats-py 2.17 on

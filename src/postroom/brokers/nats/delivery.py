@@ -1,4 +1,4 @@
-"""One message in a consumer's hands, and the four ways to end it."""
+"""Acknowledge, retry, release or reject one delivered message."""
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
@@ -15,24 +15,27 @@ from postroom.message import Message
 ACK, IN_PROGRESS, TERMINATE, NAK = b"+ACK", b"+WPI", b"+TERM", b"-NAK"
 _CLOCK = SystemClock()
 _SURE = 0.9
-"""The part of the server's patience after which a message counts as lost: its clock began first."""
+"""The fraction of `ack_wait` after which a delivery counts as lost.
+
+The margin is needed because the server's timer starts before ours.
+"""
 _TOKENS, _LONG_TOKENS = 9, 11
 
 
 class Place(NamedTuple):
-    """What the subject of an acknowledgement says."""
+    """The metadata in a delivery's reply subject."""
 
     stream: str
     delivered: int
-    """How often the server handed the message out, this time included."""
+    """The server's delivery count, including this delivery."""
     sequence: int
-    """Its number in the stream."""
+    """The message's stream sequence number."""
     stamp: str
-    """When it was stored: with the number it names the message, also in a stream made anew."""
+    """When it was stored. With `sequence`, it identifies a message even in a recreated stream."""
 
 
 def place_of(reply: bytes) -> Place | None:
-    """Return what the subject says; None where it is not JetStream's."""
+    """Parse a reply subject; return None if it is not a JetStream acknowledgement subject."""
     words = reply.decode("ascii", "replace").split(".")
     # $JS.ACK.<stream>.<consumer>.<delivered>.<sequence>..., or with domain and account before.
     at = 4 if len(words) == _TOKENS else 6 if len(words) >= _LONG_TOKENS else 0
@@ -45,56 +48,56 @@ def place_of(reply: bytes) -> Place | None:
 
 
 class Hands(Protocol):
-    """What a delivery needs of its subscription."""
+    """The subscription interface that a delivery uses."""
 
     @property
     def patience(self) -> float:
-        """Seconds after which the server hands out again what it has heard nothing of."""
+        """The consumer's `ack_wait` in seconds, after which the server redelivers a message."""
 
     @property
     def left(self) -> bool:
-        """Whether the subscription was left, and gave everything back."""
+        """Whether the subscription has ended and returned its messages."""
 
     async def tell(self, delivery: "NatsDelivery", word: bytes) -> None:
-        """Tell the server, and wait until it has heard. Raises BrokerUnavailable, DeliveryLost."""
+        """Send an acknowledgement and await its reply. Raises BrokerUnavailable, DeliveryLost."""
 
     def handed_out(self, delivery: "NatsDelivery") -> None:
-        """Count it."""
+        """Count a delivery as in flight."""
 
     def ended(self, delivery: "NatsDelivery") -> None:
-        """Count it no more."""
+        """Stop counting a delivery as in flight."""
 
     def give_back(self, delivery: "NatsDelivery") -> None:
-        """Hand it out again, before everything that came after it."""
+        """Redeliver a message locally, ahead of all later ones."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Books:
-    """What is written down about a message; each raises BrokerUnavailable."""
+    """Callbacks that record failures and dead letters. Each raises BrokerUnavailable."""
 
     failed: Callable[["NatsDelivery", int, str], Awaitable[None]]
-    """Note how many attempts have failed, and why the last one did."""
+    """Record the number of failed attempts and the last reason."""
     forget: Callable[["NatsDelivery"], Awaitable[None]]
-    """Drop that note."""
+    """Delete that record."""
     bury: Callable[["NatsDelivery", int, str], Awaitable[None]]
-    """Keep a dead letter."""
+    """Store a dead letter."""
 
 
 class NatsDelivery:
-    """One message in a consumer's hands.
+    """A message delivered to a consumer.
 
-    Where an answer raises BrokerUnavailable the delivery has not ended: try again, or leave the
-    subscription, which gives it back.
+    If a method raises BrokerUnavailable, the delivery is still open. Call it again, or leave the
+    subscription, which returns the message to the server.
     """
 
     def __init__(self, hands: Hands, books: Books, arrived: Arrived, place: Place) -> None:
-        """Read what arrived."""
+        """Parse the message."""
         self.read = Read(arrived.subject, arrived.headers, arrived.data)
         self.message: Message = self.read.message
         self.arrived = arrived
         self.place = place
         self.failures = 0
-        """Failed attempts, once they were looked up."""
+        """The number of failed attempts; 0 until it has been looked up."""
         self._hands = hands
         self._books = books
         self._again = False
@@ -103,17 +106,17 @@ class NatsDelivery:
 
     @property
     def attempt(self) -> int | None:
-        """1 for the first; one more for every `retry` before."""
+        """The attempt number: 1 plus the number of earlier `retry` calls."""
         return self.failures + 1
 
     @property
     def redelivered(self) -> bool:
-        """Whether it was handed out before; a copy may have been handled."""
+        """Whether the message was delivered before, and so may already have been handled."""
         return self._again or self.place.delivered > 1 or self.failures > 0
 
     @property
     def native_id(self) -> str | None:
-        """Stream and sequence; with the time, because a stream may be made anew."""
+        """The stream and sequence, plus the timestamp in case the stream is recreated."""
         return f"{self.place.stream}/{self.place.sequence}@{self.place.stamp}"
 
     @property
@@ -123,71 +126,74 @@ class NatsDelivery:
 
     @property
     def expired(self) -> bool:
-        """Whether it came too late to be of use."""
+        """Whether the message's `expires_at` has passed."""
         at = self.message.expires_at
         return at is not None and at <= datetime.now(UTC)
 
     @property
     def lost(self) -> bool:
-        """Whether the server may have given it to another consumer by now.
+        """Whether the server may have redelivered it to another consumer by now.
 
-        Told by our own clock, which also counts while the process is frozen.
+        Measured by the local clock, which keeps running while the process is frozen.
         """
         return _CLOCK.elapsed() - self._heard_at > self._hands.patience * _SURE
 
     def touched(self) -> None:
-        """Note that the server was told that we still work on it."""
+        """Record that an in-progress acknowledgement was sent."""
         self._heard_at = _CLOCK.elapsed()
 
     def hand_out(self) -> "NatsDelivery":
-        """Let it be answered."""
+        """Mark the delivery as in flight, and return it."""
         self._open = True
         self._hands.handed_out(self)
         return self
 
     def again(self) -> "NatsDelivery":
-        """Return another delivery of the same."""
+        """Return a redelivery of the same message."""
         other = NatsDelivery(self._hands, self._books, self.arrived, self.place)
         other.failures, other._again, other._heard_at = self.failures, True, self._heard_at
         return other
 
     async def ack(self) -> None:
-        """Tell the server that the message is done, and wait until it has heard."""
+        """Acknowledge the message, and wait for the server's confirmation."""
         with self._ending():
             await self._forget()
             await self._hands.tell(self, ACK)
 
     async def retry(self, delay: timedelta, reason: str) -> None:
-        """Have it delivered again after the delay, counted as a failed attempt."""
+        """Count a failed attempt, and redeliver the message after the delay."""
         nanos = round(min(delay, LONGEST).total_seconds() * 1_000_000_000)
         with self._ending():
             await self._books.failed(self, self.failures + 1, printable(reason))
             await self._hands.tell(self, NAK + b' {"delay": %d}' % max(nanos, 1))
 
     async def release(self) -> None:
-        """Give it back at once, uncounted; it stays with this consumer."""
+        """Redeliver the message to this consumer immediately, without counting an attempt."""
         with self._ending():
             self._hands.give_back(self)
 
     async def reject(self, reason: str) -> None:
-        """Move it to the dead letters of its group, with the reason."""
+        """Move the message to its group's dead letters, with the reason."""
         await self.bury(reason, self.failures + 1)
 
     async def bury(self, reason: str, failures: int) -> None:
-        """Keep a dead letter, and only then let go of the message."""
+        """Store a dead letter, and terminate the original only after the PubAck."""
         with self._ending():
             await self._books.bury(self, failures, printable(reason))
             await self._forget()
             await self._hands.tell(self, TERMINATE)
 
     async def _forget(self) -> None:
-        """Drop the count first: a message that is done needs none, one that is not may lose it."""
+        """Delete the failure count before acknowledging, so that no record outlives its message.
+
+        If the acknowledgement then fails, only the count is lost.
+        """
         if self.failures:
             await self._books.forget(self)
 
     @contextmanager
     def _ending(self) -> Iterator[None]:
-        """End it; an answer that could not be given opens it again."""
+        """End the delivery, and reopen it if the block fails with anything but DeliveryLost."""
         self._hands.ended(self)
         if not self._open or self._hands.left or self.lost:
             self._open = False

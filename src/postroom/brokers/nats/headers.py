@@ -1,7 +1,7 @@
-"""The headers of a message as bytes: any text survives them, and any bytes can be read.
+"""Encode any text as NATS headers without loss, and parse arbitrary header bytes.
 
-NATS itself only asks for lines of `Name: value`. Clients of other languages trim blanks and know
-no names beyond ASCII, so what is not plain is written with %XX, and says so.
+NATS only requires `Name: value` lines. But clients in other languages trim whitespace and support
+only ASCII names, so anything else is escaped as %XX, and escaped user headers get a prefix.
 """
 
 import re
@@ -13,51 +13,51 @@ from postroom.errors import RefusedForGood
 
 VERSION_LINE = b"NATS/1.0\r\n"
 LARGEST = 65_535
-"""Bytes of all headers of a message; JetStream takes no more."""
+"""JetStream's limit on the total size of a message's headers, in bytes."""
 
-_TOKEN_SIGNS = "!#$&'*+-.^_`|~"  # noqa: S105 - the signs of a name, as RFC 9110 calls it
+_TOKEN_SIGNS = "!#$&'*+-.^_`|~"  # noqa: S105 - the "token" characters of RFC 9110
 _PLAIN_NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _PLAIN_VALUE = re.compile(r"(?:[^\x00-\x20\x7f](?:[^\x00-\x1f\x7f]*[^\x00-\x20\x7f])?)?")
 _AWKWARD = re.compile(rb"[\x00-\x1f\x7f%]|^ +|(?<! ) +$")  # the lookbehind keeps it linear
 
 OWN = "postroom-header-"
-"""Before a header whose name or value could not travel as it is: both are written with %XX."""
+"""Prefix for a header whose name or value NATS cannot carry; both are then escaped as %XX."""
 _EVENTS = Binding("ce-")
 _SPECIAL = (OWN, "nats-", "ce-")
 _STATUS = frozenset({"status", "description"})
-"""Names that clients give to what a server says."""
+"""Header names that clients use for the server's status line."""
 
 
 def quoted(text: str) -> bytes:
-    """Return a text for a header of ours: UTF-8, with %XX for what is awkward in a line."""
+    """Encode a value as UTF-8, with %XX for control characters, `%` and surrounding spaces."""
     data = text.encode()
     return data if _is_plain(text) and "%" not in text else _AWKWARD.sub(_escaped, data)
 
 
 def _is_plain(text: str) -> bool:
-    """Say of nearly every plain text that it is one, in a tenth of the time of an expression."""
+    """Recognize nearly all plain values, ten times faster than the regular expression."""
     return text.isprintable() and text.strip(" ") == text
 
 
 def unquoted(data: bytes) -> str:
-    """Return the text that `quoted` wrote; bytes that are no UTF-8 become backslash escapes."""
+    """Reverse `quoted`; invalid UTF-8 becomes backslash escapes."""
     return readable(unquote_to_bytes(data) if b"%" in data else data)
 
 
 def readable(data: bytes) -> str:
-    """Return bytes as text, whatever they are."""
+    """Decode UTF-8, with backslash escapes for invalid bytes."""
     return data.decode("utf-8", "backslashreplace")
 
 
 def line(name: bytes, value: bytes) -> bytes:
-    """Return one header."""
+    """Return one header line."""
     return b"%b: %b\r\n" % (name, value)
 
 
 def user_line(name: str, value: str, reserved: frozenset[str]) -> bytes:
-    """Return a header of the caller's, under its own name if both name and value are plain.
+    """Encode a user header, under its own name if both name and value are plain.
 
-    Attributes of a CloudEvent are written as their binding for NATS wants it.
+    CloudEvents attributes are encoded as the CloudEvents NATS binding specifies.
     """
     if _EVENTS.sent(name) is not None:
         return line(name.encode(), quote(value, safe=_EVENT_SIGNS).encode())
@@ -76,7 +76,7 @@ def _plain(name: str, reserved: frozenset[str]) -> bytes | None:
 
 
 def user_name(name: bytes) -> str | None:
-    """Return the caller's name of an escaped header; None for any other."""
+    """Return the original name of an escaped header, or None for any other header."""
     start = OWN.encode()
     return unquoted(name.removeprefix(start)) if name.startswith(start) else None
 
@@ -85,10 +85,10 @@ _EVENT_SIGNS = "".join(sign for sign in map(chr, range(0x21, 0x7F)) if sign not 
 
 
 def event_attribute(name: bytes, value: bytes) -> tuple[str, str] | None:
-    """Return an attribute of a CloudEvent as a header of ours; None for any other header.
+    """Return a CloudEvents attribute as a Postroom header, or None for any other header.
 
-    Names may come in any case. What earlier versions of the binding wrote is read too: a value in
-    quotes, with backslashes.
+    Names are case-insensitive. Quoted values with backslash escapes, from earlier versions of the
+    binding, are accepted too.
     """
     found = _EVENTS.received(readable(name).lower())
     if found is None:
@@ -104,7 +104,7 @@ Lines = list[tuple[bytes, bytes]]
 
 
 def parsed(raw: bytes) -> Lines:
-    """Return names and values in their order; what is no line of `Name: value` is left out."""
+    """Return names and values in order, omitting lines that are not `Name: value`."""
     found: Lines = []
     for each in raw.split(b"\r\n")[1:]:
         name, colon, value = each.partition(b":")
@@ -114,7 +114,7 @@ def parsed(raw: bytes) -> Lines:
 
 
 def block(lines: bytes) -> bytes:
-    """Return lines as the headers of a message. Raises RefusedForGood where they are too many."""
+    """Return the header block for these lines. Raises RefusedForGood if it is too large."""
     whole = VERSION_LINE + lines + b"\r\n"
     if len(whole) > LARGEST:
         raise RefusedForGood(f"its headers have {len(whole)} bytes, JetStream takes {LARGEST}")

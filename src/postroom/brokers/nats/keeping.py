@@ -1,4 +1,4 @@
-"""What people see of the groups, and what they do with dead letters."""
+"""Report the groups' queue status, and list, replay and discard dead letters."""
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -24,13 +24,13 @@ class _UnreplayableError(Exception):
 
 
 class Letter(NamedTuple):
-    """A dead letter as it lies in its stream."""
+    """A dead letter as stored in its stream."""
 
     stored: Stored
     read: Read
 
     def told(self) -> DeadLetter:
-        """Return it as people see it."""
+        """Convert it to a `DeadLetter`."""
         reason = self.read.text(mapping.REASON) or "unknown"
         if (left_out := self.read.number(mapping.LEFT_OUT)) is not None:
             at = self.read.number(mapping.SEQUENCE)
@@ -49,15 +49,15 @@ Wanted = Callable[[Letter], bool]
 
 
 class Keeping:
-    """The groups of one stream, and their dead letters."""
+    """Administers the groups and dead letters of one stream."""
 
     def __init__(self, names: Names, reach: Callable[[], Awaitable[Api]]) -> None:
-        """Look by that; it raises BrokerUnavailable."""
+        """Get API clients from `reach`, which raises BrokerUnavailable."""
         self._names = names
         self._reach = reach
 
     async def queues(self) -> list[QueueStatus]:
-        """Return the state of every group of the stream, all topics of a group together."""
+        """Return the queue status of each group, with all its topics counted together."""
         api = await self._reach()
         dead = await self._dead(api)
         found = []
@@ -65,7 +65,7 @@ class Keeping:
             name = str(info["name"])
             group = self._names.group(name)
             if self._names.again(group) not in filters(info["config"]):
-                continue  # somebody else's consumer
+                continue  # not a Postroom consumer
             status = QueueStatus(
                 group=group,
                 topic=ALL_TOPICS,
@@ -79,7 +79,7 @@ class Keeping:
         return found
 
     async def _oldest(self, api: Api, info: Mapping[str, Any]) -> datetime | None:
-        """Return when the first message was stored that a consumer has not acknowledged."""
+        """Return when the consumer's oldest unacknowledged message was stored."""
         if not info["num_pending"] and not info["num_ack_pending"]:
             return None
         after = int(info["ack_floor"]["stream_seq"]) + 1
@@ -99,7 +99,7 @@ class Keeping:
         return found
 
     async def replay(self, group: str, wanted: Wanted, limit: int) -> int:
-        """Put dead letters at the end of what their group has to do; skip those that cannot go."""
+        """Republish dead letters to their group, skipping unreplayable ones; return how many."""
         api = await self._reach()
         subject, done = self._names.again(group), 0
         async for letter in self._each(api, group):
@@ -129,7 +129,7 @@ class Keeping:
         return done
 
     async def drop(self, group: str, topics: Sequence[str] | None) -> int:
-        """End a group, or what it receives of these topics."""
+        """Delete a group, or only its filters and dead letters for these topics."""
         api = await self._reach()
         name = self._names.consumer(group)
         info = await api.consumer(self._names.stream, name)
@@ -157,7 +157,7 @@ class Keeping:
             if original is None or original.at > letter.stored.at:
                 raise _UnreplayableError(f"{name} is no longer in the stream: discard the letter")
             read, payload = Read(original.subject, original.headers, original.data), original.data
-        # Stored once, also where the answer is lost and somebody tries again.
+        # Lets the server deduplicate a repeated replay after a lost PubAck.
         native = f"{self._names.dead}.{letter.stored.sequence}.{letter.stored.at.timestamp()}"
         extra: Lines = [
             (mapping.NATIVE_ID, native.encode()),
@@ -194,7 +194,7 @@ class Keeping:
 
 
 def chosen(positions: Sequence[int] | None, topics: Sequence[str] | None = None) -> Wanted:
-    """Return which of them are meant."""
+    """Return a filter for letters by position and topic; None matches all."""
     numbers = None if positions is None else frozenset(positions)
     names = None if topics is None else frozenset(topics)
     return lambda letter: (

@@ -1,4 +1,4 @@
-"""The connections of one broker object: for publishing, and for all else."""
+"""Manage a broker's two connections: one for publishing, and one for everything else."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -13,21 +13,21 @@ from postroom.errors import TopologyMissing
 
 
 class Link(OnDemand[Connection]):
-    """A connection to JetStream."""
+    """A connection to JetStream that is opened on demand."""
 
     def __init__(self, options: Options, name: str) -> None:
-        """Connect by these options, under a name that operators see."""
+        """Connect with these options; `name` is the connection name shown by the server."""
         super().__init__(lambda: open_connection(options, name), patience=options.connect_timeout)
         self._options = options
 
     async def api(self) -> Api:
-        """Return what asks JetStream. Raises BrokerUnavailable."""
+        """Return a JetStream API client. Raises BrokerUnavailable."""
         patience = self._options.connect_timeout.total_seconds()
         return Api(await self.connection(), timeout=patience)
 
 
 class PublishingLink(Link):
-    """A connection for publishing only: what a batch writes holds up no acknowledgement."""
+    """A connection used only for publishing, so that a batch never delays acknowledgements."""
 
     def __init__(
         self,
@@ -38,9 +38,9 @@ class PublishingLink(Link):
         window: int,
         prepare: Callable[[Api], Awaitable[None]],
     ) -> None:
-        """Publish to that stream, with so many messages in flight.
+        """Publish to `stream`, with at most `window` unconfirmed messages.
 
-        `prepare` is called with each new connection, before anything is published.
+        `prepare` is called for each new connection, before anything is published.
         """
         super().__init__(options, name)
         self._stream = stream
@@ -50,7 +50,10 @@ class PublishingLink(Link):
         self._publishing: Publishing | None = None
 
     async def publishing(self) -> Publishing:
-        """Return what publishes, on a stream that is there. Raises BrokerUnavailable."""
+        """Return the publisher, checking the stream once per connection.
+
+        Raises BrokerUnavailable.
+        """
         connection = await self.connection()
         async with self._opening:
             found = self._publishing
@@ -63,12 +66,12 @@ class PublishingLink(Link):
             return found
 
     async def probe(self) -> None:
-        """Return once a publish has a chance. Raises BrokerUnavailable."""
+        """Check that JetStream responds and the stream exists. Raises BrokerUnavailable."""
         await self.publishing()
         await self.look(await self.api())
 
     async def look(self, api: Api) -> list[str]:
-        """Return the subjects of the stream. Raises TopologyMissing where there is none."""
+        """Return the stream's subjects. Raises TopologyMissing if the stream does not exist."""
         found = await api.stream(self._stream)
         if found is None:
             raise TopologyMissing(f"the stream {self._stream!r} does not exist; {APPLY}")

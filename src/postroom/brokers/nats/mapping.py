@@ -1,4 +1,4 @@
-"""Messages as NATS messages, and back."""
+"""Convert between Postroom messages and NATS messages."""
 
 import re
 from datetime import datetime
@@ -14,21 +14,21 @@ from postroom.errors import RefusedForGood
 from postroom.message import NO_HEADERS, Message
 
 NATIVE_ID = b"Nats-Msg-Id"
-"""The server drops a copy by it, within the stream's window; it is the message's id."""
+"""Holds the message id; the server deduplicates by it within the stream's `duplicate_window`."""
 EXPECTED_STREAM = b"Nats-Expected-Stream"
 ID = b"postroom-id"
-"""The id where it could not be told by the native header alone."""
+"""Holds the message id when `Nats-Msg-Id` cannot: if it needs escaping, or on a copy."""
 TYPE, CONTENT_TYPE = b"postroom-type", b"postroom-content-type"
 KEY, VERSION = b"postroom-key", b"postroom-version"
 DELIVER_AT, EXPIRES_AT = b"postroom-deliver-at", b"postroom-expires-at"
 
-# What the driver adds to a dead letter, and to one that is put back.
+# Headers that the driver adds to dead letters and replayed messages.
 TOPIC = b"postroom-topic"
-"""Where the message was published, once its subject says something else."""
+"""The original topic, because a copy has a different subject."""
 GROUP, SEQUENCE = b"postroom-group", b"postroom-sequence"
 REASON, DIED_AT, ATTEMPTS = b"postroom-reason", b"postroom-died-at", b"postroom-attempts"
 LEFT_OUT = b"postroom-left-out"
-"""Bytes of a payload that did not fit beside the reason."""
+"""The size in bytes of a payload that was too large for its dead letter."""
 ADDED = frozenset({TOPIC, GROUP, SEQUENCE, REASON, DIED_AT, ATTEMPTS, LEFT_OUT})
 
 _EVENT_TYPE = "ce-datacontenttype"
@@ -43,22 +43,22 @@ _TAKEN = ("$JS.", "$SYS.", "$KV.", "$O.", "_INBOX.")
 _LARGEST = 2**63
 
 
-class Packed(NamedTuple):  # made in a third of a dataclass's time, for every message
-    """A message as it goes on the wire, around the place that its answer goes to."""
+class Packed(NamedTuple):  # built per message, in a third of a dataclass's time
+    """An encoded message, split at the point where its reply subject is inserted."""
 
     before: bytes
     after: bytes
     subject: str
 
     def sent(self, reply: bytes) -> bytes:
-        """Return the bytes that publish it."""
+        """Return the complete publish command with this reply subject."""
         return b"%b%b%b" % (self.before, reply, self.after)
 
 
 def packed(message: Message, *, stream: bytes, limit: int) -> Packed:
-    """Return the message for that stream. Raises RefusedForGood, which names the field.
+    """Encode a message for `stream`. Raises RefusedForGood, which names the invalid field.
 
-    `limit` is for headers and payload together, in bytes.
+    `limit` applies to headers and payload together, in bytes.
     """
     try:
         before = _before(message.topic)
@@ -71,7 +71,7 @@ def packed(message: Message, *, stream: bytes, limit: int) -> Packed:
 
 
 def around(before: bytes, subject: str, lines: bytes, payload: bytes, *, limit: int) -> Packed:
-    """Return a message of these headers. Raises RefusedForGood where it is too large."""
+    """Encode a message from header lines and payload. Raises RefusedForGood if it is too large."""
     head = block(lines)
     size = len(head) + len(payload)
     if size > limit:
@@ -82,7 +82,7 @@ def around(before: bytes, subject: str, lines: bytes, payload: bytes, *, limit: 
 
 
 def to_subject(subject: str) -> bytes:
-    """Return what publishes to a subject of ours."""
+    """Return the start of an `HPUB` command, without validating the subject."""
     return b"HPUB %b " % subject.encode()
 
 
@@ -97,7 +97,7 @@ def _before(topic: str) -> bytes:
 
 
 def is_subject(topic: str) -> bool:
-    """Whether messages of that topic can be published at all."""
+    """Whether the topic is a valid subject to publish to."""
     return (
         _SUBJECT.fullmatch(topic) is not None
         and len(topic.encode()) <= _LONGEST_SUBJECT
@@ -131,7 +131,7 @@ def _lines(message: Message, stream: bytes) -> list[bytes]:
 
 @lru_cache(maxsize=4096)
 def _first(stream: bytes, kind: str, content_type: str) -> bytes:
-    """Return what many messages have in common."""
+    """Return the header lines that are the same for many messages."""
     return (
         line(EXPECTED_STREAM, stream)
         + line(TYPE, quoted(kind))
@@ -140,19 +140,19 @@ def _first(stream: bytes, kind: str, content_type: str) -> bytes:
 
 
 class Read:
-    """A message that arrived, with the headers as they came."""
+    """A received message, with its raw headers."""
 
     __slots__ = ("_bare_envelope", "_found", "lines", "message")
 
     def __init__(self, subject: bytes, raw: bytes, payload: bytes) -> None:
-        """Read it, whoever sent it and whatever is in it.
+        """Parse a message from any producer, whatever it contains.
 
-        A message without a type has its topic for one; one without an id has the empty id, which
-        a consumer never takes for one. A CloudEvent has what it says of itself.
+        A missing type defaults to the topic. A missing id becomes the empty string, which consumers
+        treat as no id. A CloudEvent is read from its own attributes.
         """
         self.lines = headers.parsed(raw)
         self._found = dict(self.lines)
-        # The released binding of CloudEvents for NATS knows no headers, only envelopes.
+        # The released CloudEvents binding for NATS has only envelopes, and no headers.
         self._bare_envelope = not self.lines and b'"specversion"' in payload
         topic = self.text(TOPIC)
         if topic is None:
@@ -174,12 +174,12 @@ class Read:
         self.message = received(message, typed=kind is not None)
 
     def text(self, name: bytes) -> str | None:
-        """Return a header of ours as text, None where there is none."""
+        """Return a Postroom header as text, or None if it is absent."""
         value = self._found.get(name)
         return None if value is None else unquoted(value)
 
     def number(self, name: bytes) -> int | None:
-        """Return a header as a whole number of 64 bits, None where it is none."""
+        """Return a header as a 64-bit integer, or None if it is absent or invalid."""
         try:
             number = int(self._found[name])
         except (KeyError, ValueError):
@@ -187,14 +187,14 @@ class Read:
         return number if -_LARGEST <= number < _LARGEST else None
 
     def moment(self, name: bytes) -> datetime | None:
-        """Return a header as a moment, None where there is none."""
+        """Return a header in microseconds as a datetime, or None if it is absent or invalid."""
         micros = self.number(name)
         return None if micros is None else nearest_moment(micros)
 
     def kept(self) -> Lines:
-        """Return the headers that a copy keeps: all but what would mean something to the server.
+        """Return the headers that a copy keeps: all but the server's and those in `ADDED`.
 
-        The id is among them, by our own name, also where it is empty.
+        The id is always included as `postroom-id`, even if it is empty.
         """
         found = [
             (name, value)
@@ -210,14 +210,14 @@ class Read:
         return own if own is not None else readable(self._found.get(NATIVE_ID, b""))
 
     def _content_type(self, event_type: str | None) -> str:
-        """Return what the payload is, by whichever header says it."""
+        """Return the content type from the first header that has one."""
         if self._bare_envelope:
             return ENVELOPE
         plain = (readable(value) for name, value in self.lines if name.lower() == _PLAIN_TYPE)
         return self.text(CONTENT_TYPE) or next(plain, None) or event_type or _UNKNOWN
 
     def _others(self) -> dict[str, str]:
-        """Return the headers that are not ours."""
+        """Return the headers that belong to neither the driver nor the server."""
         found: dict[str, str] = {}
         for name, value in self.lines:
             if name in _OURS or name.lower().startswith(_SERVERS):

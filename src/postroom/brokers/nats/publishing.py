@@ -1,4 +1,4 @@
-"""Publishing with PubAcks: batches in one write, keys in order, one deadline."""
+"""Publish batches with PubAcks, per-key order and one deadline per call."""
 
 import asyncio
 from collections import deque
@@ -18,21 +18,21 @@ from postroom.errors import (
 
 _END = -1
 _BEGIN_UNTIL = 0.8
-"""The part of a call's time after which no message is begun for the sake of its key.
+"""The fraction of a call's time after which a key's next message is no longer written.
 
-A slow server then leaves messages that were not attempted, and none without an answer.
+A slow server then causes NotAttempted instead of OutcomeUnknown.
 """
 _UNREAD = object()
 
 Outgoing = tuple[Packed | BrokerError, str | None]
-"""A message, or why it can never be one, and its key."""
+"""An encoded message or its refusal, and its key."""
 
 
 class _Call:
-    """The messages of one call, and what became of each.
+    """The messages of one call, and the result of each.
 
-    Of a key the next is written only when the one before it is confirmed: a stream may refuse
-    one message (it is full) and take the next (a moment later it is not).
+    A key's next message is written only after the previous one is confirmed, because a full stream
+    may refuse one message and accept the next a moment later.
     """
 
     __slots__ = (
@@ -72,7 +72,7 @@ class _Call:
         self._finish()
 
     def answered(self, position: int, result: BrokerError | None, *, late: bool) -> None:
-        """Note what became of a message that was written; where it is late, begin no other."""
+        """Record a result, and queue the key's next message unless this one failed or is `late`."""
         self.flying.discard(position)
         self._settle(position, result)
         after = self._after[position]
@@ -85,7 +85,7 @@ class _Call:
         self._finish()
 
     def outcome(self, position: int, unanswered: BrokerError, unsent: BrokerError) -> BrokerError:
-        """Return what to say of a message without a result."""
+        """Return the error for a message that has no result."""
         if position in self.flying:
             return unanswered
         return unsent if position in self.todo else _behind()
@@ -110,10 +110,10 @@ class _Call:
 
 
 class Publishing:
-    """Publishes over one connection; any number of calls may be under way."""
+    """Publishes over one connection, and allows concurrent `publish` calls."""
 
     def __init__(self, connection: Connection, answers: Answers, *, window: int) -> None:
-        """Have at most `window` messages without an answer."""
+        """Allow at most `window` unconfirmed messages."""
         self.connection = connection
         self._answers = answers
         self._window = window
@@ -127,9 +127,9 @@ class Publishing:
     async def publish(
         self, outgoing: Sequence[Outgoing], *, until: float
     ) -> list[BrokerError | None]:
-        """Write the messages and wait for their answers until that time of the loop.
+        """Write the messages and wait for their PubAcks until the event loop time `until`.
 
-        One result for each. Never raises for what the server does.
+        Returns one result per message. Server errors are returned, never raised.
         """
         began = self._loop.time()
         latest = began + (until - began) * _BEGIN_UNTIL
@@ -143,7 +143,7 @@ class Publishing:
                 await call.done
         except TimeoutError:
             timed_out = True
-            # Behind a silent wire new copies would only queue.
+            # On an unresponsive connection, resends would only queue up.
             if self.connection.heard_at <= began:
                 self.connection.abort("the server did not answer in time", silent=True)
         finally:
@@ -153,10 +153,10 @@ class Publishing:
                 self._later()
         return call.all(self._unanswered(timed_out=timed_out), self._unsent(timed_out=timed_out))
 
-    # What the connection calls
+    # Connection callbacks
 
     def answered(self, number: int, arrived: Arrived) -> None:
-        """Settle a message, and write what waited for it."""
+        """Record a message's result, and write the messages that waited for it."""
         for call in self._calls:
             position = number - call.first
             if 0 <= position < len(call.messages) and position in call.flying:
@@ -169,9 +169,9 @@ class Publishing:
                 return
 
     def denied(self, subject: str) -> None:
-        """Settle the oldest message of a subject that we may not publish to.
+        """Refuse the oldest in-flight message of a subject that lacks publish permission.
 
-        The server says so once for each message, in their order.
+        The server sends one error per message, in publish order.
         """
         for call in self._calls:
             for position in sorted(call.flying):
@@ -184,13 +184,13 @@ class Publishing:
                     return
 
     def ended(self) -> None:
-        """End all calls."""
+        """Wake all pending calls."""
         for call in self._calls:
             if not call.done.done():
                 call.done.set_result(None)
 
     def _later(self) -> None:
-        """Write once for all answers that came together."""
+        """Schedule a single write for all replies that arrived together."""
         if not self._pumping:
             self._pumping = True
             self._loop.call_soon(self._pump)

@@ -1,4 +1,4 @@
-"""Asking a pull consumer for messages: so many at once as there is room for."""
+"""Send pull requests to a JetStream consumer, up to the prefetch limit."""
 
 import json
 from collections.abc import Callable, Mapping
@@ -21,7 +21,7 @@ _OVER = ("batch completed", "message size exceeds")
 
 
 class Pulls:
-    """The requests that are not answered yet."""
+    """The outstanding pull requests of a subscription."""
 
     def __init__(
         self,
@@ -34,7 +34,7 @@ class Pulls:
         prefetch: int,
         lost: Callable[[str], None],
     ) -> None:
-        """Ask that consumer; answers come to `inbox`, and `lost` is told why nothing more comes."""
+        """Pull from `consumer` into `inbox`; `lost` is called with the reason if pulling fails."""
         self._connection = connection
         self._subject = f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}".encode()
         self._inbox = inbox.encode()
@@ -45,13 +45,13 @@ class Pulls:
         self._single = config.get("max_waiting", _FEW_WAITING) < _FEW_WAITING
         self._lost = lost
         self._asked = 0
-        """Messages that were asked for and did not come yet."""
+        """The number of messages requested and not yet received."""
         self._heard_at = 0.0
 
     def ask(self, held: int, now: float) -> None:
-        """Ask for what there is room for, where so many are held already."""
+        """Request enough messages to fill the prefetch, given that `held` are already here."""
         room = min(self._prefetch - held, self._batch) - self._asked
-        # Not for each message that is done, unless nothing is asked for.
+        # While a request is outstanding, wait for more room instead of pulling per message.
         if room < 1 or (self._asked and (self._single or room < self._batch // 4)):
             return
         if not self._asked:
@@ -67,11 +67,11 @@ class Pulls:
         self._connection.write(b"%b%b\r\n" % (line, data))
 
     def is_message(self, arrived: Arrived, now: float) -> bool:
-        """Note an answer; say whether it is a message."""
+        """Record a reply; return whether it is a message rather than a status."""
         self._heard_at = now
         status = arrived.status
         if not status:
-            # Under its own subject: to which request it belongs is not said.
+            # A message arrives under its own subject and does not identify its request.
             self._asked = max(self._asked - 1, 0)
             return True
         if status == _IDLE:
@@ -85,13 +85,13 @@ class Pulls:
         return False
 
     def check(self, now: float) -> None:
-        """Tell where nothing was heard for too long."""
+        """Call `lost` if a request has had no message or heartbeat for too long."""
         if self._asked and now - self._heard_at > _SILENCE:
             self._lost("no sign of life from the consumer: no message and no heartbeat")
 
 
 def _unanswered(arrived: Arrived, all_of_them: int) -> int:
-    """Return how many messages of a request that ended did not come."""
+    """Return how many messages an ended request did not deliver."""
     for name, value in parsed(arrived.headers):
         if name == _PENDING and value.isdigit():
             return int(value)

@@ -1,4 +1,4 @@
-"""What the server's answer to a message means: a positive PubAck, or whose fault it was."""
+"""Classify the server's reply to a publish as a positive PubAck or an error."""
 
 import json
 
@@ -20,31 +20,31 @@ _FOR_GOOD = {
     10097: "its headers are larger than JetStream takes",
 }
 _AWAY = frozenset({10008, 10023, 10028, 10039, 10047, 10076})
-"""Unavailable, without resources or storage, not enabled: no message is to blame for these."""
+"""JetStream is unavailable, disabled, or out of resources or storage: no message causes these."""
 
 
 class Unrouted(RefusedForNow):
-    """Nobody listened to its subject: no stream takes it, or the stream has no leader now."""
+    """A publish got *no responders*: no stream has the subject, or the stream has no leader."""
 
     def __init__(self, subject: str) -> None:
-        """Keep the subject: whose fault it was is found out by asking for the stream."""
+        """Keep the subject, so that the cause can be found by querying the stream."""
         super().__init__(f"no stream takes messages of topic {subject!r} (no responders)")
         self.subject = subject
 
 
 class Answers:
-    """Reads the answers to messages that one stream is to take."""
+    """Parses the replies to messages published to one stream."""
 
     def __init__(self, stream: str) -> None:
-        """Take only the word of that stream."""
+        """Accept only PubAcks from `stream`."""
         self._stream = stream
         self._positive = b'{"stream":"%b","seq":' % stream.encode()
         self._digit = len(self._positive)
 
     def read(self, arrived: Arrived, subject: str) -> BrokerError | None:
-        """Return None where that stream has the message, else why not."""
+        """Return None if the stream stored the message, else the error."""
         data = arrived.data
-        # What a PubAck nearly always looks like; anything else is read with care.
+        # Fast path for the usual form of a PubAck; anything else is parsed as JSON.
         if (
             data.startswith(self._positive)
             and len(data) > self._digit

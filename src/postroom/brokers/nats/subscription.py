@@ -1,4 +1,4 @@
-"""A consumer's side: messages asked for, handed out in their order, and kept alive."""
+"""Pull messages, deliver them in order, and send progress acknowledgements for them."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -21,16 +21,16 @@ from postroom.errors import BrokerUnavailable, DeliveryLost, TopologyMissing
 _PATIENCE = 5.0
 _SECOND = 1_000_000_000
 _TICK = 2.0
-"""Seconds between two looks at silence; what is held is touched three times in its patience."""
+"""Maximum seconds between heartbeat checks. Progress is reported three times per `ack_wait`."""
 
 
 class Subscription:
-    """Iterates over deliveries; ends when it is left, raises when the broker is lost."""
+    """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the broker is lost."""
 
     def __init__(
         self, link: Link, names: Names, group: str, *, prefetch: int, inbox_prefix: str
     ) -> None:
-        """Receive for that group, at most so many at once."""
+        """Consume for `group`, holding at most `prefetch` messages."""
         self._link = link
         self._names = names
         self._group = group
@@ -41,7 +41,7 @@ class Subscription:
         self._ready: list[NatsDelivery] = []
         self._out: set[NatsDelivery] = set()
         self._unknown: set[NatsDelivery] = set()
-        """Those whose failed attempts are being looked up."""
+        """Deliveries whose failed attempts are being looked up."""
         self._failed_before: set[int] = set()
         self._changed = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -54,7 +54,7 @@ class Subscription:
         self.left = False
 
     async def join(self) -> None:
-        """Begin to receive. Raises BrokerUnavailable, and SettingsError for a wrong consumer."""
+        """Start pulling. Raises BrokerUnavailable, or SettingsError for an unsuitable consumer."""
         api = await self._link.api()
         name = self._names.consumer(self._group)
         found = await api.consumer(self._names.stream, name)
@@ -85,7 +85,7 @@ class Subscription:
         self._ask()
 
     async def leave(self) -> None:
-        """End, and give back what is here."""
+        """Stop pulling, and return unacknowledged messages to the server."""
         if self.left:
             return
         if self._moving:
@@ -102,7 +102,7 @@ class Subscription:
         connection = self._link.current
         if connection is not None and connection.ended is None:
             connection.unlisten(self._sid)
-            # What was on its way before that has come when this is answered.
+            # A round trip: messages sent before the UNSUB arrive before this reply.
             api = await self._link.api()
             with suppress(BrokerUnavailable):
                 await api.consumer(self._names.stream, self._names.consumer(self._group))
@@ -116,7 +116,7 @@ class Subscription:
 
     @property
     def out(self) -> int:
-        """How many are here: in the consumer's hands, or waiting for it."""
+        """The number of unacknowledged deliveries, both in flight and prefetched."""
         return len(self._out) + len(self._ready)
 
     def __aiter__(self) -> Self:
@@ -144,26 +144,25 @@ class Subscription:
             await self._changed.wait()
 
     def fail(self, reason: str) -> None:
-        """Raise this from now on."""
+        """Make iteration raise BrokerUnavailable from now on."""
         self._failure = self._failure or reason
         self._changed.set()
 
-    # What a delivery calls
+    # Delivery callbacks
 
     def handed_out(self, delivery: NatsDelivery) -> None:
-        """Count it."""
+        """Count a delivery as in flight."""
         self._out.add(delivery)
 
     def ended(self, delivery: NatsDelivery) -> None:
-        """Count it no more, and ask for another."""
+        """Stop counting a delivery as in flight, and pull another."""
         self._out.discard(delivery)
         self._ask()
 
     def give_back(self, delivery: NatsDelivery) -> None:
-        """Hand it out again, before everything that came after it.
+        """Redeliver a message locally, ahead of all later ones.
 
-        It stays with this consumer. The server has nothing better: what it delivers already would
-        come first.
+        After a `-NAK`, the messages that the server has already sent would overtake it.
         """
         again = delivery.again()
         at = sum(other.place.sequence < again.place.sequence for other in self._ready)
@@ -171,9 +170,9 @@ class Subscription:
         self._changed.set()
 
     async def tell(self, delivery: NatsDelivery, word: bytes) -> None:
-        """Tell the server, and wait until it has heard.
+        """Send an acknowledgement, and wait for the server's confirmation.
 
-        Over whatever connection there is: what is acknowledged is a message, not a delivery.
+        Any connection will do, because JetStream acknowledges messages, not deliveries.
         """
         connection = await self._link.connection()
         reply = delivery.arrived.reply
@@ -183,7 +182,7 @@ class Subscription:
         except NobodyAnswers as error:
             raise DeliveryLost("its consumer was deleted") from error
 
-    # What the connection calls
+    # Connection callbacks
 
     def _arrived(self, arrived: Arrived) -> None:
         if self._pulls is None or not self._pulls.is_message(arrived, self._loop.time()):
@@ -201,7 +200,7 @@ class Subscription:
         self._changed.set()
 
     async def _look_up(self, delivery: NatsDelivery) -> None:
-        """Find out how often it has failed; nothing that came later is handed out before it."""
+        """Look up a delivery's failed attempts; later messages wait until that is done."""
         try:
             delivery.failures = await self._ledger.failures(delivery)
         except BrokerUnavailable as error:
@@ -216,7 +215,7 @@ class Subscription:
             self.fail(api.connection.ended.reason)
 
     async def _tick(self) -> None:
-        """Tell the server that what is here is worked on; notice where nothing comes any more."""
+        """Report progress on held messages periodically, and detect missing heartbeats."""
         pause = min(self.patience / 3, _TICK)
         touched = self._loop.time()
         while True:
@@ -238,7 +237,7 @@ class Subscription:
                 one.touched()
 
     def _ask(self) -> None:
-        """Ask for more, once for everything that ends in this moment."""
+        """Schedule a single pull request for all deliveries that end in this loop iteration."""
         if not self._pulling:
             self._pulling = True
             self._loop.call_soon(self._ask_now)
@@ -246,7 +245,7 @@ class Subscription:
     def _ask_now(self) -> None:
         self._pulling = False
         if self._pulls is not None and self._failure is None and not self.left:
-            with suppress(BrokerUnavailable):  # told to those who wait by `_watch`
+            with suppress(BrokerUnavailable):  # `_watch` fails the subscription
                 self._pulls.ask(self.out, self._loop.time())
 
     def _spawn(self, kept: "set[asyncio.Task[None]]", work: Coroutine[Any, Any, None]) -> None:

@@ -1,4 +1,7 @@
-"""What has to exist in JetStream: a stream, a consumer for each group, dead letters, tries."""
+"""Define and create the JetStream topology: three streams, and a consumer per group.
+
+The streams hold the messages, the dead letters and the failed attempts.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -20,12 +23,12 @@ _NO_NAME = frozenset(" .*>/\\\t\r\n")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Names:
-    """What everything is called."""
+    """Builds the names of streams, consumers and subjects."""
 
     stream: str
 
     def consumer(self, group: str) -> str:
-        """Return the name of a group's consumer; ValueError where there can be none."""
+        """Return a group's consumer name. Raises ValueError if it is empty or too long."""
         name = quote(group, safe="").replace(".", "%2E")
         if not name or len(name) > _LONGEST_NAME:
             raise ValueError(f"the group {group[:40]!r} cannot be a consumer: its name is too long")
@@ -36,17 +39,17 @@ class Names:
         return unquote(consumer)
 
     def again(self, group: str) -> str:
-        """Return the subject of what is put back for one group."""
+        """Return the subject of a group's replayed dead letters."""
         return f"{self.stream}.again.{self.consumer(group)}"
 
     @property
     def everything_again(self) -> str:
-        """What is put back for any group."""
+        """The subject pattern of all groups' replayed dead letters."""
         return f"{self.stream}.again.>"
 
     @property
     def dead(self) -> str:
-        """The stream of the dead letters."""
+        """The name of the dead-letter stream."""
         return f"{self.stream}-dead"
 
     def letters(self, group: str | None) -> str:
@@ -64,7 +67,7 @@ class Names:
 
 
 def check_stream_name(name: str) -> None:
-    """Raise ValueError for what can be no stream's name."""
+    """Raise ValueError for an invalid stream name."""
     if not name or len(name) > _LONGEST_NAME - len("-tries") or not _NO_NAME.isdisjoint(name):
         raise ValueError(
             f"stream {name[:40]!r} cannot be a name: no blanks, dots, *, > or slashes, at most "
@@ -73,7 +76,7 @@ def check_stream_name(name: str) -> None:
 
 
 def _is_pattern(text: str) -> bool:
-    """Whether a stream can take these subjects."""
+    """Whether the text is a valid subject or wildcard pattern for a stream."""
     words = text.split(".")
     if words[-1] == ">":
         words.pop()
@@ -82,19 +85,19 @@ def _is_pattern(text: str) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Making:
-    """How streams and consumers are made; None leaves it to the server, and to what is there."""
+    """Settings for streams and consumers. None means the server's default or the existing value."""
 
     replicas: int | None = None
     max_age: timedelta | None = None
-    """Messages are deleted after so long, done or not."""
+    """Messages are deleted after this time, even if they are unacknowledged."""
     max_bytes: int | None = None
     duplicate_window: timedelta | None = None
     ack_wait: timedelta | None = None
     subjects: Sequence[str] = ()
-    """What the stream takes besides the topics of the groups."""
+    """The stream's subjects in addition to the groups' topics."""
 
     def __post_init__(self) -> None:
-        """Raise ValueError for what could not work."""
+        """Raise ValueError for invalid settings."""
         for what, span in (
             ("ack_wait", self.ack_wait),
             ("duplicate_window", self.duplicate_window),
@@ -112,7 +115,7 @@ class Making:
                 raise ValueError(f"subjects: {each[:40]!r} cannot be a subject")
 
     def stream(self, names: Names, topics: Sequence[str]) -> dict[str, Any]:
-        """Return the configuration of the stream of messages."""
+        """Return the configuration of the main stream."""
         wanted = [names.everything_again, *self.subjects]
         wanted += [topic for topic in topics if not taken(wanted, topic)]
         config = self._stream(names.stream, wanted)
@@ -129,7 +132,7 @@ class Making:
         return self._stream(names.dead, [f"{names.dead}.>"])
 
     def tries(self, names: Names) -> dict[str, Any]:
-        """Return the configuration of the stream of failed attempts: the last of each message."""
+        """Return the configuration of the stream of failed attempts, one record per message."""
         made = self._stream(names.tries, [f"{names.tries}.>"])
         return {**made, "discard": "old", "max_msgs_per_subject": 1}
 
@@ -140,7 +143,7 @@ class Making:
             "deliver_policy": "all",
             "ack_policy": "explicit",
             "replay_policy": "instant",
-            # How often is our own decision, and what waits for a retry must not stop the others.
+            # Postroom limits attempts itself, and waiting retries must not block other messages.
             "max_deliver": -1,
             "max_ack_pending": -1,
             "filter_subjects": [names.again(group), *topics],
@@ -155,7 +158,7 @@ class Making:
             "subjects": list(subjects),
             "storage": "file",
             "retention": "limits",
-            # A limit that somebody sets later is told to the publisher, who keeps the message.
+            # If a limit is set later, a full stream refuses the message and the relay keeps it.
             "discard": "new",
         }
         if self.replicas is not None:
@@ -167,7 +170,7 @@ Groups = Mapping[str, Sequence[str]]
 
 
 def parts(names: Names, making: Making, groups: Groups) -> list[TopologyPart]:
-    """Return everything that these groups need. Raises ValueError for impossible names."""
+    """Return the streams and consumers of these groups. Raises ValueError for invalid names."""
     streams = (making.stream(names, _topics(groups)), making.dead(names), making.tries(names))
     found = [TopologyPart(kind="stream", name=one["name"], detail=_detail(one)) for one in streams]
     for group, topics in groups.items():
@@ -178,9 +181,9 @@ def parts(names: Names, making: Making, groups: Groups) -> list[TopologyPart]:
 
 
 async def make(api: Api, names: Names, making: Making, groups: Groups) -> None:
-    """Make what is missing of it; add missing subjects, and remove none.
+    """Create the missing streams and consumers; add missing subjects, and remove none.
 
-    Raises SettingsError where something is made differently.
+    Raises SettingsError if one exists with different settings.
     """
     topics = _topics(groups)
     await _stream(api, making.stream(names, topics), topics)
@@ -237,7 +240,7 @@ def _default_size(account: Mapping[str, Any], replicas: int) -> int:
 
 
 async def add_subjects(api: Api, config: Mapping[str, Any], subjects: Sequence[str]) -> None:
-    """Extend an existing stream by the subjects that it lacks."""
+    """Add missing subjects to an existing stream."""
     there = config.get("subjects") or []
     missing = [each for each in dict.fromkeys(subjects) if not taken(there, each)]
     if missing:
@@ -263,7 +266,7 @@ async def _consumer(api: Api, names: Names, wanted: Mapping[str, Any]) -> None:
 async def add_filters(
     api: Api, names: Names, config: Mapping[str, Any], subjects: Sequence[str]
 ) -> None:
-    """Extend an existing consumer's filter by the subjects that it lacks."""
+    """Add missing subjects to an existing consumer's filter."""
     there = filters(config)
     missing = [each for each in dict.fromkeys(subjects) if not taken(there, each)]
     if missing:
@@ -273,7 +276,7 @@ async def add_filters(
 
 
 def check_consumer(config: Mapping[str, Any]) -> None:
-    """Raise SettingsError for a consumer that would lose messages, or deliver none to us."""
+    """Raise SettingsError for a push consumer, or for one that could lose messages."""
     name = config.get("durable_name")
     cure = "delete it, and let `postroom topology MODULE:CONSUMER --apply` make it"
     if config.get("deliver_subject"):

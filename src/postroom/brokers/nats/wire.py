@@ -1,8 +1,8 @@
-"""What of nats-py the driver stands on: connecting, TLS, log-in, keep-alive and the parser.
+"""Adapt nats-py, using only its connecting, TLS, login, keepalive and protocol parser.
 
-The rest of the client is not used. Its publishing buffers while it reconnects, its futures never
-end where the server refuses a message, and a header that it cannot read ends its reading for
-good; so messages are written to the socket here, and read as the bytes they came in.
+The rest of the client is unsuitable: it buffers publishes while it reconnects, its futures never
+complete if the server refuses a message, and a header that it cannot parse stops its read loop
+permanently. So messages are written directly to the socket, and received as raw bytes.
 """
 
 import asyncio
@@ -19,32 +19,32 @@ from nats.aio.transport import Transport
 _PERMISSIONS = "permissions violation"
 NO_TLS = "the server offers no TLS, and the address asks for it"
 _INNER = ("_transport", "_process_msg", "_process_err", "_process_info")
-"""What `RawClient` puts something of its own in the place of."""
+"""The private members of nats-py's client that `RawClient` overrides."""
 
 
-class Arrived(NamedTuple):  # made for every message, in a third of a dataclass's time
-    """A message as it came."""
+class Arrived(NamedTuple):  # built per message, in a third of a dataclass's time
+    """A received message, unparsed."""
 
     subject: bytes
     reply: bytes
     headers: bytes
-    """With the line `NATS/1.0` and, from the server itself, a status in it; empty without."""
+    """The header block, including the `NATS/1.0` line and any status; empty if there is none."""
     data: bytes
 
     @property
     def status(self) -> int:
-        """What the server says instead of a message, 0 where it is one."""
+        """The code of a status message from the server, or 0 for a regular message."""
         line = self.headers[8:12]
         return int(line) if line[:1] == b" " and line[1:].isdigit() and not self.reply else 0
 
 
 class Wire(Transport):
-    """The socket under a client."""
+    """The socket transport of a client."""
 
     def __init__(self, *, secure: bool) -> None:
-        """Say nothing in the clear where it has to be secure."""
+        """With `secure`, refuse to write before TLS is established."""
         self.heard_at = 0.0
-        """When bytes came last, in the time of the loop."""
+        """The event loop time at which data was last received."""
         self._secure = secure
         self._encrypted = False
         self._loop = asyncio.get_running_loop()
@@ -63,7 +63,7 @@ class Wire(Transport):
         buffer_size: int,
         connect_timeout: float,
     ) -> None:
-        """Go on with TLS."""
+        """Upgrade the connection to TLS."""
         del buffer_size
         name = uri if isinstance(uri, str) else uri.hostname
         async with asyncio.timeout(connect_timeout):
@@ -71,7 +71,7 @@ class Wire(Transport):
         self._encrypted = True
 
     def write(self, payload: bytes) -> None:
-        """Send bytes. Raises before a password goes over a wire that should be encrypted."""
+        """Send bytes. Raises instead if TLS is required and not active, to protect credentials."""
         if self._secure and not self._encrypted:
             raise errors.Error(NO_TLS)
         self._writer.write(payload)
@@ -81,7 +81,7 @@ class Wire(Transport):
         self.write(b"".join(payload))
 
     async def read(self, buffer_size: int) -> bytes:
-        """Return what comes."""
+        """Read up to `buffer_size` bytes."""
         data = await self._reader.read(buffer_size)
         self.heard_at = self._loop.time()
         return data
@@ -91,31 +91,31 @@ class Wire(Transport):
         return await self._reader.readline()
 
     async def drain(self) -> None:
-        """Wait until there is room; that the connection is lost is said by reading."""
+        """Wait for room in the write buffer. A lost connection is reported by `read` instead."""
         with suppress(OSError):
             await self._writer.drain()
 
     async def wait_closed(self) -> None:
-        """Wait until it has ended."""
+        """Wait until the socket is closed."""
         with suppress(OSError):
             await self._writer.wait_closed()
 
     def close(self) -> None:
-        """End it after what was written."""
+        """Flush and close."""
         if self._streams is not None:
             self._writer.close()
 
     def abort(self) -> None:
-        """End it at once; what was not sent yet is never sent."""
+        """Close immediately, discarding unsent data."""
         if self._streams is not None:
             self._writer.transport.abort()
 
     def at_eof(self) -> bool:
-        """Whether the server has ended it."""
+        """Whether the server has closed the connection."""
         return self._reader.at_eof()
 
     def __bool__(self) -> bool:
-        """Say yes: the client would make another one for itself."""
+        """Return True, or the client would create its own transport."""
         return True
 
     @property
@@ -133,9 +133,9 @@ class Wire(Transport):
 
 
 def check_client(client: object) -> None:
-    """Raise ImportError for a client that has not what `RawClient` replaces.
+    """Raise ImportError if the client lacks a member that `RawClient` overrides.
 
-    It would connect by itself, and the driver would wait for what never comes.
+    Such a client would bypass the overrides, and the driver would wait forever for replies.
     """
     missing = [name for name in _INNER if not hasattr(client, name)]
     if missing:
@@ -146,12 +146,12 @@ check_client(Client())
 
 
 class RawClient(Client):
-    """The client of nats-py, whose parser hands on what comes as bytes."""
+    """A nats-py client that passes messages on as raw bytes."""
 
     def __init__(
         self, wire: Wire, *, arrived: Callable[[int, Arrived], None], said: Callable[[str], None]
     ) -> None:
-        """Give messages to `arrived`, by subscription, and the server's errors to `said`."""
+        """Pass messages to `arrived` with their subscription id, and server errors to `said`."""
         self._wire = wire
         self._arrived = arrived
         self._said = said
@@ -165,7 +165,7 @@ class RawClient(Client):
 
     @_transport.setter
     def _transport(self, other: Transport | None) -> None:
-        """Keep ours: from 2.17 on the client makes one for each attempt to connect."""
+        """Keep our transport: since 2.17, nats-py creates one for each connection attempt."""
 
     async def _process_msg(
         self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes
@@ -178,5 +178,5 @@ class RawClient(Client):
 
     async def _process_err(self, err_msg: str) -> None:
         self._said(err_msg.strip("'"))
-        if _PERMISSIONS not in err_msg:  # with any other the server closes
+        if _PERMISSIONS not in err_msg:  # the server disconnects after any other error
             await super()._process_err(err_msg)
