@@ -1,4 +1,4 @@
-"""The relay: own lanes, read, publish, settle."""
+"""The relay: leases lanes, reads the outbox, publishes to the broker and settles the rows."""
 
 from postroom.relay.carrier import Answer, Carrier, RelayBroker
 from postroom.relay.options import RelayOptions

@@ -1,4 +1,4 @@
-"""The database is away: one loop asks for it, and all the others wait for the answer."""
+"""Handle a database outage: one loop probes the database while the others wait."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -14,17 +14,17 @@ T = TypeVar("T")
 
 
 class Absence:
-    """Keeps the loops of a relay from a database that is away.
+    """Pauses all loops of a relay during a database outage.
 
-    The pause grows with each question that was in vain, however many loops there are.
+    The backoff grows with each failed probe, regardless of the number of loops.
     """
 
     def __init__(
         self, relay: str, ask: Callable[[], Awaitable[None]], outage: Outage, observers: Observers
     ) -> None:
-        """Ask by `ask`, which raises StoreError; it has to write.
+        """Use `ask` as the probe; it raises StoreError on failure.
 
-        A locked database can still be read.
+        The probe must write, because a locked database can still be read.
         """
         self._relay = relay
         self._ask = ask
@@ -37,15 +37,17 @@ class Absence:
         """Whether the database has worked once. Before that, most errors mean a wrong setup."""
 
     def tolerates(self, error: StoreError) -> bool:
-        """Tell whether the relay waits for this error to pass."""
+        """Return whether the relay should wait out this error instead of raising it."""
         return self.started or isinstance(error, StoreUnavailable)
 
     async def guard(
         self, work: Callable[[], Awaitable[T]], stop: asyncio.Event, route: str | None = None
     ) -> T | None:
-        """Do the work; None if the database is away, and while it is, after the next question.
+        """Run `work` and return its result, or None if the database is unavailable.
 
-        Once `stop` is set the work is tried all the same, for there will be no other time.
+        During a known outage, skip the work and return None after the next probe. Once `stop` is
+        set, the work is tried anyway, because there is no later chance.
+
         After a round of `route` fails, recovery is reported only when another one succeeds: the
         lease can be renewed while the outbox table is locked or missing.
         """
@@ -58,7 +60,7 @@ class Absence:
         except StoreError as error:
             if not self.tolerates(error):
                 raise
-            # Others may have met the same outage before, and even seen its end.
+            # Another loop may already have recorded this outage, or even its end.
             if not self._outage.active and self._questions == questions:
                 self._failed_route = route or self._failed_route
                 self._lose(error)
@@ -70,12 +72,12 @@ class Absence:
         return result
 
     def passed(self) -> None:
-        """Note that messages could be worked on: the next outage begins with a short pause."""
+        """Record a successful round, so that the next outage starts with a short backoff."""
         if self._failed_route is None:
             self._outage.confirmed()
 
     async def _answer(self, stop: asyncio.Event) -> None:
-        """Wait for the next answer; whoever comes first asks, after the pause."""
+        """Wait for the next probe's result; the first caller runs the probe after the backoff."""
         questions = self._questions
         async with self._asking:
             if self._questions != questions or not self._outage.active:

@@ -1,4 +1,4 @@
-"""Who takes what a relay has read: a broker, or a consumer's own handlers."""
+"""The destination of a relay's messages: a broker, or a consumer's own handlers."""
 
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
@@ -13,27 +13,30 @@ from postroom.outcome import Dead, Retry
 from postroom.route import Route
 
 Answer = BrokerError | Retry | Dead | None
-"""What became of one entry: None where it is done, an error for the relay to judge, or an outcome
-that whoever took it has decided already."""
+"""The result for one entry.
+
+None means success. The relay maps a BrokerError to an outcome. Retry and Dead are outcomes that the
+carrier has already decided.
+"""
 
 
 @runtime_checkable
 class Carrier(Protocol):
-    """Takes the entries of a route."""
+    """Delivers the entries of a route to their destination."""
 
     @property
     def stops_key(self) -> bool:
-        """After an entry that is not done, the later ones of its key are not tried."""
+        """Whether the carrier skips the later entries of a key after one fails."""
         ...
 
     async def carry(
         self, entries: Sequence[Entry], lanes: Mapping[int, Lane], *, timeout: timedelta
     ) -> Sequence[Answer]:
-        """Take the entries in order; return one answer for each, within the time-out."""
+        """Deliver the entries in order; return one result for each, within the timeout."""
         ...
 
     async def ping(self) -> None:
-        """Return once the next call has a chance; raises BrokerUnavailable where it has none."""
+        """Return if the next `carry` can succeed; raise BrokerUnavailable otherwise."""
         ...
 
 
@@ -48,10 +51,10 @@ class RelayBroker(Publisher, Protocol):
 
 
 class ToBroker:
-    """Carries to a broker."""
+    """A carrier that publishes to a broker."""
 
     def __init__(self, broker: RelayBroker, route: Route) -> None:
-        """Publish to that one, by the rules of that route."""
+        """Publish to `broker` with the settings of `route`."""
         self._broker = broker
         self._source = route.cloudevents
         pipelined = route.pipelined_keys or route.at_most_once
@@ -63,7 +66,7 @@ class ToBroker:
 
     @property
     def stops_key(self) -> bool:
-        """Whether the broker does so by itself."""
+        """Whether the broker itself skips the later messages of a key after a refusal."""
         return self._broker.features.refusal_stops_key
 
     async def carry(
@@ -77,22 +80,22 @@ class ToBroker:
         return await self._publish(messages, timeout=timeout)
 
     async def ping(self) -> None:
-        """Ask the broker."""
+        """Probe the broker."""
         await self._broker.ping()
 
 
 def carrier_of(taker: RelayBroker | Carrier, route: Route) -> Carrier:
-    """Return the carrier itself, or the one that publishes to a broker."""
+    """Return `taker` if it is a carrier; otherwise wrap the broker in one."""
     return taker if isinstance(taker, Carrier) else ToBroker(taker, route)
 
 
 def why(answer: BrokerError | Retry | Dead) -> str:
-    """Return what the answer says."""
+    """Return the error text of a failed result."""
     return answer.reason if isinstance(answer, BrokerError) else answer.error
 
 
 def _labelled(entry: Entry, epoch: str) -> Message:
-    """Add what helps a person who looks at the wire; nothing may depend on it."""
+    """Add the seq and epoch headers. They are for debugging only; nothing may depend on them."""
     message = entry.message
     labels = {"postroom-seq": str(entry.seq), "postroom-epoch": epoch}
     return message.with_headers({**message.headers, **labels} if message.headers else labels)

@@ -1,4 +1,4 @@
-"""One route of a relay: rounds of sweep, read, publish, settle, several beside each other."""
+"""Run the overlapping rounds of one route: sweep, read, publish and settle."""
 
 import asyncio
 import math
@@ -33,28 +33,28 @@ from postroom.store import Store, consumer_of
 
 @dataclass(frozen=True, slots=True)
 class _Round:
-    """A batch that was read, and what is to happen to it."""
+    """A batch that was read, and the plan for it."""
 
     batch: Batch
     todo: Plan
     done: Step
     apart: bool
-    """Whether nothing else may be under way beside it."""
+    """Whether this round must run with no other round in flight."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Late:
-    """What could not be written down, because the store was away."""
+    """Outcomes that are not yet settled because the store failed."""
 
     batch: Batch
     settled: Sequence[Settled]
 
 
 class Dispatch:
-    """Moves the messages of one route, in the lanes that are ours.
+    """Publishes the messages of one route, in the lanes that this relay owns.
 
-    Rounds begin one after the other, and go on beside each other: while one waits for the broker
-    the next is read, and the last one settled. `Hands` keeps them apart.
+    Rounds start one at a time and then overlap: while one waits for the broker, the next is read
+    and the previous one is settled. `Hands` keeps them from reading the same rows.
     """
 
     def __init__(
@@ -68,7 +68,7 @@ class Dispatch:
         clock: Clock,
         observers: Observers,
     ) -> None:
-        """Serve that route between that store and that broker."""
+        """Serve `route`, reading from `store` and publishing to `broker`."""
         self.route = route
         self.nudge = asyncio.Event()
         """Set when the outbox may have changed, or when there is work for another round."""
@@ -96,17 +96,17 @@ class Dispatch:
 
     @property
     def able(self) -> bool:
-        """Whether the broker answered last."""
+        """Whether the broker is reachable, judging by the last call."""
         return not self._outage.active
 
     @property
     def idle(self) -> bool:
-        """Whether no round is under way."""
+        """Whether no round is in flight."""
         return self._hands.idle
 
     @property
     def next_in(self) -> float:
-        """Seconds until a round is worth while without any wake-up; may be below 0."""
+        """Seconds until the next probe or sweep is due; may be negative."""
         if self._outage.active:
             return self._outage.next_in
         if not self._tenure.lanes(self.route.name):
@@ -114,7 +114,7 @@ class Dispatch:
         return self.sweeping.next_in
 
     async def step(self) -> Step:
-        """Do the rounds that can be done beside each other now, to their end. Never sleeps."""
+        """Run `overlap` rounds concurrently, to completion. Never sleeps."""
         rounds = (self.round() for _ in range(self._options.overlap))
         total, failure = Step(), None
         for done in await asyncio.gather(*rounds, return_exceptions=True):
@@ -127,9 +127,9 @@ class Dispatch:
         return total
 
     async def round(self) -> Step:
-        """Do one round to its end; nothing where others have in their hands all there is."""
+        """Run one round to completion; it does nothing if other rounds have all the work."""
         async with self._turn:
-            # Cleared before the look: a wake-up during it must lead to another one.
+            # Clear before reading, so that a wake-up during the read causes another one.
             self.nudge.clear()
             begun = await self._begin()
             if isinstance(begun, Step):
@@ -139,7 +139,7 @@ class Dispatch:
         return await self._carry_out(begun)
 
     async def flush(self) -> None:
-        """Settle what the store could not take before, for there will be no other round."""
+        """At shutdown, retry the settles that failed earlier."""
         if self._late:
             async with self._turn:
                 await self._settle_late()
@@ -153,7 +153,7 @@ class Dispatch:
                     await self.sweeping.sweep(lanes)
 
     async def rest(self, longest: timedelta) -> None:
-        """Wait for a nudge, or until something is due; of several that rest one alone is woken."""
+        """Wait for a wake-up or until something is due; only one waiter wakes at a time."""
         async with self._lookout:
             seconds = min(longest.total_seconds(), max(self.next_in, 0.001))
             with suppress(TimeoutError):
@@ -161,9 +161,9 @@ class Dispatch:
                     await self.nudge.wait()
 
     async def look(self) -> None:
-        """Ask whether the broker is there, so that an outage is known before a message comes.
+        """Probe the broker, so that an outage is detected before a message arrives.
 
-        Does nothing while messages are under way, or while an outage is known.
+        Does nothing while messages are in flight or during a known outage.
         """
         if not self.idle or self._outage.active:
             return
@@ -173,10 +173,10 @@ class Dispatch:
         elif not self._outage.active:
             self._judge.pause(error, at_once=False)
 
-    # How a round begins: one at a time
+    # The start of a round: one round at a time
 
     async def _begin(self) -> _Round | Step:
-        """Read a batch and hold what must wait; return what is to be sent, if there is any."""
+        """Read a batch and hold blocked rows; return the round, or a Step if nothing was read."""
         await self._settle_late()
         if self._outage.active:
             await self._hands.empty()
@@ -214,13 +214,13 @@ class Dispatch:
         return True
 
     async def _read(self, lanes: Sequence[Lane]) -> Sequence[Entry]:
-        """Read a share of what no other round has in its hands, or else the rest of it."""
+        """Read this round's share of the free lanes, or the other free lanes if it is empty."""
         free = self._hands.free(lanes)
         share = self._hands.share(free, lanes)
         rested = self._hands.rested
         entries = await self._look(share)
-        # Each lane was asked for its share, rounded down: with more behind it a batch is seldom
-        # less than half full. Where it is, the next round comes by itself, a little later.
+        # The per-lane limit is rounded down, so a batch from a backlog may not be full, but it is
+        # rarely less than half full. If it is, the next round just starts a little later.
         full = 2 * len(entries) > self._options.batch
         if rested and full:
             entries = self._hands.part(entries)
@@ -246,7 +246,7 @@ class Dispatch:
         return entries
 
     async def _occupied(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> Batch:
-        """Take these entries into our hands, as far as their lanes are still ours."""
+        """Mark these entries as in flight, dropping those whose lane is no longer owned."""
         found = {entry.lane for entry in entries}
         kept = await self._tenure.occupy([lane for lane in lanes if lane.number in found])
         owned = {lane.number: lane for lane in sorted(kept)}
@@ -267,13 +267,14 @@ class Dispatch:
         if todo.hold:
             held = await self._store.hold(tuple(batch.lanes.values()), todo.hold)
             self._observers.emit(events.Held(route=self.route.name, count=held))
-        # What may have ended the connection must not take others with it, nor they accuse it;
-        # and of a key in two lanes only rounds one after the other keep the order.
+        # A message that may have broken the connection runs in isolation, so that it neither fails
+        # other messages nor is blamed for them. A key that is spread over two lanes stays in order
+        # only if rounds run one at a time.
         apart = bool(todo.misplaced) or self._suspects.remember(batch.entries)
         done += Step(read=len(batch.entries), held=held)
         return _Round(self._hands.without(batch, todo.hold), todo, done, apart)
 
-    # How it goes on: beside others
+    # The rest of a round: concurrent with other rounds
 
     async def _carry_out(self, begun: _Round) -> Step:
         """Publish and settle what was read."""
@@ -300,9 +301,9 @@ class Dispatch:
         self._tenure.vacate(batch.lanes.values())
 
     async def _forget_and_send(self, batch: Batch, todo: Plan) -> Step:
-        """Delete the rows and then send the messages: at most once.
+        """Delete the rows and then publish the messages: at-most-once delivery.
 
-        Deleted, and not kept as sent, whatever the options say: nobody will know of each.
+        The rows are deleted even with `keep_sent`, because it is not yet known which will be sent.
         """
         done = await self._settled(batch, todo.give_up)
         whole = [*todo.send, *todo.alone]
@@ -329,7 +330,7 @@ class Dispatch:
         return done + Step(sent=sent, refused=len(ours) - sent)
 
     async def _alone(self, batch: Batch, entry: Entry) -> Step:
-        """Send a suspect by itself, between two probes."""
+        """Publish a suspect alone, between two probes."""
         before = await self._flight.ping()
         if before is not None:
             self._judge.pause(before, at_once=False)
@@ -340,7 +341,7 @@ class Dispatch:
         return await self._settled(batch, self._judge.alone(entry, answers, after))
 
     async def _settled(self, batch: Batch, settled: Sequence[Settled]) -> Step:
-        """Settle; what the store cannot take now is kept, with its batch, for the next round."""
+        """Settle; if the store fails, keep the outcomes and their batch for the next round."""
         if not settled:
             return Step()
         try:
@@ -351,7 +352,7 @@ class Dispatch:
         return counted(settled)
 
     async def _settle(self, batch: Batch, settled: Sequence[Settled]) -> None:
-        """Write down what the broker said, and tell the observers."""
+        """Record the outcomes in the store and emit their events."""
         done = await self._write(batch, settled, keep=self._options.keep_sent)
         for one in settled:
             if one.entry.seq in done:
@@ -360,9 +361,9 @@ class Dispatch:
     async def _write(
         self, batch: Batch, settled: Sequence[Settled], *, keep: bool
     ) -> frozenset[int]:
-        """Settle in the store; return the seqs that were still ours.
+        """Settle in the store; return the seqs that this relay still owned.
 
-        Cancelling does not stop it: what the broker confirmed would be sent a second time.
+        Shielded from cancellation, which would cause duplicates of confirmed messages.
         """
         lanes = tuple(batch.lanes.values())
         done = await to_its_end(self._store.settle(lanes, settled, keep=keep))

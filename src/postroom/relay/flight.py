@@ -1,4 +1,4 @@
-"""A flight: give messages to the broker so that the order of each key survives a refusal."""
+"""Publish a batch so that each key stays in order even if a message is refused."""
 
 import asyncio
 from collections import deque
@@ -17,11 +17,11 @@ from postroom.relay.tenure import Tenure
 from postroom.route import Route
 
 Answered = tuple[Entry, Answer]
-"""An entry that was given away, and what became of it."""
+"""An entry that was passed to the carrier, and its result."""
 
 
 class Flight:
-    """Publishes the batches of one route, never longer than the lanes are surely ours."""
+    """Publishes the batches of one route, only while the lease is known to be valid."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class Flight:
         clock: Clock,
         observers: Observers,
     ) -> None:
-        """Give messages to that carrier by the rules of that route."""
+        """Publish through `carrier` with the settings of `route`."""
         self._carrier = carrier
         self._route = route
         self._tenure = tenure
@@ -42,12 +42,14 @@ class Flight:
         self._observers = observers
 
     async def send(self, entries: Sequence[Entry], lanes: Mapping[int, Lane]) -> list[Answered]:
-        """Send in order; return the answers for those that were given to the broker.
+        """Publish in order; return the results of the entries that were passed to the broker.
 
-        One message of a key is in flight at a time, unless the broker stops a key at a refusal
-        by itself: of two in flight the first may be refused and the second taken. What is not
-        answered for was not sent (its key had a refusal, the broker is gone, time was up, or it
-        is one of a few that the next round takes along).
+        Only one message per key is in flight at a time, because of two the first could be refused
+        and the second accepted. This limit does not apply if the broker itself stops a key at a
+        refusal, or the route has `pipelined_keys` or `at_most_once`.
+
+        An entry without a result was not sent: its key had a refusal, the broker failed, time ran
+        out, or it is in a small remainder that is left for the next round.
         """
         if self._route.pipelined_keys or self._route.at_most_once or self._carrier.stops_key:
             return await self._call(entries, lanes)
@@ -72,11 +74,11 @@ class Flight:
 
     @property
     def too_late(self) -> bool:
-        """Whether nothing can be sent before our lease is over."""
+        """Whether the lease has expired, so that nothing may be sent."""
         return self._tenure.remaining <= 0
 
     async def ping(self) -> BrokerError | None:
-        """Return None if a publish has a chance now, else why not."""
+        """Probe the broker; return None if a publish can succeed now, otherwise the error."""
         try:
             async with asyncio.timeout(self._options.publish_timeout.total_seconds()):
                 await self._carrier.ping()
@@ -113,7 +115,7 @@ class Flight:
     async def _carry(
         self, entries: Sequence[Entry], lanes: Mapping[int, Lane], timeout: float, *, guard: float
     ) -> Sequence[Answer]:
-        """Carry; a driver that breaks its contract leaves the outcome unknown, never lost."""
+        """Call the carrier; a breach of the driver contract gives OutcomeUnknown, never a loss."""
         error: BrokerError
         try:
             async with asyncio.timeout(guard):
@@ -133,16 +135,16 @@ class Flight:
 
 
 _LARGE = 50
-"""Messages of a call that is worth keeping full."""
+"""The number of messages from which a publish call counts as large."""
 _SHORT = 3
-"""Messages of a key that may be put off; of more, a round each would take too long."""
+"""The most messages per key to defer to later rounds; more would need too many rounds."""
 
 
 def _better_read_again(queues: Sequence[deque[Entry]], sent: int) -> bool:
-    """Whether few messages are left after a large call.
+    """Return whether only a few messages remain after a large call.
 
-    A broker that stores messages takes nearly as long for few as for many, and meanwhile all lanes
-    of the round would wait for them.
+    A durable broker takes almost as long for a few messages as for many, and all lanes of the round
+    would wait for them.
     """
     left = sum(map(len, queues))
     return sent >= _LARGE and 2 * left <= sent and max(map(len, queues), default=0) <= _SHORT

@@ -1,4 +1,4 @@
-"""What the rounds under way have in their hands, so that no other round touches it."""
+"""Track the lanes and rows of the rounds in flight, so that no other round reads them."""
 
 import asyncio
 from collections import Counter
@@ -10,12 +10,12 @@ from postroom.lane import Lane
 from postroom.message import Entry
 
 _UNKNOWN = 8
-"""Of so many lanes one is taken for busy while nothing is known of them."""
+"""When nothing is known about the lanes, assume that one in this many is busy."""
 
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """What one round has read, until it is settled."""
+    """The entries that one round has read and not yet settled."""
 
     entries: tuple[Entry, ...]
     lanes: Mapping[int, Lane]
@@ -23,18 +23,18 @@ class Batch:
 
 
 class Hands:
-    """Keeps the rounds of one route apart.
+    """Keeps the concurrent rounds of one route from reading the same rows.
 
-    A lane is in the hands of one round from before it is read until after it is settled. So
-    whatever holds for the messages of a key within a round holds between rounds too. It is known
-    by its number alone: one that was lost and is ours again may still be in a round.
+    A lane belongs to one round from before the read until after the settle, so order per key holds
+    across rounds as it does within one. Lanes are tracked by number, not by epoch: a lane that was
+    lost and regained may still be in a round.
 
-    With `by_row` (keys are pipelined, and order is given up where one is refused) rounds share
-    lanes, and a row is in the hands of one of them.
+    With `by_row`, rounds share lanes and each row belongs to one round. This is for pipelined keys,
+    which give up order when a message is refused.
     """
 
     def __init__(self, *, most: int, by_row: bool) -> None:
-        """Let at most that many rounds be under way."""
+        """Divide the work among at most `most` concurrent rounds."""
         self._most = most
         self._by_row = by_row
         self._lanes: Counter[int] = Counter()
@@ -43,23 +43,23 @@ class Hands:
         self._empty = asyncio.Event()
         self._empty.set()
         self._busy: dict[int, int] = {}
-        """Lanes that had rows when they were read last, and when that was."""
+        """Lanes that had rows at their last read, mapped to the number of that read."""
         self._turn = 0
 
     def rows(self) -> Collection[int]:
-        """Return which rows the next read must leave out, whatever ends meanwhile."""
+        """Return a snapshot of the seqs that the next read must skip."""
         return frozenset(self._rows) if self._by_row else ()
 
     def free(self, lanes: Sequence[Lane]) -> Sequence[Lane]:
-        """Return those of the lanes that may be read."""
+        """Return the lanes that may be read now."""
         if self._by_row:
             return lanes
         return [lane for lane in lanes if lane.number not in self._lanes]
 
     def share(self, free: Sequence[Lane], owned: Sequence[Lane]) -> Sequence[Lane]:
-        """Return what one round reads of the free lanes, so that another finds work beside it.
+        """Return the free lanes that one round should read, leaving work for the other rounds.
 
-        All that had no rows, and its part of the busy ones: those that waited longest.
+        These are all lanes that were empty, plus a share of the busy ones, longest waiting first.
         """
         if self._by_row or self._most == 1:
             return free
@@ -69,18 +69,18 @@ class Hands:
         return [lane for lane in free if lane not in left] if left else free
 
     def leaves(self, share: Sequence[Lane], free: Sequence[Lane], *, full: bool) -> bool:
-        """Whether a read has left work for one more round; `full` if it brought much."""
+        """Return whether a read left work for another round; `full` means a large result."""
         return full if self._by_row else len(share) < len(free)
 
     @property
     def rested(self) -> bool:
-        """Whether no lane had any rows when it was read last."""
+        """Whether every lane was empty at its last read."""
         return not self._busy
 
     def part(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Return what one round takes of a backlog found after a rest, when it read every lane.
+        """Return one round's share of a backlog found by reading all lanes after an idle period.
 
-        With all of them in its hands no other could begin before it ends.
+        If it kept every lane, no other round could start until it finished.
         """
         if self._by_row:
             return entries
@@ -88,15 +88,15 @@ class Hands:
         return [entry for entry in entries if entry.lane in mine]
 
     def busy(self, lanes: Sequence[Lane]) -> int:
-        """Return how many of these share a batch: those that had rows when they were read last.
+        """Return how many of these lanes share a batch: those that had rows at their last read.
 
-        After a rest nobody knows. A few, then: a store that is asked for a whole batch of every
-        lane takes half a second to choose among them where all have a backlog.
+        If none had, assume a few rather than one. A store that is asked for a whole batch per lane
+        takes half a second to choose the rows when all lanes have a backlog.
         """
         return sum(lane.number in self._busy for lane in lanes) or -(-len(lanes) // _UNKNOWN)
 
     def saw(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
-        """Take in a read of these lanes."""
+        """Record which of these lanes had rows in a read."""
         self._turn += 1
         found = {entry.lane for entry in entries}
         for lane in lanes:
@@ -106,16 +106,16 @@ class Hands:
                 self._busy.pop(lane.number, None)
 
     def take(self, batch: Batch) -> None:
-        """Take a batch."""
+        """Mark a batch as in flight."""
         self._lanes.update(batch.lanes.keys())
         if self._by_row:
             self._rows.update(entry.seq for entry in batch.entries)
 
     def without(self, batch: Batch, held: Collection[Entry]) -> Batch:
-        """Let go of rows that were put behind others, and return the batch that is left.
+        """Stop tracking the rows that were held, and return the rest of the batch.
 
-        The settle of this very batch may make them ready: a read that left them out for being in
-        a hand would bring what comes after them first.
+        The settle of this same batch may make them ready again. A read that skipped them as in
+        flight would then return their successors first.
         """
         if not held:
             return batch
@@ -124,14 +124,14 @@ class Hands:
         return Batch(tuple(one for one in batch.entries if one.seq not in gone), batch.lanes)
 
     def put(self, batch: Batch) -> None:
-        """Let go of a batch of which nothing more is to be written down."""
+        """Stop tracking a batch that has nothing left to settle."""
         self._lanes -= Counter(batch.lanes.keys())
         if self._by_row:
             self._rows.difference_update(entry.seq for entry in batch.entries)
 
     @contextmanager
     def under_way(self) -> Iterator[None]:
-        """Count a round."""
+        """Count a round as in flight for the duration of the block."""
         self._under_way += 1
         self._empty.clear()
         try:
@@ -142,10 +142,10 @@ class Hands:
                 self._empty.set()
 
     async def empty(self) -> None:
-        """Wait until no round is under way."""
+        """Wait until no round is in flight."""
         await self._empty.wait()
 
     @property
     def idle(self) -> bool:
-        """Whether no round is under way."""
+        """Whether no round is in flight."""
         return not self._under_way

@@ -1,4 +1,4 @@
-"""What can be set about a relay."""
+"""Options of a relay."""
 
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -10,39 +10,39 @@ from postroom.retry import Backoff
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayOptions:
-    """The times and sizes by which a relay works."""
+    """The intervals, timeouts and batch sizes of a relay."""
 
     lease: timedelta = timedelta(seconds=15)
-    """After so long without a renewal others may take its lanes."""
+    """Time without a renewal after which other relays may take this relay's lanes."""
     renewal: timedelta = timedelta(seconds=5)
-    """How often it renews at least; an expired lease must be seen twice, this far apart."""
+    """Maximum time between lease renewals; an expired lease must be seen twice, this far apart."""
     share: timedelta = timedelta(seconds=1)
-    """How often it looks for lanes to take or to give, if that is more often than `renewal`."""
+    """Interval for rebalancing lanes among relays, if shorter than `renewal`."""
     batch: int = 500
     """Messages read and published together."""
     max_batch_bytes: int = 8 * 1024 * 1024
-    """Payload bytes of a batch."""
+    """Maximum payload bytes per batch."""
     overlap: int = 2
-    """Batches of a route under way at the same time: one waits for the broker, one is read."""
+    """Batches in flight per route; with 2, one is read while the other waits for the broker."""
     publish_timeout: timedelta = timedelta(seconds=5)
-    """How long the broker may take to answer for one call."""
+    """Timeout for one call to the broker."""
     poll: timedelta = timedelta(seconds=1)
-    """The longest time between two looks at the outbox; wake-ups come in between."""
+    """Maximum time between two polls of the outbox; a wake-up triggers an earlier one."""
     sweep: timedelta = timedelta(seconds=1)
-    """How often held rows without a reason are looked for."""
+    """Interval of the sweep that frees held rows that nothing blocks."""
     keep_sent: bool = True
-    """Keep sent rows until they are pruned, or delete them at once."""
+    """Whether to keep sent rows until they are pruned, instead of deleting them immediately."""
     suspect_after: int = 2
-    """Unknown outcomes in a row after which a message is sent alone."""
+    """Consecutive unknown outcomes after which a message is published alone."""
     probe: Backoff = field(
         default_factory=lambda: Backoff(
             initial=timedelta(milliseconds=200), factor=1.5, maximum=timedelta(seconds=10)
         )
     )
-    """How often a broker or database that cannot be reached is tried."""
+    """Backoff between probes of an unreachable broker or database."""
 
     def __post_init__(self) -> None:
-        """Refuse times under which a healthy relay would lose its lanes or publish past them."""
+        """Reject values with which a healthy relay would lose its lease or publish past it."""
         check_fields(self)
         check_span("lease", self.lease, least=timedelta(milliseconds=100))
         for name in ("share", "poll", "sweep"):

@@ -1,4 +1,4 @@
-"""An outage of the broker or the database: how long the pauses are, and when to try again."""
+"""Track an outage of the broker or the database, and schedule probes with backoff."""
 
 from datetime import timedelta
 
@@ -7,10 +7,10 @@ from postroom.retry import Backoff
 
 
 class Outage:
-    """Counts failures without a success in between; the pause grows with them."""
+    """Counts consecutive failures; the backoff grows with the count."""
 
     def __init__(self, probe: Backoff, clock: Clock) -> None:
-        """Begin in health."""
+        """Start with no outage."""
         self._probe = probe
         self._clock = clock
         self._failures = 0
@@ -19,7 +19,7 @@ class Outage:
 
     @property
     def active(self) -> bool:
-        """Whether there is a pause now."""
+        """Whether an outage is in progress."""
         return self._since is not None
 
     @property
@@ -28,7 +28,7 @@ class Outage:
         return self._next - self._clock.elapsed()
 
     def fail(self, *, at_once: bool) -> timedelta:
-        """Note a failure and return the pause; `at_once` probes a first failure without one."""
+        """Record a failure and return the backoff; with `at_once`, the first failure has none."""
         now = self._clock.elapsed()
         if self._since is None:
             self._since = now
@@ -40,11 +40,11 @@ class Outage:
         return pause
 
     def answer(self) -> timedelta:
-        """Note that the broker answers; return how long it did not."""
+        """End the outage after a successful probe, and return its duration."""
         since = self._clock.elapsed() if self._since is None else self._since
         self._since = None
         return timedelta(seconds=self._clock.elapsed() - since)
 
     def confirmed(self) -> None:
-        """Note that a message was confirmed: the next failure is a first one again."""
+        """Reset the backoff after a success, such as a confirmed message."""
         self._failures = 0

@@ -1,4 +1,4 @@
-"""What to do with each row of a batch that was read: a pure decision."""
+"""Decide what to do with each row of a batch, without side effects."""
 
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
@@ -11,24 +11,24 @@ from postroom.outcome import Dead, Settled
 
 @dataclass(slots=True)
 class Plan:
-    """The rows of one read, sorted by what happens to them."""
+    """The rows of one read, grouped by action."""
 
     send: list[Entry] = field(default_factory=list)
-    """Together, in order."""
+    """Rows to publish together, in order."""
     alone: list[Entry] = field(default_factory=list)
-    """Suspects, one at a time; the first of each key."""
+    """Suspects to publish one at a time; only the first of each key."""
     hold: list[Entry] = field(default_factory=list)
-    """Behind an earlier message of their key."""
+    """Rows to hold behind an earlier message of their key."""
     give_up: list[Settled] = field(default_factory=list)
-    """Expired or unreadable: the broker is not asked."""
+    """Expired or unreadable rows, which become dead without being published."""
     misplaced: list[tuple[Entry, int]] = field(default_factory=list)
-    """Rows in a lane that is not their key's, and the lane that is."""
+    """Rows in the wrong lane for their key, each with the correct lane."""
 
 
 def plan(entries: Sequence[Entry], *, suspects: Container[int], now: datetime, park: bool) -> Plan:
-    """Sort the rows of one read, which come in `seq` order within each lane.
+    """Group the rows of one read, which must be in `seq` order within each lane.
 
-    A key stops at its first row that cannot go now; whatever follows it is held, so that the
+    A key stops at its first row that cannot be published now. Its later rows are held, so that the
     next read finds other keys.
     """
     result = Plan()
@@ -63,7 +63,7 @@ def plan(entries: Sequence[Entry], *, suspects: Container[int], now: datetime, p
 
 
 def _not_behind(send: Sequence[Entry], alone: Sequence[Entry]) -> list[Entry]:
-    """Return the suspects whose key has nothing in this round yet: that might be refused."""
+    """Return the suspects with no earlier message of their key in `send`, which may be refused."""
     if not alone:
         return []
     going = {entry.message.key for entry in send} - {None}

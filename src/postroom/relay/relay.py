@@ -1,4 +1,4 @@
-"""The relay: own lanes, read, publish, settle."""
+"""The relay's main loops: lease lanes, read, publish and settle."""
 
 import asyncio
 import math
@@ -29,19 +29,19 @@ from postroom.store import Store
 T = TypeVar("T")
 
 _SIGN = 1.0
-"""Seconds between two signs of life of a loop."""
+"""Seconds between two heartbeat events of a loop."""
 _FINAL_SWEEP = 2.0
 """Seconds by which the last sweep may delay a stop."""
 _WAITED = 0.5
-"""Seconds of a failed call that are not worth spending again at the end."""
+"""Seconds after which a database call that failed at shutdown is not followed by another."""
 
 
 class Relay:
-    """Publishes what the outbox holds: at least once, in order per key.
+    """Publishes the messages in the outbox: at least once, in order per key.
 
-    Run as many as you like beside each other: they share the lanes, and each message is sent by
-    the owner of its lane alone. A message is published first and settled afterwards, so a crash
-    can repeat one but never lose one.
+    Any number of relays can run at once. They share the lanes, and only the owner of a lane
+    publishes its messages. A message is published first and settled afterwards, so a crash can
+    cause a duplicate but never a loss.
     """
 
     def __init__(
@@ -56,12 +56,13 @@ class Relay:
         clock: Clock | None = None,
         name: str | None = None,
     ) -> None:
-        """Move messages from that (opened) store to that (opened) broker.
+        """Create a relay from `store` to `broker`; both must already be open.
 
-        `brokers` are those that routes name besides: each route has its own, and while one is
-        away the routes of the others go on.
-        `name` must be unique among all relays that ever run; the default is host, process id
-        and a random part.
+        `brokers` holds the additional brokers that routes refer to by name. An outage of one broker
+        does not stop the routes of the others.
+
+        `name` must be unique among all relays that ever run. The default consists of the host name,
+        the process id and a random suffix.
         """
         check_arguments(
             Relay.__init__,
@@ -101,10 +102,10 @@ class Relay:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def step(self) -> Step:
-        """Do what can be done now in every route, and return what that was. Never sleeps.
+        """Do the work that is ready in every route, and return the counts. Never sleeps.
 
-        All that is begun comes to its end: a batch, or up to `overlap` of them beside each other.
-        Raises StoreUnavailable while the database cannot be used.
+        Each route processes up to `overlap` batches concurrently, and all finish before the call
+        returns. Raises StoreUnavailable while the database is unavailable.
         """
         if self._tenure.due:
             await self._tenure.renew()
@@ -114,7 +115,7 @@ class Relay:
         return total
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Work until `stop` is set; then end what is in flight and give the lanes back.
+        """Run until `stop` is set; then finish the batches in flight and give up the lanes.
 
         Outages of the broker and of the database are waited out. Other database errors, such as
         SchemaMismatch, are raised until the first lease is granted, and waited out after that.
@@ -149,18 +150,18 @@ class Relay:
             self._observers.emit(events.RelayStopped(relay=self.name, error=failure))
 
     async def leave(self) -> None:
-        """Give all lanes back: the end for those who call `step` themselves."""
+        """Give up all lanes. Call this at shutdown if you drive the relay with `step`."""
         await self._tenure.leave()
 
     def wake(self, *, due: bool = False) -> None:
-        """Look at the outbox now. Call it after a commit in the same process, from any thread.
+        """Poll the outbox now. Call it after a commit in the same process, from any thread.
 
-        With `due` also for rows that wait, and whose time has come by that commit. Does nothing
-        where the relay does not run.
+        With `due`, also sweep for waiting rows that the commit made due. Does nothing if the relay
+        is not running.
         """
         loop = self._loop
         if loop is not None:
-            # Closed meanwhile: the caller's commit must not look failed because of that.
+            # The loop may have closed; that must not make the caller's commit look failed.
             with suppress(RuntimeError):
                 loop.call_soon_threadsafe(self._look_for_due if due else self._nudge)
 
@@ -188,7 +189,7 @@ class Relay:
             dispatch.nudge.set()
 
     async def _serve(self, dispatch: Dispatch, number: int) -> None:
-        """Do rounds until told to stop; the first loop of a route also looks after its broker."""
+        """Run rounds until stopped; the first loop of a route also probes its broker."""
         told = looked = -math.inf
         while not self._stopping.is_set():
             now = self._clock.elapsed()
@@ -206,17 +207,18 @@ class Relay:
                 await self._rest(dispatch)
 
     def _tell_turn(self, loop: str) -> None:
-        """Give a sign of life.
+        """Emit the loop's heartbeat, with the deadline for the next one.
 
-        A round publishes for less than a lease and may have to settle; of the loops that rest,
-        each waits for those before it; and all of them pause while the database is away.
+        The deadline allows for a round (less than a lease to publish, plus the settle), for idle
+        loops that wait in turn, and for the backoff during a database outage.
         """
         options = self._options
         within = 2 * options.lease + options.probe.maximum + (1 + options.overlap) * options.poll
         self._observers.emit(events.Turned(relay=self.name, loop=loop, within=within))
 
     async def _rest(self, dispatch: Dispatch) -> None:
-        # Without a lane no commit matters, and a round that ends looks by itself.
+        # Listen for commits only if we own a lane and no round is in flight: a round that ends
+        # polls again anyway.
         if dispatch.idle and math.isfinite(dispatch.next_in):
             self._someone_idle.set()
         await dispatch.rest(self._options.poll)
@@ -234,7 +236,7 @@ class Relay:
         self._absence.started = True
 
     async def _listen(self) -> None:
-        """Wait for commits, but only while a route rests: a busy one looks by itself."""
+        """Wait for commits, but only while a route is idle; a busy route polls anyway."""
         while True:
             await self._someone_idle.wait()
             await self._guarded(lambda: self._store.wait(self._options.poll))
@@ -245,9 +247,9 @@ class Relay:
         return await self._absence.guard(work, self._stopping)
 
     async def _wind_down(self) -> bool:
-        """Give idle lanes back, and settle what an outage has left.
+        """Give up idle lanes, and retry the settles that failed during an outage.
 
-        Returns whether that has waited for the database in vain.
+        Returns True if a database call failed after a long wait.
         """
         with suppress(StoreError, TimeoutError):  # the next owner of the lanes sweeps too
             async with asyncio.timeout(_FINAL_SWEEP):
@@ -264,7 +266,7 @@ class Relay:
         return False
 
     async def _leave(self, *, silently: bool) -> None:
-        """Say goodbye, unless the first word of it has just waited for the database in vain."""
+        """Give up the lanes; `silently` skips the database, where a call has just failed slowly."""
         try:
             await self._tenure.leave(silently=silently)
         except StoreError as error:
@@ -273,7 +275,7 @@ class Relay:
     def _tell_unheard(self, error: StoreError) -> None:
         if not self._absence.tolerates(error):
             raise error
-        # Nothing is lost by it: the others take the lanes when the lease is over.
+        # Harmless: other relays take the lanes when the lease expires.
         self._observers.emit(
             events.StoreLost(relay=self.name, error=error.reason, delay=self._options.lease)
         )

@@ -1,4 +1,4 @@
-"""What became of a round, in numbers."""
+"""Count the results of relay rounds."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -8,12 +8,12 @@ from postroom.outcome import Dead, Retry, Sent, Settled
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """What one round did, or several."""
+    """The message counts of one or more rounds."""
 
     read: int = 0
     sent: int = 0
     refused: int = 0
-    """Refused by the broker, for now or for good."""
+    """Refused by the broker, temporarily or permanently."""
     held: int = 0
     ready: int = 0
     """Made ready by a sweep."""
@@ -24,7 +24,7 @@ class Step:
         return not (self.read or self.ready)
 
     def __add__(self, other: "Step") -> "Step":
-        """Return both rounds as one."""
+        """Return the sum of the counts."""
         return Step(
             read=self.read + other.read,
             sent=self.sent + other.sent,
@@ -35,7 +35,7 @@ class Step:
 
 
 def counted(settled: Iterable[Settled]) -> Step:
-    """Return how many of these the broker took, and how many it refused."""
+    """Count how many of these messages the broker confirmed and how many it refused."""
     sent = refused = 0
     for one in settled:
         match one.outcome:

@@ -1,9 +1,9 @@
-"""Suspects: messages that may be what ends the broker's connection.
+"""Track suspects: messages that may be breaking the broker connection.
 
-When a connection is lost after sending, nobody knows which of the messages beside each other
-ended it, if one did. After two unknown outcomes in a row a message is sent alone. It is
-convicted (refused for now) only on evidence: the broker closed with an error reply to it, or the
-connection was lost on it alone, while probes without it held before and after.
+When a connection is lost after a send, it is unknown which message in flight caused it, if any.
+After `suspect_after` consecutive unknown outcomes, a message is published alone. It counts as
+temporarily refused only if the broker closed the connection with an error reply to it, or if the
+connection was repeatedly lost with it alone in flight while the probes before and after succeeded.
 """
 
 from collections.abc import Iterable
@@ -24,10 +24,10 @@ class _Record:
 
 
 class Suspects:
-    """Remembers unknown outcomes by seq, for as long as this relay lives."""
+    """Tracks unknown outcomes by seq, in memory only."""
 
     def __init__(self, after: int) -> None:
-        """Suspect a message after that many unknown outcomes in a row."""
+        """Treat a message as a suspect after `after` consecutive unknown outcomes."""
         self._after = after
         self._records: dict[int, _Record] = {}
         self._failed_alone: set[int] = set()
@@ -35,41 +35,41 @@ class Suspects:
 
     @property
     def alone(self) -> frozenset[int]:
-        """The messages that must be sent alone."""
+        """The seqs of the messages that must be published alone."""
         return frozenset(
             seq for seq, record in self._records.items() if record.unknown >= self._after
         )
 
     def __len__(self) -> int:
-        """Return how many messages are remembered."""
+        """Return the number of tracked messages."""
         return len(self._records)
 
     def remember(self, entries: Iterable[Entry]) -> bool:
-        """Say whether the outcome of any of these was unknown when it was sent last."""
+        """Return whether the last publish of any of these entries had an unknown outcome."""
         return bool(self._records) and any(entry.seq in self._records for entry in entries)
 
     def turn(self, seq: int) -> int:
-        """Return when it was last tried alone; the one tried longest ago goes first.
+        """Return a sort key that puts the least recently tried suspect first.
 
-        A round may go on with suspects that were forgotten meanwhile, with their lanes.
+        The seq may be unknown: `forget` can be called while a round is in flight.
         """
         record = self._records.get(seq)
         return 0 if record is None else record.tried
 
     def note(self, seq: int) -> bool:
-        """Note an unknown outcome; return True when it becomes a suspect by this."""
+        """Record an unknown outcome; return True if this makes the message a suspect."""
         record = self._records.setdefault(seq, _Record())
         record.unknown += 1
         return record.unknown == self._after
 
     def convict(self, seq: int, error: OutcomeUnknown, *, held: bool) -> bool:
-        """Judge a suspect that was sent alone and got no confirm.
+        """Return whether a suspect that was published alone and not confirmed counts as refused.
 
-        `held` says that the broker answered a probe before and after. A time-out convicts
-        nobody. Where another suspect failed alone too and nothing was confirmed since, the
-        broker is likelier to be flapping, and much more evidence is needed.
+        `held` means that the probes before and after succeeded. A timeout never counts against a
+        message. If another suspect also failed alone and nothing was confirmed since, the broker is
+        probably flapping, so more failures are required.
         """
-        record = self._records.setdefault(seq, _Record())  # forgotten meanwhile, with its lane
+        record = self._records.setdefault(seq, _Record())  # `forget` may have removed it
         self._turn += 1
         record.tried = self._turn
         if error.error_reply is not None:
@@ -82,21 +82,21 @@ class Suspects:
         return record.strikes >= (_STRIKES if alone else _STRIKES_IN_COMPANY)
 
     def clear(self, seq: int) -> None:
-        """Forget a message that is confirmed, convicted or given up."""
+        """Stop tracking a message that is confirmed, refused or dead."""
         self._records.pop(seq, None)
         self._failed_alone.discard(seq)
 
     def clear_all(self, seqs: Iterable[int]) -> None:
-        """Forget these; does not even look at them where nothing is remembered."""
+        """Stop tracking these messages; `seqs` is not iterated if nothing is tracked."""
         if self._records:
             for seq in seqs:
                 self.clear(seq)
 
     def confirmed(self) -> None:
-        """Note that something got through: failures alone before it are no sign of flapping."""
+        """Record a confirm, after which earlier failures no longer indicate a flapping broker."""
         self._failed_alone.clear()
 
     def forget(self) -> None:
-        """Forget all; the lanes may have changed hands."""
+        """Drop all records, because the lanes may have a new owner."""
         self._records.clear()
         self._failed_alone.clear()

@@ -1,4 +1,4 @@
-"""When the lanes of a route are looked through for what is due."""
+"""Schedule and run the sweeps of a route's lanes."""
 
 from collections.abc import Sequence
 from datetime import datetime, timedelta
@@ -13,26 +13,26 @@ from postroom.store import Store
 
 
 class Sweeping:
-    """Sweeps when something is due, and often enough to find held rows without a reason."""
+    """Sweeps when a row is due, and periodically to free held rows that nothing blocks."""
 
     def __init__(
         self, store: Store, *, options: RelayOptions, clock: Clock, observers: Observers
     ) -> None:
-        """Sweep that store, at least as often as the options say."""
+        """Sweep `store` at least once per `options.sweep`."""
         self._store = store
         self._options = options
         self._clock = clock
         self._observers = observers
         self._lanes: Sequence[Lane] = ()
         self._ahead = timedelta(0)
-        """By how much the store's clock is ahead of ours."""
+        """How far the store's clock is ahead of the local clock."""
         self._next_at = 0.0
         self._orphans_at = 0.0
         self._at_once = False
 
     @property
     def next_in(self) -> float:
-        """Seconds until the next sweep; may be below 0."""
+        """Seconds until the next sweep; may be negative."""
         return self._next_at - self._clock.elapsed()
 
     def now(self) -> datetime:
@@ -40,12 +40,12 @@ class Sweeping:
         return self._clock.now() + self._ahead
 
     def within(self, delay: timedelta) -> None:
-        """Sweep again after the delay at the latest."""
+        """Schedule the next sweep no later than `delay` from now."""
         self._next_at = min(self._next_at, self._clock.elapsed() + delay.total_seconds())
 
     def at_once(self) -> None:
-        """Sweep in the next round, because a row is due earlier than the last sweep has seen."""
-        # Remembered apart from the time, which a sweep that is under way sets at its end.
+        """Sweep in the next round, because a row is due earlier than the last sweep found."""
+        # A separate flag, because a running sweep overwrites `_next_at` when it ends.
         self._at_once = True
 
     def restart(self) -> None:
@@ -53,7 +53,7 @@ class Sweeping:
         self._lanes = ()
 
     async def sweep(self, lanes: Sequence[Lane]) -> int:
-        """Make ready what is due in these lanes, if it is time; return how many rows that were."""
+        """If a sweep is due, make the due rows of these lanes ready; return their number."""
         now = self._clock.elapsed()
         if set(lanes) != set(self._lanes):
             self._lanes = lanes
@@ -65,7 +65,7 @@ class Sweeping:
         try:
             swept = await self._store.sweep(lanes, limit=self._options.batch, orphans=orphans)
         except StoreError:
-            # Rounds sweep first: one that fails each time must not keep them from reading.
+            # Rounds sweep first, so a sweep that always fails must not block their reads.
             self._next_at = self._clock.elapsed() + self._options.sweep.total_seconds()
             raise
         if orphans:
@@ -77,7 +77,7 @@ class Sweeping:
             self._observers.emit(
                 events.Swept(due=swept.due, scheduled=swept.scheduled, freed=swept.freed)
             )
-        if swept.freed:  # there may be more of them than one sweep takes
+        if swept.freed:  # there may be more than one sweep's limit
             self._next_at = self._orphans_at = now
         elif swept.next_due is not None:
             self.within(swept.next_due - self.now())

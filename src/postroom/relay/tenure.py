@@ -1,4 +1,4 @@
-"""Tenure: the lanes that a relay owns, and until when it may act on them."""
+"""Track the lanes that a relay owns, and when its lease expires."""
 
 import asyncio
 from collections import Counter
@@ -14,10 +14,10 @@ from postroom.store import Store
 
 
 class Tenure:
-    """Keeps the lease alive and knows which lanes are ours.
+    """Renews the lease and tracks the owned lanes.
 
-    The database decides who may take a lane. The owner judges itself by its own clock, counted
-    from before the renewal was sent, so it stops before anybody else can begin.
+    The database decides who may take a lane. The owner measures the lease on its own clock, from
+    before it sent the renewal, so it stops before another relay can start.
     """
 
     def __init__(
@@ -30,7 +30,7 @@ class Tenure:
         observers: Observers,
         able: Callable[[], Mapping[str, bool]],
     ) -> None:
-        """Lease in the name of `relay`; `able` tells which routes' brokers it can reach."""
+        """Lease lanes as `relay`; `able` returns, per route, whether its broker is reachable."""
         self._store = store
         self._relay = relay
         self._options = options
@@ -44,11 +44,11 @@ class Tenure:
         self._lock = asyncio.Lock()
         self._closing = False
         self._busy: Counter[Lane] = Counter()
-        """Lanes with something in flight, and of how many rounds; not given away meanwhile."""
+        """The number of rounds in flight per lane; such lanes are not handed over."""
 
     @property
     def due(self) -> bool:
-        """Whether it is time to renew, or something changed that the others should know."""
+        """Whether a renewal is due, or the reachability of a broker has changed since the last."""
         if self._closing:
             return False
         late = self._look_at is None or self._clock.elapsed() >= self._look_at
@@ -61,23 +61,23 @@ class Tenure:
 
     @property
     def remaining(self) -> float:
-        """Seconds for which the lanes are surely ours; 0 or less when the lease ran out."""
+        """Seconds for which the lease is known to be valid; 0 or less once it has expired."""
         return self._valid_until - self._clock.elapsed()
 
     def lanes(self, route: str) -> Sequence[Lane]:
-        """Return our lanes of a route; none once the lease ran out by our own clock, or we stop."""
+        """Return a route's owned lanes; none if the lease expired locally or during shutdown."""
         if self.remaining <= 0 or self._closing:
             return ()
         return [lane for lane in self._lanes.values() if lane.route == route]
 
     def owns(self, lane: Lane) -> bool:
-        """Say whether this very ownership still holds."""
+        """Return whether the lane is still owned with the same epoch and a valid lease."""
         return self.remaining > 0 and self._lanes.get((lane.route, lane.number)) == lane
 
     async def occupy(self, lanes: Iterable[Lane]) -> set[Lane]:
-        """Keep these lanes from being given away; return those that are still ours.
+        """Protect these lanes from being handed over; return those that are still owned.
 
-        Waits for a renewal that is under way: it gives away what was idle when it began.
+        Waits for a running renewal, which may hand over lanes that were idle when it started.
         """
         async with self._lock:
             kept = {lane for lane in lanes if self.owns(lane)}
@@ -85,11 +85,11 @@ class Tenure:
             return kept
 
     def vacate(self, lanes: Iterable[Lane]) -> None:
-        """Let lanes that were occupied be given away, unless another round has them too."""
+        """Undo `occupy`; a lane can be handed over once no round occupies it."""
         self._busy -= Counter(lanes)
 
     async def renew(self) -> bool:
-        """Renew, share and take lanes; return whether any were taken."""
+        """Renew the lease and rebalance lanes; return whether any lanes were acquired."""
         async with self._lock:
             able = dict(self._able())
             sent_at = self._clock.elapsed()
@@ -110,7 +110,7 @@ class Tenure:
             return self._replace(lanes, lapsed=lapsed)
 
     async def leave(self, *, silently: bool = False) -> None:
-        """Give everything back; `silently` leaves that to the end of the lease."""
+        """Give up all lanes; with `silently`, skip the database and let the lease expire."""
         async with self._lock:
             given = tuple(self._lanes.values())
             self._lanes.clear()
@@ -124,7 +124,7 @@ class Tenure:
             self._observers.emit(LanesGiven(relay=self._relay, lanes=given))
 
     async def give_idle(self) -> None:
-        """Give back every lane with nothing in flight, and take no more."""
+        """Give up every lane with nothing in flight, and stop acquiring lanes."""
         async with self._lock:
             idle = tuple(lane for lane in self._lanes.values() if lane not in self._busy)
             for lane in idle:
@@ -136,7 +136,7 @@ class Tenure:
             self._observers.emit(LanesGiven(relay=self._relay, lanes=idle))
 
     def doubt(self) -> None:
-        """Act on no lane until the database has said again which are ours."""
+        """Treat the lease as expired until the next renewal confirms which lanes are owned."""
         self._valid_until = 0.0
         self._look_at = None
 

@@ -1,4 +1,4 @@
-"""What the broker's answers mean for the messages, and for the route as a whole."""
+"""Map publish results to message outcomes and route pauses."""
 
 from collections.abc import Iterable, Sequence
 
@@ -20,19 +20,19 @@ from postroom.route import Route
 
 
 class Judge:
-    """Decides whose fault it was, by the rules of one route."""
+    """Attributes a failure to the message or to the broker, and applies the route's policy."""
 
     def __init__(
         self, route: Route, suspects: Suspects, outage: Outage, observers: Observers
     ) -> None:
-        """Note suspects and outages there."""
+        """Record suspects in `suspects` and broker outages in `outage`."""
         self._route = route
         self._suspects = suspects
         self._outage = outage
         self._observers = observers
 
     def judge(self, answers: Iterable[Answered]) -> list[Settled]:
-        """Turn the broker's answers into outcomes; whatever is nobody's fault stays ready."""
+        """Map results to outcomes; rows that failed through no fault of their own stay ready."""
         settled = []
         trouble: BrokerError | None = None
         at_once = True
@@ -61,14 +61,14 @@ class Judge:
             self._outage.confirmed()
             self._suspects.confirmed()
         if trouble is not None and not self._outage.active:
-            # Where it is active, another round has met the same outage and told of it.
+            # If it is active, another round has already reported the same outage.
             self.pause(trouble, at_once=at_once)
         return settled
 
     def alone(
         self, entry: Entry, answers: Sequence[Answered], after: BrokerError | None
     ) -> list[Settled]:
-        """Judge a suspect that was sent by itself; `after` is what a probe said afterwards."""
+        """Map the result of a suspect published alone; `after` is the next probe's error."""
         match answers:
             case [(_, OutcomeUnknown() as error)]:
                 if not self._suspects.convict(entry.seq, error, held=after is None):
@@ -80,14 +80,14 @@ class Judge:
                 return self.judge(answers)
 
     def refused(self, entry: Entry, error: str) -> Settled:
-        """Decide about a message that the broker refused for now."""
+        """Apply the retry policy to a message that the broker refused temporarily."""
         outcome = self._route.retry.decide(
             entry.attempts + 1, error, blocks=self._route.on_dead == "park"
         )
         return Settled(entry=entry, outcome=outcome)
 
     def pause(self, error: BrokerError, *, at_once: bool) -> None:
-        """Let the route pause."""
+        """Pause the route with backoff."""
         delay = self._outage.fail(at_once=at_once)
         self._observers.emit(events.Paused(route=self._route.name, error=error.reason, delay=delay))
 
