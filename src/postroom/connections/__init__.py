@@ -1,4 +1,4 @@
-"""Run a statement on the connection that the caller already holds; never commit, never connect."""
+"""Run statements on the caller's own connection, without committing or connecting."""
 
 from collections.abc import Awaitable
 from typing import Protocol
@@ -50,7 +50,7 @@ class SqlalchemyConnection(Protocol):
         ...
 
     def commit(self) -> None:
-        """Commit; tells it from its async counterpart."""
+        """Commit. The return type distinguishes this protocol from the async one."""
         ...
 
 
@@ -62,7 +62,7 @@ class AsyncSqlalchemyConnection(Protocol):
         ...
 
     def commit(self) -> Awaitable[None]:
-        """Commit; tells it from its sync counterpart."""
+        """Commit. The return type distinguishes this protocol from the sync one."""
         ...
 
 
@@ -73,7 +73,7 @@ SyncConnection = (
     | SqlalchemyConnection
     | OwnTransaction
 )
-"""What `SyncOutbox.put` joins: sqlite3, psycopg, psycopg2, SQLAlchemy `Connection`, `Session`."""
+"""Accepted by `SyncOutbox.put`: sqlite3, psycopg, psycopg2, SQLAlchemy `Connection`, `Session`."""
 
 AsyncConnection = (
     AsyncSqliteConnection
@@ -82,13 +82,13 @@ AsyncConnection = (
     | AsyncSqlalchemyConnection
     | OwnTransaction
 )
-"""What `Outbox.put` joins: aiosqlite, asyncpg, psycopg, `AsyncConnection`, `AsyncSession`."""
+"""Accepted by `Outbox.put`: aiosqlite, asyncpg, psycopg, `AsyncConnection`, `AsyncSession`."""
 
 
 def run(connection: SyncConnection, statement: Statement) -> int:
-    """Run the statement in the connection's transaction; return the rows affected, summed.
+    """Run the statement in the connection's transaction; return the total of affected rows.
 
-    All rows of a statement are written, or none of them. Where the transaction had failed before,
+    Either all rows of a statement are written or none. If the transaction has already failed,
     nothing is written and NoTransaction is raised.
     """
     connection = unwrapped(connection)
@@ -101,9 +101,9 @@ def run(connection: SyncConnection, statement: Statement) -> int:
 
 
 async def run_async(connection: AsyncConnection, statement: Statement) -> int:
-    """Run the statement in the connection's transaction; return the rows affected, summed.
+    """Run the statement in the connection's transaction; return the total of affected rows.
 
-    All rows of a statement are written, or none of them. Where the transaction had failed before,
+    Either all rows of a statement are written or none. If the transaction has already failed,
     nothing is written and NoTransaction is raised.
     """
     connection = unwrapped(connection)
@@ -116,9 +116,10 @@ async def run_async(connection: AsyncConnection, statement: Statement) -> int:
 
 
 def require_transaction(connection: SyncConnection, store: str = "") -> None:
-    """Raise `NoTransaction`, with the cure, unless a transaction is open that can be joined.
+    """Raise `NoTransaction`, with a suggested fix, unless a usable transaction is open.
 
-    Raises `PutRefused` where the store of that name is on another kind of database.
+    `store` is the name of the store's driver. Raises `PutRefused` if the connection is to another
+    kind of database.
     """
     connection = unwrapped(connection)
     client = sync_client(type(connection))
@@ -127,7 +128,7 @@ def require_transaction(connection: SyncConnection, store: str = "") -> None:
 
 
 def require_transaction_async(connection: AsyncConnection, store: str = "") -> Awaitable[None]:
-    """Raise what `require_transaction` does, awaited."""
+    """The async form of `require_transaction`; it raises the same errors."""
     connection = unwrapped(connection)
     client = async_client(type(connection))
     require_database(client, connection, store)

@@ -1,4 +1,4 @@
-"""Connections of aiosqlite."""
+"""Run statements and open transactions on aiosqlite connections."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -35,7 +35,7 @@ class AsyncSqliteConnection(Protocol):
 
 
 async def run(connection: AsyncSqliteConnection, statement: Statement) -> int:
-    """Run the statement; SQLite understands `:names` itself."""
+    """Run the statement; SQLite supports `:name` parameters natively."""
     rows = statement.rows
     if len(rows) == 1:
         return (await connection.execute(statement.sql, rows[0])).rowcount
@@ -45,7 +45,7 @@ async def run(connection: AsyncSqliteConnection, statement: Statement) -> int:
     try:
         affected = (await connection.executemany(statement.sql, rows)).rowcount
     except BaseException:
-        # A full disk, for one, has rolled the whole transaction back already.
+        # Some errors, such as a full disk, have already rolled back the whole transaction.
         if connection.in_transaction:
             await connection.execute(f"ROLLBACK TO {BATCH}")
             await connection.execute(f"RELEASE {BATCH}")
@@ -70,22 +70,21 @@ def aiosqlite_transactions(
 ) -> "Callable[[], AbstractAsyncContextManager[aiosqlite.Connection]]":
     """Return a function that opens a transaction on the database file, for `async with`.
 
-    Each `async with begin() as connection:` commits at the end and rolls back on an error. It
-    begins with BEGIN IMMEDIATE, so that two writers wait for each other at the beginning and not
-    in the middle. Every transaction has a connection of its own, closed with it. `arguments` go
-    to `aiosqlite.connect`.
+    Each `async with begin() as connection:` commits at the end and rolls back on an error. It uses
+    BEGIN IMMEDIATE, so that writers wait for the lock at the start instead of midway. Each
+    transaction opens and closes its own connection. `arguments` are passed to `aiosqlite.connect`.
     """
     import aiosqlite
 
-    # Nothing is kept, but a fork waits for what is running.
+    # No connection is cached, but a fork must wait for running transactions.
     file = Forkable(path)
     turns: WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
     owners: WeakKeyDictionary[asyncio.Lock, asyncio.Task[object] | None] = WeakKeyDictionary()
 
     @asynccontextmanager
     async def begin() -> AsyncIterator[aiosqlite.Connection]:
-        # One writes at a time: waiting here is fair and quick, waiting in SQLite is neither.
-        # Whoever begins twice in one task is told by SQLite.
+        # Writers queue on this lock, which is fairer and faster than SQLite's busy wait. A nested
+        # `begin` in one task skips the lock, so it gets SQLite's error instead of a deadlock.
         turn = turns.setdefault(asyncio.get_running_loop(), asyncio.Lock())
         me = asyncio.current_task()
         queued = owners.get(turn) is not me

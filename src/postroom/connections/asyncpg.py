@@ -1,4 +1,4 @@
-"""Connections of asyncpg, single or from a pool."""
+"""Run statements and open transactions on asyncpg connections, pooled or not."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator
@@ -22,11 +22,11 @@ _NOT_BEGUN = (
 )
 _PATIENCE = timedelta(seconds=30)
 _FAREWELL = 5.0
-"""Seconds that a rollback may take before the connection is taken for lost."""
+"""Timeout in seconds for a rollback or release, after which the connection counts as lost."""
 
 
 class AsyncpgConnection(Protocol):
-    """An open `asyncpg.Connection`, also one that `pool.acquire()` has given."""
+    """An open `asyncpg.Connection`, including one from `pool.acquire()`."""
 
     def is_in_transaction(self) -> bool:
         """Whether a transaction is open."""
@@ -42,14 +42,14 @@ class AsyncpgConnection(Protocol):
 
 
 _HEARD: set[Any] = set()
-"""Connections in a transaction whose commit is looked at: see `_commit`."""
+"""Connections in a transaction whose commit result is checked by `_commit`."""
 
 
 class AsyncpgPool(Protocol):
     """An `asyncpg.Pool`."""
 
     def __await__(self) -> Generator[Any, Any, Any]:
-        """Open it; one that was open or closed already stays as it is."""
+        """Open the pool; does nothing if it is already open or closed."""
         ...
 
     def acquire(self, *, timeout: float | None = None) -> Awaitable[Any]:
@@ -57,12 +57,12 @@ class AsyncpgPool(Protocol):
         ...
 
     def release(self, connection: Any, *, timeout: float | None = None) -> Awaitable[None]:
-        """Take a connection back."""
+        """Return a connection to the pool."""
         ...
 
 
 async def run(connection: AsyncpgConnection, statement: Statement) -> int:
-    """Run the statement once for each row; return how many rows that affected."""
+    """Run the statement once for each row; return the number of affected rows."""
     sql, rows = bind(statement, "numeric_dollar")
     if len(rows) == 1:
         return _affected(await connection.execute(sql, *rows[0]))
@@ -73,14 +73,14 @@ async def run(connection: AsyncpgConnection, statement: Statement) -> int:
 async def require(connection: AsyncpgConnection) -> None:
     """Raise `NoTransaction` unless a transaction is open.
 
-    One that has failed cannot be told from one that has not, before a statement is tried.
+    asyncpg cannot detect a failed transaction without running a statement.
     """
     try:
-        # One that was terminated cannot even be asked whether a transaction is open.
+        # `is_in_transaction` raises on a terminated connection.
         closed = connection.is_closed()
         begun = not closed and connection.is_in_transaction()
     except Exception as error:
-        # Here, because an import takes longer than both questions.
+        # Imported only on failure, because the import costs more than both checks.
         from asyncpg import InterfaceError
 
         if not isinstance(error, InterfaceError):
@@ -95,10 +95,10 @@ async def require(connection: AsyncpgConnection) -> None:
 
 
 def told(connection: Any, setting: str) -> str | None:
-    """Return what the server said last of a setting; None outside of a healthy transaction.
+    """Return the last value of a setting reported by the server; None outside of a transaction.
 
-    asyncpg cannot tell a failed transaction from a healthy one: None also where its commit would
-    not notice either.
+    asyncpg cannot distinguish a failed transaction from a healthy one, so the result is also None
+    unless `_commit` will check the commit.
     """
     bare = _bare(connection)
     if bare not in _HEARD or not bare.is_in_transaction():
@@ -112,16 +112,16 @@ def asyncpg_transactions(
     patience: timedelta = _PATIENCE,
     **options: Any,
 ) -> "Callable[[], AbstractAsyncContextManager[asyncpg.Connection]]":
-    """Return a function that opens a transaction on a connection of the pool, for `async with`.
+    """Return a function that opens a transaction on a pooled connection, for `async with`.
 
-    Each `async with begin() as connection:` commits at the end, rolls back on an error, and gives
-    the connection back. It raises StoreUnavailable where the pool has no connection to give for
-    so long (`patience`), or the connection was lost. `options` go to `connection.transaction`,
-    such as `isolation="serializable"`.
+    Each `async with begin() as connection:` commits at the end, rolls back on an error, and returns
+    the connection to the pool. It raises StoreUnavailable if no connection becomes available within
+    `patience`, or if the connection was lost. `options` are passed to `connection.transaction`, for
+    example `isolation="serializable"`.
 
-    A pool that nobody has opened yet is opened by the first transaction. `pool` may also be a
-    function that makes one, such as `lambda: asyncpg.create_pool(...)`: it is called on the event
-    loop that uses the pool, which a module that is imported before does not have.
+    An unopened pool is opened by the first transaction. `pool` may also be a factory, such as
+    `lambda: asyncpg.create_pool(...)`. It is called on the event loop that uses the pool, so it can
+    be passed at import time, when no loop is running.
     """
     pools = _Pools(pool)
 
@@ -139,7 +139,7 @@ def asyncpg_transactions(
 
 
 class _Pools:
-    """The pool, open: the one given, or one of each event loop by the function given."""
+    """Provides the open pool: the given one, or one per event loop from the given factory."""
 
     def __init__(self, pool: AsyncpgPool | Callable[[], AsyncpgPool]) -> None:
         self._pool = pool
@@ -161,10 +161,10 @@ class _Pools:
 
 
 async def _open(pool: Any, loop: asyncio.AbstractEventLoop) -> None:
-    """Open a pool that nobody has opened, without a connection yet.
+    """Open an unopened pool without connecting.
 
-    asyncpg would close it for good where the first connection fails, and keep it on the loop that
-    was there when it was made; its only way to say otherwise is at its making.
+    By default, asyncpg closes the pool permanently if the first connection fails, and binds it to
+    the loop that was current at its creation. Its public API sets both only in the constructor.
     """
     if not getattr(pool, "_initialized", True) and not getattr(pool, "_initializing", False):
         for name, value in (("_initsize", 0), ("_loop", loop)):
@@ -195,7 +195,7 @@ async def _acquired(pool: AsyncpgPool, patience: timedelta) -> Any:
 async def _released(pool: AsyncpgPool, connection: Any) -> None:
     from asyncpg import InterfaceError, InternalClientError, PostgresError
 
-    # The transaction is over; what a lost connection says at its end changes nothing.
+    # The transaction has ended, so errors from a lost connection no longer matter.
     with suppress(OSError, InterfaceError, InternalClientError, PostgresError):
         await pool.release(connection, timeout=_FAREWELL)
 
@@ -222,12 +222,12 @@ async def _transaction(connection: Any, options: dict[str, Any]) -> AsyncIterato
 
 
 async def _commit(connection: Any, transaction: Any) -> None:
-    """Commit, and raise where the transaction had failed and was rolled back instead.
+    """Commit; raise FailedTransaction if the server rolled back a failed transaction instead.
 
-    The server says so in its answer alone, which asyncpg does not look at.
+    The server reports this only in the command tag, which asyncpg ignores.
     """
     bare = _bare(connection)
-    # Looked for in the class as well: a proxy shows what it could not set.
+    # Check the class too: a proxy can expose an attribute that it cannot set.
     known = hasattr(type(bare), "_top_xact") and bare._top_xact is transaction  # noqa: SLF001
     if not known:
         await connection.execute("select 1")
@@ -239,12 +239,12 @@ async def _commit(connection: Any, transaction: Any) -> None:
 
 
 def _bare(connection: Any) -> Any:
-    """Return the connection behind the proxy that a pool gives; None once it was given back."""
+    """Return the connection behind a pool's proxy; None after it was released."""
     return getattr(connection, "_con", connection)
 
 
 async def _rolled_back(connection: Any, transaction: Any) -> bool:
-    """Roll back, and return whether the connection was there to do it."""
+    """Roll back; return False if the connection was lost."""
     from asyncpg import InterfaceError, InternalClientError, PostgresError
 
     try:
@@ -253,7 +253,7 @@ async def _rolled_back(connection: Any, transaction: Any) -> bool:
         async with asyncio.timeout(_FAREWELL):
             await transaction.rollback()
     except (OSError, InterfaceError, InternalClientError, PostgresError):
-        # A pool takes a connection that was lost out of its proxy, which then refuses everything.
+        # The pool detaches a lost connection from its proxy, which then rejects every call.
         with suppress(InterfaceError):
             connection.terminate()
         return False

@@ -1,7 +1,7 @@
-"""One text for those who await and those who do not.
+"""Run a coroutine that never suspends, so sync and async clients share one implementation.
 
-It is written as a coroutine. Where all that it awaits is done at once, because a plain client of
-the database does it, the coroutine runs to its end at the first step, in its caller's thread.
+Shared code is written as a coroutine. With a synchronous database client, nothing that it awaits
+suspends, so it completes on its first step, in the caller's thread.
 """
 
 from collections.abc import Coroutine
@@ -14,7 +14,7 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 def at_once(work: Coroutine[Any, Any, T]) -> T:
-    """Return what the coroutine returns; it must not await what is not done at once."""
+    """Run the coroutine and return its result; raise RuntimeError if it suspends."""
     try:
         work.send(None)
     except StopIteration as end:
@@ -25,14 +25,14 @@ def at_once(work: Coroutine[Any, Any, T]) -> T:
 
 
 class AtOnce(AbstractContextManager[T_co], Generic[T_co]):
-    """Enters with `with` what was written for `async with`."""
+    """Adapts an async context manager for use in a `with` statement."""
 
     def __init__(self, block: AbstractAsyncContextManager[T_co]) -> None:
-        """Take what awaits nothing that is not done at once."""
+        """Wrap `block`, which must never suspend."""
         self._block = block
 
     def __enter__(self) -> T_co:
-        """Enter."""
+        """Enter the wrapped context manager."""
         return at_once(self._block.__aenter__())
 
     def __exit__(
@@ -41,19 +41,19 @@ class AtOnce(AbstractContextManager[T_co], Generic[T_co]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
-        """Leave."""
+        """Exit the wrapped context manager."""
         return at_once(self._block.__aexit__(kind, error, traceback))
 
 
 class Awaited(AbstractAsyncContextManager[T_co], Generic[T_co]):
-    """Enters with `async with` what was written for `with`."""
+    """Adapts a sync context manager for use in an `async with` statement."""
 
     def __init__(self, block: AbstractContextManager[T_co]) -> None:
-        """Take any."""
+        """Wrap `block`."""
         self._block = block
 
     async def __aenter__(self) -> T_co:
-        """Enter."""
+        """Enter the wrapped context manager."""
         return self._block.__enter__()
 
     async def __aexit__(
@@ -62,5 +62,5 @@ class Awaited(AbstractAsyncContextManager[T_co], Generic[T_co]):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> bool | None:
-        """Leave."""
+        """Exit the wrapped context manager."""
         return self._block.__exit__(kind, error, traceback)

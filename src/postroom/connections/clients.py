@@ -1,6 +1,6 @@
-"""Which client library a connection belongs to, and what runs statements on it.
+"""Identify a connection's client library, and select the functions that run statements on it.
 
-The clients are imported only when one of their connections shows up.
+A client library is imported only when one of its connections is first used.
 """
 
 import inspect
@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 
 class OwnTransaction(Protocol):
-    """A transaction of a store that is not SQL (the memory store); it runs statements itself."""
+    """A transaction of a non-SQL store (the memory store), which runs statements itself."""
 
     @property
     def in_transaction(self) -> bool:
@@ -30,12 +30,12 @@ class OwnTransaction(Protocol):
         ...
 
     def savepoint(self) -> AbstractContextManager[object]:
-        """Undo what the block ran, and only that, if the block raises."""
+        """Return a context manager that rolls back only the block's changes if it raises."""
         ...
 
 
 Told = Callable[[Any, str], str | None]
-"""Returns what the server said last of a setting, without asking it."""
+"""Returns the last value of a setting reported by the server, without a round trip."""
 
 
 def _unknown(_connection: object) -> str:
@@ -51,23 +51,23 @@ def _postgresql(_connection: object) -> str:
 
 
 def untold(_connection: object, _setting: str) -> str | None:
-    """Return None, for clients that are told nothing, or do not say that it is so."""
+    """Return None, for clients that do not receive or expose the server's settings."""
     return None
 
 
 class SyncClient(NamedTuple):
-    """How statements run on the connections of one client."""
+    """The functions that run statements on the connections of one synchronous client."""
 
     run: Callable[[Any, Statement], int]
     require: Callable[[Any], None]
     own_savepoint: Callable[[Any], AbstractContextManager[object]] | None = None
     told: Told = untold
-    """What the server said last of a setting, in a transaction that is known to be healthy."""
+    """Returns a setting as last reported by the server, if the transaction is known healthy."""
     database: Callable[[Any], str] = _unknown
-    """The kind of its database, by the name of the store's driver; empty where nobody knows."""
+    """Returns the kind of database, as the name of a store driver; empty if unknown."""
 
     def awaited(self) -> "AsyncClient":
-        """Return the same for code that awaits what is done at once."""
+        """Return this client with an async interface that never suspends."""
         own = self.own_savepoint
 
         async def run(connection: Any, statement: Statement) -> int:
@@ -86,18 +86,18 @@ class SyncClient(NamedTuple):
 
 
 class AsyncClient(NamedTuple):
-    """How statements run on the connections of one asynchronous client."""
+    """The functions that run statements on the connections of one asynchronous client."""
 
     run: Callable[[Any, Statement], Awaitable[int]]
     require: Callable[[Any], Awaitable[None]]
     own_savepoint: Callable[[Any], AbstractAsyncContextManager[object]] | None = None
     told: Told = untold
-    """What the server said last of a setting, in a transaction that is known to be healthy."""
+    """Returns a setting as last reported by the server, if the transaction is known healthy."""
     database: Callable[[Any], str] = _unknown
-    """The kind of its database, by the name of the store's driver; empty where nobody knows."""
+    """Returns the kind of database, as the name of a store driver; empty if unknown."""
 
     def savepoint(self, connection: Any) -> AbstractAsyncContextManager[object]:
-        """Undo what the block ran, and only that, if the block raises."""
+        """Return a context manager that rolls back only the block's changes if it raises."""
         if self.own_savepoint is not None:
             return self.own_savepoint(connection)
         return savepoint(connection, self.run)
@@ -187,9 +187,9 @@ _DATABASES = {"sqlite": "SQLite", "postgresql": "PostgreSQL"}
 
 
 def require_database(client: SyncClient | AsyncClient, connection: object, store: str) -> None:
-    """Raise PutRefused where the store is on another kind of database than the connection.
+    """Raise PutRefused if the store and the connection use different kinds of database.
 
-    `store` is the name of its driver. What is neither SQLite nor PostgreSQL is not judged.
+    `store` is the name of the store's driver. Only SQLite and PostgreSQL are checked.
     """
     found = client.database(connection)
     if found != store and found in _DATABASES and store in _DATABASES:
@@ -209,7 +209,7 @@ _CLIENTS = {
     "psycopg": "transaction",
     "psycopg2": "get_transaction_status",
 }
-"""The clients, and what only their connections have: pools and factories come from them too."""
+"""Each client's package, and an attribute that its connections have but its pools do not."""
 
 
 def unwrapped(connection: T) -> T:
@@ -228,7 +228,7 @@ _METHODS = ("rollback", "commit", "begin_nested", "is_in_transaction", "interrup
 
 
 def _target(proxy: object) -> object:
-    """Return what a proxy says that it wraps, or else the owner of a method that it forwards."""
+    """Return a proxy's `__wrapped__`, or else the owner of a method that it forwards."""
     if (wrapped := getattr(proxy, "__wrapped__", None)) is not None:
         return wrapped
     owners = (getattr(getattr(proxy, name, None), "__self__", proxy) for name in _METHODS)

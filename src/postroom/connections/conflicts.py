@@ -1,4 +1,4 @@
-"""Run a transaction again, as a whole, when another one got in its way."""
+"""Retry a whole transaction after a conflict with another transaction."""
 
 import time
 from collections.abc import Awaitable, Callable
@@ -13,12 +13,12 @@ R = TypeVar("R")
 
 _TIMES = 8
 _PATIENCE = timedelta(seconds=3)
-"""What takes longer does not pass by itself: every try may wait for a lock, up to a time-out."""
+"""Time limit for retries. Each try may wait for a lock timeout; such conflicts are not brief."""
 _PAUSE = Backoff(initial=timedelta(milliseconds=5), maximum=timedelta(milliseconds=500), jitter=0.9)
 
 
 class _Tries:
-    """How often it was tried, and since when."""
+    """Tracks the number of tries and the time since the first."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -26,7 +26,7 @@ class _Tries:
         self._times = 0
 
     def pause(self, error: Exception) -> float | None:
-        """Return the seconds to wait before it is tried again; None where the error is final."""
+        """Return the seconds to wait before the next try, or None if there must be none."""
         self._times += 1
         late = self._clock.elapsed() - self._began >= _PATIENCE.total_seconds()
         if late or self._times >= _TIMES or not conflict(error):
@@ -35,10 +35,11 @@ class _Tries:
 
 
 async def persistently_async(work: Callable[[], Awaitable[R]], clock: Clock) -> R:
-    """Do the work until no conflict ends it, a few times at most; return what it returned.
+    """Run `work` and return its result, retrying it after a transaction conflict.
 
-    A deadlock or a serialization failure is nobody's fault and passes by itself, so it costs the
-    message no attempt. The pauses are mostly random: those who met once should not meet again.
+    It runs at most eight times, and is not retried after three seconds; the last error is raised. A
+    deadlock or serialization failure is transient and not the message's fault, so it does not count
+    as an attempt. The delays are mostly jitter, so that the same transactions do not collide again.
     """
     tries = _Tries(clock)
     while True:
@@ -52,7 +53,7 @@ async def persistently_async(work: Callable[[], Awaitable[R]], clock: Clock) -> 
 
 
 def persistently(work: Callable[[], R], sleep: Callable[[float], object] = time.sleep) -> R:
-    """Do the work until no conflict ends it, as `persistently_async` does."""
+    """Run `work`, retrying it after a transaction conflict, as `persistently_async` does."""
     tries = _Tries(SystemClock())
     while True:
         try:

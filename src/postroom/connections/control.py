@@ -60,12 +60,12 @@ class Interruption:
                     driver.cancel()
 
     def roll_back(self) -> None:
-        """Release the locks, and make every later write fail, while the other thread goes on."""
+        """Release the locks and make later writes fail, while the other thread keeps running."""
         self.cancel_statement()
         for driver in self._drivers():
             with suppress(Exception):
                 if isinstance(driver, sqlite3.Connection):
-                    # First: after the rollback each write would commit by itself.
+                    # Do this first: after the rollback, each write would autocommit.
                     self._write_protect(driver)
                     if driver.in_transaction:
                         driver.execute("ROLLBACK")
@@ -76,7 +76,7 @@ class Interruption:
                         duplicate.shutdown(socket.SHUT_RDWR)
 
     def restore(self) -> None:
-        """Make the connection fit for its pool again; call it when the handler has returned."""
+        """Make the connection reusable; call it after the handler has returned."""
         for driver in self._write_protected:
             with suppress(sqlite3.Error):
                 driver.execute("PRAGMA query_only = off")
@@ -118,7 +118,7 @@ def _execute_when_idle(driver: sqlite3.Connection, sql: str) -> None:
 
 @contextmanager
 def _interrupting_if_blocked(driver: sqlite3.Connection) -> Iterator[threading.Event]:
-    # Not at once: while the handler has an open cursor, an interrupt fails our statements too.
+    # Wait first: while the handler has an open cursor, an interrupt fails our statements too.
     interrupted, done = threading.Event(), threading.Event()
 
     def interrupt() -> None:

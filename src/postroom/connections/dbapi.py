@@ -1,4 +1,4 @@
-"""Connections of the standard library's sqlite3."""
+"""Run statements and open transactions on the standard library's sqlite3 connections."""
 
 import os
 import sqlite3
@@ -17,7 +17,7 @@ from postroom.errors import NoTransaction
 from postroom.statement import Statement
 
 BATCH = "postroom_batch"
-"""The savepoint that makes the rows of one statement all or nothing."""
+"""The savepoint that makes a multi-row statement atomic."""
 
 BEGIN = 'connection.execute("BEGIN IMMEDIATE")'
 NOT_BEGUN = (
@@ -26,13 +26,13 @@ NOT_BEGUN = (
     "3.12) connect with autocommit=False"
 )
 DEFAULT_TIMEOUT = 5.0
-"""Seconds that `sqlite3.connect` waits for a lock unless told otherwise."""
+"""The default lock timeout of `sqlite3.connect`, in seconds."""
 _PAUSE = 0.001
 CLOSED = "the connection is closed; put the message before closing it"
 
 
 class Cursor(Protocol):
-    """What an execution returns."""
+    """The result of executing a statement."""
 
     @property
     def rowcount(self) -> int:
@@ -58,7 +58,7 @@ class SqliteConnection(Protocol):
 
 
 def run(connection: SqliteConnection, statement: Statement) -> int:
-    """Run the statement; sqlite3 understands `:names` itself."""
+    """Run the statement; sqlite3 supports `:name` parameters natively."""
     rows = statement.rows
     if len(rows) == 1:
         return connection.execute(statement.sql, rows[0]).rowcount
@@ -68,7 +68,7 @@ def run(connection: SqliteConnection, statement: Statement) -> int:
     try:
         affected = connection.executemany(statement.sql, rows).rowcount
     except BaseException:
-        # A full disk, for one, has rolled the whole transaction back already.
+        # Some errors, such as a full disk, have already rolled back the whole transaction.
         if connection.in_transaction:
             connection.execute(f"ROLLBACK TO {BATCH}")
             connection.execute(f"RELEASE {BATCH}")
@@ -78,10 +78,10 @@ def run(connection: SqliteConnection, statement: Statement) -> int:
 
 
 def begin_writing(connection: sqlite3.Connection, *, patience: float, waited: float = 0.0) -> None:
-    """Run BEGIN IMMEDIATE, waiting so many seconds for the write lock, less those `waited`.
+    """Run BEGIN IMMEDIATE, waiting up to `patience - waited` seconds for the write lock.
 
-    SQLite's own wait sleeps up to 100 ms between two tries: beside a writer that hardly pauses
-    it takes seconds until a try falls into a pause. This one tries about every millisecond.
+    SQLite's busy handler sleeps up to 100 ms between tries, so against a writer that rarely pauses
+    it takes seconds to get the lock. This function retries about every millisecond.
     """
     deadline = time.monotonic() + patience - waited
     connection.execute("PRAGMA busy_timeout = 0")
@@ -106,8 +106,8 @@ def _is_busy(error: sqlite3.Error) -> bool:
 def require(connection: SqliteConnection) -> None:
     """Raise `NoTransaction` unless a transaction is open.
 
-    Where the caller opened it by a bare SAVEPOINT, the RELEASE of that savepoint is, to SQLite,
-    the commit of the transaction: message and business data share it.
+    A transaction opened by a bare SAVEPOINT is accepted. Its RELEASE commits the message and the
+    business data together.
     """
     try:
         begun = connection.in_transaction
@@ -118,7 +118,7 @@ def require(connection: SqliteConnection) -> None:
 
 
 _RELEASES: dict[int, Callable[[], None]] = {}
-"""By the id of a connection in use: lets the next thread of this process begin."""
+"""Callbacks that let the next thread begin a transaction, by `id` of the connection in use."""
 
 
 def release_writer_turn(connection: sqlite3.Connection) -> None:
@@ -128,7 +128,7 @@ def release_writer_turn(connection: sqlite3.Connection) -> None:
 
 
 class SqliteTransactions(Forkable):
-    """Opens transactions on one database file; keeps the connections for the next ones."""
+    """Opens transactions on one database file, and reuses the connections."""
 
     def __init__(self, path: str | PathLike[str], **arguments: Any) -> None:
         super().__init__(path)
@@ -138,19 +138,20 @@ class SqliteTransactions(Forkable):
         self._place: Place = None
         self._patience = max(float(arguments.get("timeout", DEFAULT_TIMEOUT)), 0.0)
         self._locked_since: float | None = None
-        """Since when all have waited for SQLite's lock in vain; None after one that got it."""
+        """When the current series of failed lock waits began; None after a successful one."""
         self._turn = threading.Lock()
         self._owner = os.getpid(), 0
-        """The process and the thread whose turn it is."""
-        # Also at the end of the program: Python 3.13 warns of each connection left open.
+        """The process and thread that hold `_turn`."""
+        # This also runs at exit: Python 3.13 warns about every unclosed connection.
         weakref.finalize(self, _close_all, self._idle)
 
     @contextmanager
     def __call__(self) -> Iterator[sqlite3.Connection]:
         """Begin with BEGIN IMMEDIATE; commit at the end of the block, roll back on an error."""
-        # SQLite lets one write at a time, and whoever waits there sleeps up to 100 ms between
-        # two tries. Threads of one process wait here, however long the one before them takes:
-        # a slow handler is no outage. Whoever begins twice in one thread is told by SQLite.
+        # SQLite allows one writer, and its busy handler sleeps up to 100 ms between tries. Threads
+        # of one process queue here instead, without a timeout, because a slow handler is not an
+        # outage. A nested call in one thread skips the queue, so it gets SQLite's error instead of
+        # a deadlock.
         asked, me = time.monotonic(), (os.getpid(), threading.get_ident())
         if self._owner[0] != me[0]:
             self._turn, self._owner = threading.Lock(), (me[0], 0)
@@ -198,9 +199,9 @@ class SqliteTransactions(Forkable):
                 kept.close()
 
     def _begin(self, connection: sqlite3.Connection, asked: float) -> None:
-        """Wait for SQLite's lock; what those before us waited in vain, we have waited, too.
+        """Wait for SQLite's write lock, counting time queued behind failed waits as waited.
 
-        Else the last of ten handlers learns only after ten time-outs that somebody holds it.
+        Otherwise the last of ten queued handlers would fail only after ten timeouts.
         """
         now = time.monotonic()
         since = now if self._locked_since is None else max(self._locked_since, asked)
@@ -212,23 +213,23 @@ class SqliteTransactions(Forkable):
         self._locked_since = None
 
     def _commit(self, kept: "_Kept") -> None:
-        if not kept.ours:  # the child of a fork has left the block, too
+        if not kept.ours:  # a forked child is leaving a block that its parent entered
             raise InheritedTransaction(self._path)
         kept.connection.execute("COMMIT")
 
     def close(self) -> None:
-        """Close the connections that nobody uses; more are opened when needed."""
+        """Close the idle connections; new ones are opened on demand."""
         _close_all(self._idle)
 
     def let_go(self) -> None:
-        """Close the connections that nobody uses, before a fork."""
+        """Close the idle connections to files, before a fork."""
         for kept in tuple(self._idle):
             if kept.has_file():
                 self._idle.remove(kept)
                 kept.close()
 
     def _take(self) -> "_Kept":
-        """Return a kept connection to the file that is there now, or open one."""
+        """Return an idle connection to the file currently at the path, or open a new one."""
         place = place_of(self._path)
         if place is None and self._place is not None:
             raise _gone(self._path)
@@ -260,14 +261,14 @@ class _Kept:
         return self.pid == os.getpid()
 
     def has_file(self) -> bool:
-        """Tell it from one whose tables are in memory, and would go with it."""
+        """Return False for an in-memory database, whose data would be lost on close."""
         return bool(self.connection.execute("PRAGMA database_list").fetchone()[2])
 
     def close(self) -> None:
         if self.ours:
             self.connection.close()
         else:
-            # Opened before a fork: even to close it here could harm the parent's.
+            # Opened before a fork: closing it here could harm the parent's connection.
             _FOREIGN.append(self.connection)
 
 
@@ -279,7 +280,7 @@ def _gone(path: str | PathLike[str]) -> sqlite3.OperationalError:
 
 
 def _rolled_back(connection: sqlite3.Connection) -> bool:
-    """Roll back if need be; return whether the connection can be used on."""
+    """Roll back any open transaction; return whether the connection is reusable."""
     try:
         if connection.in_transaction:
             connection.execute("ROLLBACK")
@@ -296,9 +297,9 @@ def _close_all(kept: list[_Kept]) -> None:
 def sqlite3_transactions(path: str | PathLike[str], **arguments: Any) -> SqliteTransactions:
     """Return a function that opens a transaction on the database file, for use with `with`.
 
-    Each `with begin() as connection:` commits at the end and rolls back on an error. It begins
-    with BEGIN IMMEDIATE, so that two writers wait for each other at the beginning and not in
-    the middle. Connections are kept for the next transaction, of any thread; `close()` closes
-    them. `arguments` go to `sqlite3.connect`.
+    Each `with begin() as connection:` commits at the end and rolls back on an error. It uses BEGIN
+    IMMEDIATE, so that writers wait for the lock at the start instead of midway. Connections are
+    reused by later transactions in any thread; `close()` closes them. `arguments` are passed to
+    `sqlite3.connect`.
     """
     return SqliteTransactions(path, **arguments)

@@ -1,7 +1,7 @@
-"""What a database's error says, without the values of the rows that it is about.
+"""Redact row values from database errors.
 
-PostgreSQL keeps the row apart from the sentence, and SQLAlchemy the parameters from the statement,
-but the texts of their errors have it all.
+PostgreSQL errors keep row data separate from the message, and SQLAlchemy errors keep parameters
+separate from the statement, but `str(error)` includes all of it.
 """
 
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ _WITHHELD = "(not shown)"
 
 
 def words_of(error: BaseException) -> str:
-    """Return what the error says, whatever it is made of."""
+    """Return the error's text without row values or parameters, even if `str(error)` raises."""
     original = getattr(error, "orig", None)
     statement = getattr(error, "statement", None)
     if isinstance(original, BaseException) and isinstance(statement, str):
@@ -21,7 +21,7 @@ def words_of(error: BaseException) -> str:
         return f"({kind.__module__}.{kind.__name__}) {words_of(original)}\n[SQL: {statement}]"
     try:
         text = str(error)
-    except Exception:  # noqa: BLE001 - the text is a program of somebody else
+    except Exception:  # noqa: BLE001 - a third-party `__str__` may raise anything
         return "(its text cannot be had)"
     for values in _values(error):
         text = text.replace(values, _WITHHELD)
@@ -29,9 +29,9 @@ def words_of(error: BaseException) -> str:
 
 
 def discreet(error: BaseException) -> BaseException:
-    """Return an error that is printed as this one, causes included, but without such values.
+    """Return an error that prints like this one, causes included, but without row values.
 
-    It is the error itself where there is nothing to hide.
+    Returns the error itself if there is nothing to redact.
     """
     return _shown(error, set())
 
@@ -49,7 +49,7 @@ def _values(error: BaseException) -> Iterator[str]:
 
 
 def _shown(error: BaseException, seen: set[int]) -> BaseException:
-    if id(error) in seen:  # a circle, which Python prints once too
+    if id(error) in seen:  # a cycle, which Python also prints only once
         return error
     seen.add(id(error))
     before = error.__cause__, error.__context__
@@ -77,5 +77,5 @@ def _named_like(kind: type[BaseException]) -> type[Exception]:
 
 
 def _tells(error: BaseException) -> bool:
-    """Say whether its own text has values in it."""
+    """Return whether the error's own text contains values."""
     return getattr(error, "params", None) is not None or any(_values(error))

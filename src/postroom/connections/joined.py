@@ -1,4 +1,4 @@
-"""A transaction that was joined, for code that serves both kinds of clients."""
+"""Wrap the caller's transaction in one async interface for sync and async clients."""
 
 from contextlib import AbstractAsyncContextManager
 from functools import cache
@@ -23,7 +23,7 @@ _OPEN = (
 
 
 class Joined(NamedTuple):
-    """The caller's connection; what is done on it is awaited, whatever its client."""
+    """The caller's connection, with async methods regardless of its client."""
 
     connection: Any
     client: AsyncClient
@@ -37,11 +37,11 @@ class Joined(NamedTuple):
             raise
 
     async def require(self, store: str = "") -> None:
-        """Raise `NoTransaction`, with the cure, unless a transaction is open.
+        """Raise `NoTransaction`, with a suggested fix, unless a transaction is open.
 
-        Whoever puts a message may write the business data first; whoever asks whether there is to
-        be any must not. Raises PutRefused where the store of that name is on another kind of
-        database.
+        The error omits the outbox's advice to write the business data first, because the inbox
+        check must precede the effect. `store` is the name of the store's driver. Raises PutRefused
+        if the connection is to another kind of database.
         """
         require_database(self.client, self.connection, store)
         try:
@@ -52,12 +52,12 @@ class Joined(NamedTuple):
             raise NoTransaction(_OPEN + error.opening, opening=error.opening) from None
 
     def savepoint(self) -> AbstractAsyncContextManager[object]:
-        """Undo what the block ran, and only that, if the block raises."""
+        """Return a context manager that rolls back only the block's changes if it raises."""
         return self.client.savepoint(self.connection)
 
 
 def joined(connection: SyncConnection) -> Joined:
-    """Join the transaction of a plain client; see `at_once`."""
+    """Join the transaction of a synchronous client; see `at_once`."""
     connection = unwrapped(connection)
     return Joined(connection, _awaited(type(connection)))
 

@@ -1,4 +1,4 @@
-"""Tell an outage of the caller's database from a fault of what ran on it, by codes alone."""
+"""Distinguish database outages from statement errors, by error code and never by text."""
 
 import sqlite3
 from collections.abc import Iterator
@@ -32,13 +32,13 @@ _SQLITE = {
     sqlite3.SQLITE_NOTADB: "the file is not a database",
 }
 _NO_SPACE = {sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE}
-"""The second one comes where the file is opened, for its shared memory needs space too."""
+"""IOERR_SHMSIZE occurs on open, because the shared-memory file also needs space."""
 _LOST = "the connection to the database was lost"
 _NOT_REACHED = "the database could not be reached"
 _CLOSED = "the pool of connections is closed"
 _NO_CONNECTION = "no connection of the pool became free in time"
 _RECONNECT = "8s2b"
-"""SQLAlchemy's code of an error that an invalidated connection raises until it is rolled back."""
+"""SQLAlchemy's error code for using an invalidated connection before a rollback."""
 
 
 class FailedTransaction(NoTransaction):
@@ -46,11 +46,11 @@ class FailedTransaction(NoTransaction):
 
 
 def outage(error: BaseException) -> str | None:
-    """Say why this error means that the database is down, locked or read-only.
+    """Return a reason if the error means that the database is down, locked or read-only.
 
-    So does a transaction that was rolled back because of another one (`conflict`): it is nobody's
-    fault. None where the database did its work and the error is the fault of what was asked of
-    it. Follows the causes that an error was raised `from`.
+    A transaction that was rolled back because of another one (`conflict`) also counts as an outage.
+    Returns None if the database is working and the statement caused the error. Follows the
+    `__cause__` chain.
     """
     for cause in _causes(error):
         if reason := _reason(cause):
@@ -59,9 +59,9 @@ def outage(error: BaseException) -> str | None:
 
 
 def conflict(error: BaseException) -> bool:
-    """Say whether the transaction failed because of another one, as in a deadlock.
+    """Return whether the transaction failed because of another one, as in a deadlock.
 
-    The whole transaction, run again, may pass. Follows the causes that an error was raised `from`.
+    Retrying the whole transaction may succeed. Follows the `__cause__` chain.
     """
     return any(conflicting(code_of(cause)) for cause in _causes(error))
 
@@ -72,10 +72,7 @@ def read_only(error: BaseException) -> bool:
 
 
 def disk_full(error: BaseException) -> bool:
-    """Say whether the disk of the database has no space left.
-
-    Follows the causes that an error was raised `from`.
-    """
+    """Return whether the error, or one in its `__cause__` chain, means a full database disk."""
     return any(
         getattr(_original(cause), "sqlite_errorcode", None) in _NO_SPACE or full(code_of(cause))
         for cause in _causes(error)
@@ -83,15 +80,15 @@ def disk_full(error: BaseException) -> bool:
 
 
 def code_of(error: BaseException) -> str | None:
-    """Return the SQLSTATE of an error, also of one that SQLAlchemy has wrapped."""
+    """Return the SQLSTATE of an error, unwrapping SQLAlchemy's errors."""
     return sqlstate(_original(error))
 
 
 def explain(error: Exception, statement: Statement) -> None:
-    """Add what to do to the error of a statement of ours.
+    """Add a note with the fix to the error of a Postroom statement whose tables are missing.
 
-    SQLAlchemy may have flushed the caller's own objects before it: their errors stay as they are.
-    Raises NoTransaction where the statement was ignored because the transaction had failed.
+    Errors from SQLAlchemy's preceding flush of the caller's objects are left unchanged. Raises
+    NoTransaction if the statement was ignored because the transaction had already failed.
     """
     original = _original(error)
     code = sqlstate(original)
@@ -103,20 +100,20 @@ def explain(error: Exception, statement: Statement) -> None:
 
 
 def _is_ours(failed_sql: object, statement: Statement) -> bool:
-    """Whether the SQL that SQLAlchemy names is the statement, in whichever style; True for none."""
+    """Return whether SQLAlchemy's failed SQL is the statement, in any style; True if absent."""
     if not isinstance(failed_sql, str):
         return True
     return any(failed_sql == translate(statement.sql, style)[0] for style in STYLES)
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
-    """Go through the error and what caused it."""
+    """Yield the error and its causes."""
     seen: set[int] = set()
     cause: BaseException | None = error
     while cause is not None and id(cause) not in seen:
         seen.add(id(cause))
         yield cause
-        # A client that complains about a closed connection does so on top of what closed it.
+        # A client's "connection closed" error has the real cause as its context.
         cause = cause.__cause__ or (cause.__context__ if _is(cause, "InterfaceError") else None)
 
 
@@ -138,7 +135,7 @@ def _reason(error: BaseException) -> str | None:
 
 
 def _without_code(error: BaseException) -> str | None:
-    """Judge what the client libraries raise on their own account."""
+    """Classify an error that a client library raised without a SQLSTATE."""
     if _from("sqlalchemy.exc", error):
         return _sqlalchemy(error)
     if _from("psycopg_pool", error) and _is(error, "PoolClosed"):
@@ -164,16 +161,16 @@ def _sqlalchemy(error: Any) -> str | None:
 
 
 def _psycopg(error: BaseException) -> str | None:
-    # What comes without a code does not come from the server, but from the way to it.
+    # An error without a SQLSTATE comes from the connection, not from the server.
     if _is(error, "OperationalError") or type(error).__name__ == "DatabaseError":
         return _LOST
     return None
 
 
 def _asyncpg(error: BaseException) -> str | None:
-    """Judge what asyncpg lets through as it came from the system: by the place it came from."""
+    """Classify the OS errors that asyncpg does not wrap, by the modules in their traceback."""
     if _from("asyncpg", error) and _is(error, "InternalClientError"):
-        # The server said that it ends the session, and asyncpg has not seen the end of it yet.
+        # The server announced the end of the session, but asyncpg has not seen the close yet.
         return _LOST
     if not isinstance(error, OSError):
         return None

@@ -8,7 +8,7 @@ from typing import Any
 
 from postroom.statement import Row, Statement
 
-# What must stay as it is comes first: string literals, quoted names, comments, casts.
+# Text that must not change is matched first: string literals, quoted names, comments, casts.
 _TOKENS = re.compile(
     r"""
     (?P<kept>
@@ -26,7 +26,7 @@ STYLES = ("named", "pyformat", "numeric", "numeric_dollar", "qmark", "format")
 
 
 def bind(statement: Statement, style: str) -> tuple[str, Sequence[Any]]:
-    """Return the statement's SQL and rows in the style (PEP 249, or `numeric_dollar`)."""
+    """Return the statement's SQL and rows in `style` (a PEP 249 style, or `numeric_dollar`)."""
     if style == "named":
         return statement.sql, [_as_dict(row) for row in statement.rows]
     if style == "pyformat":
@@ -37,7 +37,7 @@ def bind(statement: Statement, style: str) -> tuple[str, Sequence[Any]]:
 
 @lru_cache(maxsize=256)
 def translate(sql: str, style: str) -> tuple[str, tuple[str, ...]]:
-    """Return the SQL in the style, and the names in the order in which values must be given."""
+    """Return the SQL in `style`, and the parameter names in positional order."""
     names: list[str] = []
 
     def replace(match: re.Match[str]) -> str:
@@ -52,7 +52,7 @@ def translate(sql: str, style: str) -> tuple[str, tuple[str, ...]]:
 
 @lru_cache(maxsize=256)
 def _placed(sql: str, style: str) -> tuple[str, Callable[[Row], tuple[Any, ...]]]:
-    """Return the SQL in the style, and what takes its values out of a row, in their order."""
+    """Return the SQL in `style`, and a function that returns a row's values in that order."""
     sql, names = translate(sql, style)
     if len(names) > 1:
         return sql, itemgetter(*names)

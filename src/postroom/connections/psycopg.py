@@ -1,4 +1,4 @@
-"""Connections of psycopg 3, sync and async."""
+"""Run statements and open transactions on psycopg 3 connections, sync and async."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import (
@@ -18,7 +18,7 @@ from postroom.statement import Statement
 IN_TRANSACTION = 2
 IN_ERROR = 3
 UNKNOWN = 4
-"""What libpq says of a connection's transaction."""
+"""libpq's transaction status codes."""
 
 _NOT_BEGUN = (
     "the psycopg connection is not in a transaction; use `{}`, or "
@@ -28,36 +28,36 @@ _LOST = "the connection to the database was lost"
 
 
 class PsycopgConnection(Protocol):
-    """An open `psycopg.Connection`, with rows of any kind."""
+    """An open `psycopg.Connection`, with any row factory."""
 
     @property
     def pgconn(self) -> Any:
-        """The connection of libpq."""
+        """The underlying libpq connection."""
         ...
 
     def pipeline(self) -> AbstractContextManager[Any]:
-        """Send statements without waiting for the one before."""
+        """Enter pipeline mode, which sends statements without waiting for results."""
         ...
 
     def commit(self) -> None:
-        """Commit; tells it from its async counterpart."""
+        """Commit. The return type distinguishes this protocol from the async one."""
         ...
 
 
 class AsyncPsycopgConnection(Protocol):
-    """An open `psycopg.AsyncConnection`, with rows of any kind."""
+    """An open `psycopg.AsyncConnection`, with any row factory."""
 
     @property
     def pgconn(self) -> Any:
-        """The connection of libpq."""
+        """The underlying libpq connection."""
         ...
 
     def pipeline(self) -> AbstractAsyncContextManager[Any]:
-        """Send statements without waiting for the one before."""
+        """Enter pipeline mode, which sends statements without waiting for results."""
         ...
 
     def commit(self) -> Awaitable[None]:
-        """Commit; tells it from its sync counterpart."""
+        """Commit. The return type distinguishes this protocol from the sync one."""
         ...
 
 
@@ -68,29 +68,29 @@ A_co = TypeVar("A_co", bound=AsyncPsycopgConnection, covariant=True)
 
 
 class PsycopgPool(Protocol[C_co]):
-    """A `psycopg_pool.ConnectionPool`, or anything else that lends connections."""
+    """A `psycopg_pool.ConnectionPool`, or any object with the same `connection` method."""
 
     def connection(self) -> AbstractContextManager[C_co]:
-        """Lend a connection for a block."""
+        """Check out a connection for the duration of a block."""
         ...
 
 
 class AsyncPsycopgPool(Protocol[A_co]):
-    """A `psycopg_pool.AsyncConnectionPool`, or anything else that lends connections."""
+    """A `psycopg_pool.AsyncConnectionPool`, or any object with the same `connection` method."""
 
     def connection(self) -> AbstractAsyncContextManager[A_co]:
-        """Lend a connection for a block."""
+        """Check out a connection for the duration of a block."""
         ...
 
 
 def run(connection: Any, statement: Statement) -> int:
-    """Run the statement, also inside a pipeline; return how many rows that affected."""
+    """Run the statement, even in pipeline mode; return the number of affected rows."""
     import psycopg
 
     if not statement.rows:
         return 0
     sql, rows = bind(statement, "pyformat")
-    # Not `connection.cursor()`: the caller may have set another kind, with other placeholders.
+    # Not `connection.cursor()`: a custom cursor factory may use other placeholders.
     cursor = psycopg.Cursor(connection)
     if len(rows) == 1:
         cursor.execute(cast("Any", sql), rows[0])
@@ -101,7 +101,7 @@ def run(connection: Any, statement: Statement) -> int:
 
 
 async def run_async(connection: Any, statement: Statement) -> int:
-    """Run the statement, also inside a pipeline; return how many rows that affected."""
+    """Run the statement, even in pipeline mode; return the number of affected rows."""
     import psycopg
 
     if not statement.rows:
@@ -129,7 +129,7 @@ async def require_async(connection: AsyncPsycopgConnection) -> None:
 
 
 def told(connection: Any, setting: str) -> str | None:
-    """Return what the server said last of a setting; None outside of a healthy transaction."""
+    """Return a setting as last reported by the server; None outside of a healthy transaction."""
     pgconn = connection.pgconn
     if pgconn.pipeline_status or pgconn.transaction_status != IN_TRANSACTION:
         return None
@@ -150,12 +150,12 @@ def psycopg_transactions(
 
 
 def psycopg_transactions(pool: Any) -> Callable[[], Any]:
-    """Return a function that opens a transaction on a connection of the pool.
+    """Return a function that opens a transaction on a pooled connection.
 
-    Each `with begin() as connection:` (`async with`, if the pool is an asynchronous one) commits
-    at the end, rolls back on an error, and gives the connection back. When one was lost, the
-    pool is told to look for others that were lost with it, instead of lending them one by one. A
-    pool that nobody has opened yet (`open=False`) is opened by the first transaction.
+    Each `with begin() as connection:` (`async with` for an async pool) commits at the end, rolls
+    back on an error, and returns the connection to the pool. After a connection is lost, the pool
+    checks its other connections, so that broken ones are not handed out one by one. An unopened
+    pool (`open=False`) is opened by the first transaction.
     """
 
     def begin() -> Any:
@@ -169,7 +169,7 @@ def psycopg_transactions(pool: Any) -> Callable[[], Any]:
 def _plain(pool: Any, lent: AbstractContextManager[Any]) -> Iterator[Any]:
     connection: Any = None
     if getattr(pool, "closed", False) is True:
-        # Opens one that never was; one that was raises PoolClosed.
+        # Opens a pool that was never opened; a closed pool raises PoolClosed.
         pool.open()
     try:
         with lent as connection, connection.transaction():
@@ -205,7 +205,7 @@ async def _awaited(pool: Any, lent: AbstractAsyncContextManager[Any]) -> AsyncIt
 
 
 def _settle(connection: PsycopgConnection) -> None:
-    """Wait for what a pipeline has sent: until then neither state nor counts are known."""
+    """Wait for pending pipeline results; until then, status and row counts are unknown."""
     if connection.pgconn.pipeline_status:
         with connection.pipeline():
             pass

@@ -1,4 +1,4 @@
-"""Connections of psycopg2."""
+"""Run statements and open transactions on psycopg2 connections."""
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -31,7 +31,7 @@ class Psycopg2Connection(Protocol):
         ...
 
     def get_transaction_status(self) -> int:
-        """What libpq says of the transaction."""
+        """Return libpq's transaction status."""
         ...
 
     def commit(self) -> None:
@@ -47,17 +47,17 @@ class Psycopg2Pool(Protocol):
         ...
 
     def putconn(self, conn: Any) -> None:
-        """Take a connection back."""
+        """Return a connection to the pool."""
         ...
 
 
 def run(connection: Any, statement: Statement) -> int:
-    """Run the statement once for each row; return how many rows that affected."""
+    """Run the statement once for each row; return the number of affected rows."""
     import psycopg2.extensions
 
     sql, rows = bind(statement, "pyformat")
     affected = 0
-    # Not `connection.cursor()`: the caller may have set a kind that does more.
+    # Not `connection.cursor()`: a custom cursor factory may add other behavior.
     with psycopg2.extensions.cursor(connection) as cursor:
         for row in rows:
             cursor.execute(sql, row)
@@ -79,7 +79,7 @@ def require(connection: Any) -> None:
 
 
 def told(connection: Any, setting: str) -> str | None:
-    """Return what the server said last of a setting; None outside of a healthy transaction."""
+    """Return a setting as last reported by the server; None outside of a healthy transaction."""
     if connection.closed or connection.get_transaction_status() != IN_TRANSACTION:
         return None
     value: str | None = connection.get_parameter_status(setting)
@@ -87,11 +87,11 @@ def told(connection: Any, setting: str) -> str | None:
 
 
 def psycopg2_transactions(pool: Psycopg2Pool) -> Callable[[], AbstractContextManager[Any]]:
-    """Return a function that opens a transaction on a connection of the pool, for `with`.
+    """Return a function that opens a transaction on a pooled connection, for `with`.
 
-    Each `with begin() as connection:` commits at the end, rolls back on an error, and gives the
-    connection back. The pool raises at once where it has none left: give it as many as a consumer
-    handles at once.
+    Each `with begin() as connection:` commits at the end, rolls back on an error, and returns the
+    connection to the pool. An exhausted pool raises immediately, so give it at least as many
+    connections as the consumer's `concurrency`.
     """
 
     @contextmanager
@@ -113,6 +113,6 @@ def psycopg2_transactions(pool: Psycopg2Pool) -> Callable[[], AbstractContextMan
 
 
 def _begin(connection: Any) -> None:
-    """Have the transaction begun now; psycopg2 itself waits for the first statement."""
+    """Begin the transaction now; psycopg2 would wait for the first statement."""
     with connection.cursor() as cursor:
         cursor.execute("select 1")

@@ -1,4 +1,4 @@
-"""Savepoints on connections that know them as SQL alone."""
+"""Implement savepoints in plain SQL, for clients without a savepoint API."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -7,8 +7,8 @@ from typing import Any
 
 from postroom.statement import Statement
 
-# Each with another name: of two that were opened side by side, by mistake, the second must not end
-# the first. A few are enough, and statements stay few for whoever keeps them.
+# Names rotate, so that if two savepoints overlap by mistake, the second does not end the first. A
+# few names are enough, and keep the clients' statement caches small.
 _STATEMENTS = cycle(
     [
         [
@@ -25,9 +25,10 @@ _OVER = "The transaction is over with this: roll it back and begin another."
 async def savepoint(
     connection: Any, run: Callable[[Any, Statement], Awaitable[int]]
 ) -> AsyncIterator[None]:
-    """Undo what the block ran, and only that, if the block raises.
+    """Roll back only the block's changes if it raises.
 
-    So it is where the block has swallowed an error of PostgreSQL, which releases nothing then.
+    It also rolls back and raises if the block swallowed a PostgreSQL error, because the release
+    then fails.
     """
     begin, release, undo = next(_STATEMENTS)
     await run(connection, begin)
@@ -38,6 +39,6 @@ async def savepoint(
         try:
             await run(connection, undo)
             await run(connection, release)
-        except Exception:  # noqa: BLE001 - a full disk, or a lost connection, has undone it all
+        except Exception:  # noqa: BLE001 - a full disk or lost connection ended the transaction
             error.add_note(_OVER)
         raise

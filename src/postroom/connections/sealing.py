@@ -1,7 +1,7 @@
-"""Keep a transaction from being committed before its end.
+"""Guard a PostgreSQL transaction against an early commit.
 
-PostgreSQL runs the query of a cursor WITH HOLD when the transaction commits. This one cannot run,
-so whoever commits gets an error and everything is rolled back, until the cursor is closed.
+PostgreSQL runs the query of a cursor WITH HOLD at commit. The guard cursor's query always fails, so
+until the cursor is closed, a commit raises an error and rolls back everything.
 """
 
 from collections.abc import AsyncIterator
@@ -15,7 +15,7 @@ from postroom.statement import Statement
 
 _SEAL = Statement(
     "declare postroom_seal cursor with hold for select cast("
-    # Not a constant, which would be looked at now.
+    # Not a constant, which PostgreSQL would evaluate immediately.
     "case when random() < 2 then 'leave the commit to the consumer' end as integer)",
     [{}],
 )
@@ -25,9 +25,9 @@ _NO_CURSOR = "34000"
 
 @asynccontextmanager
 async def sealed(joined: Joined) -> AsyncIterator[bool]:
-    """Have every commit within the block fail; give False where the database cannot do that.
+    """Make every commit within the block fail; yield False if the database does not support it.
 
-    Raises NoTransaction at the end of the block unless the transaction still stands.
+    Raises NoTransaction at the end of the block if the transaction has ended.
     """
     if joined.client.database(joined.connection) != "postgresql":
         yield False
@@ -43,5 +43,5 @@ async def sealed(joined: Joined) -> AsyncIterator[bool]:
 
 
 def _is_gone(error: Exception) -> bool:
-    """Say whether the cursor is not there; a session may also fail to write its objects."""
+    """Return whether the guard cursor is gone; the error may instead be a session's flush."""
     return isinstance(error, NoTransaction) or code_of(error) == _NO_CURSOR

@@ -55,7 +55,7 @@ _guarded: WeakSet[Session] = WeakSet()
 
 
 def write_bind(session: Session, arguments: Mapping[str, Any]) -> Engine | Connection:
-    """Return where the session sends writes; a read/write router answers a bare call otherwise."""
+    """Return the session's bind for writes, which a read/write router may choose separately."""
     if not _overrides_get_bind(session) or "bind" in arguments:
         return arguments.get("bind") or session.get_bind(**arguments)
     # Routers recognize a write by this flag or by the clause, as SQLAlchemy's manual shows.
@@ -150,7 +150,7 @@ def _has_written(connection: Connection) -> bool | None:
         return connection.exec_driver_sql("select txid_current_if_assigned()").scalar() is not None
     if connection.dialect.name == "sqlite":
         driver: Any = connection.connection.driver_connection
-        # SQLite counts changes per connection, not per transaction, so this can err towards yes.
+        # SQLite counts changes per connection, not per transaction: false positives are possible.
         return bool(
             driver.in_transaction and connection.exec_driver_sql("select total_changes()").scalar()
         )

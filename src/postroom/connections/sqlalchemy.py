@@ -1,4 +1,4 @@
-"""SQLAlchemy's Connection and Session, and their async counterparts."""
+"""Run statements on SQLAlchemy's Connection and Session, and their async counterparts."""
 
 import sqlite3
 import sys
@@ -45,9 +45,9 @@ _ENDED = (
 def run(caller: Caller, statement: Statement) -> int:
     """Run the statement in the caller's transaction.
 
-    A session with `autoflush` is flushed first, as before a query: the message's row then comes
-    after the rows of the business data, which is what keeps the order of a key right when two
-    transactions contend for it. `with session.no_autoflush:` leaves pending objects alone.
+    A session with `autoflush` is flushed first, as before a query. The message row is then written
+    after the business rows, which keeps a key in order when two transactions contend for it. Use
+    `with session.no_autoflush:` to leave pending objects unflushed.
     """
     if not statement.rows:
         return 0
@@ -64,7 +64,7 @@ def run(caller: Caller, statement: Statement) -> int:
 
 
 def require(caller: Caller) -> None:
-    """Raise `NoTransaction`, with the cure, unless a transaction is open that can be joined."""
+    """Raise `NoTransaction`, with a suggested fix, unless a usable transaction is open."""
     connection = _connection(_unscoped(caller))
     transaction = connection.get_nested_transaction() or connection.get_transaction()
     if transaction is None:
@@ -87,9 +87,9 @@ def require(caller: Caller) -> None:
 
 @contextmanager
 def savepoint(caller: Caller) -> Iterator[None]:
-    """Undo what the block did, and only that, if it raises.
+    """Roll back only the block's changes if it raises.
 
-    What a session has still to write is flushed before, so that it survives.
+    A session's pending changes are flushed first, so they survive the rollback.
     """
     with caller.begin_nested():
         yield
@@ -102,7 +102,7 @@ async def run_async(caller: AsyncCaller, statement: Statement) -> int:
 
 
 async def require_async(caller: AsyncCaller) -> None:
-    """Raise `NoTransaction`, with the cure, unless a transaction is open that can be joined."""
+    """Raise `NoTransaction`, with a suggested fix, unless a usable transaction is open."""
     try:
         await _joined(caller).run_sync(require)
     except NoTransaction as error:
@@ -114,16 +114,17 @@ async def require_async(caller: AsyncCaller) -> None:
 
 @asynccontextmanager
 async def savepoint_async(caller: AsyncCaller) -> AsyncIterator[None]:
-    """Undo what the block did, and only that, if it raises, as `savepoint` does."""
+    """Roll back only the block's changes if it raises, as `savepoint` does."""
     async with caller.begin_nested():
         yield
         await _joined(caller).run_sync(_require_healthy)
 
 
 def told(caller: Caller, setting: str) -> str | None:
-    """Return what the server said last of a setting, where the driver below knows.
+    """Return a setting as last reported by the server, if the underlying driver exposes it.
 
-    None outside of a healthy transaction, and with asyncpg, which cannot tell whether it is one.
+    Returns None outside of a healthy transaction, and with asyncpg, which cannot detect a failed
+    one.
     """
     caller = _unscoped(caller)
     if not caller.in_transaction():
@@ -138,11 +139,11 @@ def told(caller: Caller, setting: str) -> str | None:
 
 
 def database(cls: type[Caller | AsyncCaller]) -> Callable[[Any], str]:
-    """Return what gives the name of the dialect for callers of this class.
+    """Return a function that gets the dialect name of a connection or session of this class.
 
-    It gives an empty one for a session with several engines.
+    The name is empty for a session with several engines and no default.
     """
-    # Once for each class: every put wants to know, and an `isinstance` takes longer than the rest.
+    # Decided once per class: every put needs it, and `isinstance` costs more than the lookup.
     return _dialect if issubclass(cls, Connection | AsyncConnection) else _dialect_of_session
 
 
@@ -158,10 +159,10 @@ def driver_connections(caller: Caller) -> list[Any]:
 def begin_immediately(engine: EngineType) -> EngineType:
     """Make every transaction of an SQLite engine begin with BEGIN IMMEDIATE; return the engine.
 
-    Without this the driver begins late, before the first write: a savepoint that was opened
-    earlier is committed when it is released, and two writers that have both read can never both
-    go on. Call it once, before the engine is used. Raises ValueError for an engine of another
-    database.
+    Otherwise the driver defers BEGIN until the first write. A savepoint opened before that commits
+    when it is released, and of two transactions that read and then write, one fails.
+
+    Call it once, before the engine is used. Raises ValueError if the engine is not for SQLite.
     """
     target = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
     if target.dialect.name != "sqlite":
@@ -198,9 +199,9 @@ def _dialect_of_session(caller: Any) -> str:
 
 
 def _require_healthy(caller: Caller) -> None:
-    """Raise what PostgreSQL says where a statement has failed and nobody has rolled back.
+    """Raise PostgreSQL's error if a statement has failed and was not rolled back.
 
-    The release of the savepoint would say so too, but SQLAlchemy then believes it released.
+    Releasing the savepoint would raise it too, but SQLAlchemy would then consider it released.
     """
     connection = _connection(_unscoped(caller))
     if connection.dialect.name == "postgresql":
@@ -208,7 +209,7 @@ def _require_healthy(caller: Caller) -> None:
 
 
 def _execute(connection: Connection, statement: Statement) -> int:
-    # The SQLite drivers read `:names` themselves, whatever style the dialect prefers.
+    # The SQLite drivers accept `:name` parameters regardless of the dialect's paramstyle.
     style = "named" if connection.dialect.name == "sqlite" else connection.dialect.paramstyle
     sql, rows = bind(statement, style)
     result = connection.exec_driver_sql(sql, rows, execution_options=_OPTIONS)
@@ -271,30 +272,31 @@ def _require_postgresql(connection: Connection) -> None:
     driver: Any = connection.connection.driver_connection
     adapted: Any = connection.connection.dbapi_connection
     status = _status(driver)
-    # A driver that does not commit by itself begins before the first statement.
+    # Without autocommit, the driver sends BEGIN before the first statement.
     if adapted.autocommit and status != IN_TRANSACTION:
         raise NoTransaction(_AUTOCOMMIT)
     if status == IN_ERROR:
         raise FailedTransaction(FAILED)
     if status != IN_TRANSACTION and _has_begun(connection, adapted):
-        # Past the driver, which will not begin again: whatever follows would stay for good.
+        # Ended by raw SQL: the driver will not send BEGIN again, so later writes would autocommit.
         raise NoTransaction(_ENDED)
 
 
 def _has_begun(connection: Connection, adapted: Any) -> bool:
-    """Say whether the driver believes that it has begun a transaction, where one can ask it."""
+    """Return whether the driver considers a transaction open, as far as that can be checked."""
     driver: Any = connection.connection.driver_connection
     if hasattr(driver, "get_transaction_status"):
         return bool(driver.status == _PSYCOPG2_BEGUN)
     if hasattr(driver, "is_in_transaction") and not hasattr(adapted, "_transaction"):
-        # A SQLAlchemy that keeps it elsewhere: whoever has not begun does so at a statement.
+        # This SQLAlchemy version has no `_transaction`. A statement triggers BEGIN unless the
+        # driver considers a transaction open already.
         connection.exec_driver_sql("select 1")
         return _status(driver) != IN_TRANSACTION
     return getattr(adapted, "_transaction", None) is not None
 
 
 def _status(driver: Any) -> int | None:
-    """Return what libpq, or asyncpg, says of the transaction; None where neither is there."""
+    """Return the transaction status from libpq or asyncpg; None if neither reports one."""
     if hasattr(driver, "pgconn"):
         return int(driver.pgconn.transaction_status)
     if hasattr(driver, "get_transaction_status"):
@@ -322,7 +324,7 @@ def _autocommit(connection: Connection) -> bool | None:
         mode = getattr(driver, "autocommit", None)
     else:
         adapted: Any = connection.connection.dbapi_connection
-        # aiosqlite does not show it, and it may be read on the connection's own thread only.
+        # aiosqlite does not expose it, and it can only be read on the connection's own thread.
         mode = adapted.run_async(_read_autocommit)
     return mode if isinstance(mode, bool) else None
 

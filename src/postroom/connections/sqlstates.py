@@ -1,4 +1,4 @@
-"""What the five letters of an SQLSTATE say about whose fault an error is."""
+"""Classify database errors by SQLSTATE."""
 
 _FAILED = "25P02"
 _FULL = "53100"
@@ -33,34 +33,34 @@ _MISSING = {"42P01", "42703", "3F000"}
 
 
 def sqlstate(error: BaseException) -> str | None:
-    """Return the SQLSTATE of a database's error, of whichever client library."""
+    """Return the SQLSTATE of a database error from any supported client, or None."""
     for name in ("sqlstate", "pgcode"):
         code = getattr(error, name, None)
         if isinstance(code, str) and len(code) == len(_FAILED):
-            # `CREATE TABLE IF NOT EXISTS`, by two at once: the later one finds a name taken that
-            # was free when it looked. That is a conflict, and passes when it is run again.
+            # Concurrent `CREATE TABLE IF NOT EXISTS` can cause a unique violation in the catalog.
+            # Treat it as a conflict, because a retry succeeds.
             return _SERIALIZATION if code == _TAKEN and _of_the_catalog(error) else code
     return None
 
 
 def _of_the_catalog(error: BaseException) -> bool:
-    """Say whether it is about one of PostgreSQL's own tables."""
-    # asyncpg has the schema on the error itself, the clients on libpq in `diag`.
+    """Return whether the error concerns a PostgreSQL system catalog."""
+    # asyncpg has the schema on the error itself; libpq-based clients have it in `diag`.
     return getattr(getattr(error, "diag", error), "schema_name", None) == "pg_catalog"
 
 
 def away(code: str) -> str | None:
-    """Say why the code means that the database cannot be used now; None if it does not."""
+    """Return a reason if the code means that the database is unavailable, otherwise None."""
     if code in _OUTAGES:
         return _OUTAGES[code]
     return next((words for family, words in _FAMILIES.items() if code.startswith(family)), None)
 
 
 def comes_back(error: BaseException | None) -> bool:
-    """Say whether a server that gave this error at the start will be there without anybody's help.
+    """Return whether this error at startup is likely to resolve without intervention.
 
-    One that starts, is full, or does not answer will; one that refuses the credentials, or has no
-    such database, will not.
+    True if the server is starting, out of resources or unreachable. False if it rejects the
+    credentials or has no such database.
     """
     code = "" if error is None else sqlstate(error)
     if code is None:
@@ -69,20 +69,20 @@ def comes_back(error: BaseException | None) -> bool:
 
 
 def conflicting(code: str | None) -> bool:
-    """Say whether the transaction failed because of another one; the same may pass next time."""
+    """Return whether the transaction failed because of another one; a retry may succeed."""
     return code in _CONFLICTS
 
 
 def failed(code: str | None) -> bool:
-    """Say whether the statement did not run because one before it had failed."""
+    """Return whether the statement was ignored because an earlier one had failed."""
     return code == _FAILED
 
 
 def full(code: str | None) -> bool:
-    """Say whether the disk of the database has no space left."""
+    """Return whether the database's disk is full."""
     return code == _FULL
 
 
 def missing(code: str | None) -> bool:
-    """Say whether a table, a column or a schema is not there."""
+    """Return whether a table, column or schema does not exist."""
     return code in _MISSING

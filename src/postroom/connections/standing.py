@@ -35,7 +35,7 @@ class Standing:
     mark: Statement
     """The statement that inserted it."""
     again: Callable[[], Statement]
-    """Inserts the same row, so it affects none while that exists."""
+    """Returns the same INSERT, which affects no rows while the row exists."""
     sign: str | None = None
     """The value that the server reports for the setting during the transaction, if it does."""
     marker: Statement | None = None
