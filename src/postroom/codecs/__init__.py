@@ -1,4 +1,4 @@
-"""Events to messages and back: JSON at the edge, and only what comes back unchanged."""
+"""Encode events as JSON messages and decode them, rejecting values that do not round-trip."""
 
 from postroom.codecs.decoding import JSON, decode
 from postroom.codecs.encoding import PutOptions, encode, encode_to

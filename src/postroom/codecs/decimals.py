@@ -25,7 +25,7 @@ _items = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 @dataclass(slots=True, kw_only=True)
 class Places:
-    """Where a JSON value has Decimals. Mutable, because a recursive model makes a cycle."""
+    """The Decimal positions in a JSON value. Mutable, because a recursive model forms a cycle."""
 
     here: bool = False
     members: dict[str, "Places"] = field(default_factory=dict)
@@ -34,14 +34,14 @@ class Places:
 
 
 def places_in(schema: _Schema) -> Places | None:
-    """Return where a core schema of pydantic has Decimals; None if it has none."""
+    """Return the Decimal positions in a pydantic core schema; None if it has none."""
     search = _Search(schema)
     places = search.visit(schema, {})
     return places if search.found else None
 
 
 def quoted(payload: bytes, places: Places) -> bytes:
-    """Return the payload with the floats in these places as strings."""
+    """Return the payload with the floats at these positions quoted as strings."""
     try:
         return _quoted(payload.strip(), places)
     except UNFIT:

@@ -1,4 +1,4 @@
-"""Messages to events: of whatever age, in the shape that the class has now."""
+"""Decode messages into events, upcasting older revisions to the current class."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -22,12 +22,14 @@ JSON = "application/json"
 
 
 def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED) -> T:
-    """Return the payload as the class; `bytes` gives it untouched, whatever its content type.
+    """Return the payload decoded as `cls`; `bytes` returns it unchanged, for any content type.
 
-    An older revision goes through the upcasters of the class first. Fields that the class does
-    not know are ignored. Raises `Undecodable` with the path of what does not fit, and
-    `UnknownType` for what a newer worker may be able to read: a later revision that does not fit.
-    A compressed payload may expand to `max_bytes`.
+    An older revision passes through the class's upcasters first. Unknown fields are ignored. A
+    compressed payload may expand to at most `max_bytes`.
+
+    Raises `Undecodable` with the path of the invalid value. Raises `UnknownType` if another version
+    of the worker may be able to read it: a later revision does not match the class, or an upcaster
+    is missing.
     """
     if cls is bytes:
         return cast("T", message.payload)

@@ -1,4 +1,4 @@
-"""Events to messages."""
+"""Encode events as messages."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
@@ -17,35 +17,35 @@ from postroom.message import NO_HEADERS, Message, MessageType, message_type, new
 
 
 class PutOptions(TypedDict, total=False):
-    """What may be said of an event when it is put; a ready `Message` says it itself."""
+    """The options for putting an event; a prebuilt `Message` has these as fields."""
 
     type: "type | str | None"
-    """The stamped class, or the name, of an event that does not tell (a TypedDict, a dict)."""
+    """The `@message` class or type name, for an event that has none (a TypedDict or dict)."""
     key: str | UUID | int | None
-    """The ordering key, instead of the field that the type names."""
+    """The ordering key; overrides the key field declared by the type."""
     version: int | None
-    """The aggregate's version, instead of the field that the type names."""
+    """The aggregate's version; overrides the version field declared by the type."""
     headers: Mapping[str, str] | None
-    """Text that travels along, such as `correlation-id`."""
+    """Text headers sent with the message, such as `correlation-id`."""
     topic: str | None
-    """Where it goes, instead of where its type or route says."""
+    """The topic; overrides that of the type or route."""
     deliver_at: datetime | None
-    """Not sent before this moment."""
+    """The message is not sent before this time."""
     expires_at: datetime | None
-    """Given up when it was not sent by this moment."""
+    """The message becomes a dead letter if it is not sent by this time."""
 
 
 def encode(event: object, **options: Unpack[PutOptions]) -> Message:
     """Return the event as a message, with a new id.
 
-    Raises `InvalidMessage`, which names the field and the cure, for whatever would not come back
-    unchanged: NaN, lone surrogates, times without a zone, values that the annotations do not fit.
+    Raises `InvalidMessage`, naming the field and the fix, for values that would not round-trip:
+    NaN, lone surrogates, naive datetimes, and values that do not match their annotations.
     """
     return encode_to(event, options, _undecided)
 
 
 def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]) -> Message:
-    """Return the event as a message; where nothing names a topic, that of its type's name."""
+    """Return the event as a message; `topic_of` maps its type name to the default topic."""
     if options and (unknown := options.keys() - PutOptions.__annotations__.keys()):
         raise TypeError(f"put() has no option {', '.join(sorted(unknown))}")
     named = options.get("type")
@@ -103,7 +103,7 @@ def _described(event: object, named: "type | str | None") -> tuple[MessageType, 
 
 
 def _renamed(stamp: MessageType, name: str) -> MessageType:
-    """Describe a class under another name; the revisions of an alias are those of the name."""
+    """Describe a class under another name; it keeps its revision only under its own names."""
     revision = stamp.revision if name in stamp.names else 1
     return replace(stamp, name=name, aliases=(), revision=revision)
 
@@ -120,12 +120,12 @@ def _field(event: object, name: str) -> Any:
 def _key(value: object) -> str | None:
     if value is None:
         return None
-    if isinstance(value, str):  # an enum's member is text and more; drivers know plain text
+    if isinstance(value, str):  # convert an enum member to the plain str that drivers expect
         return str.__str__(value)
     if isinstance(value, UUID) or (isinstance(value, int) and not isinstance(value, bool)):
         try:
             return str(value)
-        except ValueError as error:  # more digits than Python writes
+        except ValueError as error:  # exceeds Python's digit limit for int to str conversion
             raise InvalidMessage(f"key: {error}") from error
     raise InvalidMessage(f"key must be text, a UUID or an int, not {type(value).__name__}")
 

@@ -1,6 +1,6 @@
-"""CloudEvents in structured mode: attributes and data stand together in a payload of JSON.
+"""Read CloudEvents in structured mode, where attributes and data share one JSON payload.
 
-Whoever reads one gets the same message as in binary mode, where the attributes are headers.
+The result is the same message as in binary mode, where the attributes are headers.
 """
 
 from dataclasses import replace
@@ -33,11 +33,12 @@ _bytes = msgspec.json.Decoder(bytes).decode
 
 
 def received(message: Message, *, typed: bool) -> Message:
-    """Return a CloudEvent of somebody else, in either mode, as what it says of itself.
+    """Return a foreign CloudEvent, in either mode, with its attributes as message fields.
 
-    Any other message is returned as it is, and so is one that is `typed`: its sender has given it
-    a type of ours, whatever its payload is. An envelope that cannot be read as one event has the
-    empty id, for the id beside it is not that of an event; `flaw` says why. Never fails.
+    Any other message is returned unchanged. The payload of a `typed` message, which has a Postroom
+    type from its sender, is never unwrapped. An envelope that cannot be read as one event gets an
+    empty id, because the transport's id is not the event's; `flaw` returns the reason. Never
+    raises.
     """
     if typed or (media := media_type(message.content_type)) not in {ENVELOPE, _BATCH}:
         # An envelope in another format may have its attributes in the headers too.
@@ -61,7 +62,7 @@ def flaw(message: Message) -> str | None:
 
 
 class _UnfitError(Exception):
-    """The envelope is not what the specification says."""
+    """The envelope violates the CloudEvents specification."""
 
 
 _UNFIT = (_UnfitError, LookupError, *UNFIT)
@@ -92,12 +93,12 @@ def _opened(message: Message, media: str) -> Message:
 
 
 def _attribute(value: bytes) -> str:
-    """Return the value of an attribute as text; what is none stays JSON."""
+    """Return an attribute's value as text; a non-string value stays JSON."""
     return _text(value) if value.startswith(b'"') else value.decode()
 
 
 def _payload(data: bytes | None, content_type: str) -> bytes:
-    """Return the data as it would travel alone: JSON as it was written, other text as text."""
+    """Return the data as its binary-mode payload: JSON verbatim, other data as encoded text."""
     if data is None:
         return b""
     media = media_type(content_type)

@@ -1,4 +1,4 @@
-"""Which part of an event JSON cannot hold, and what to do about it."""
+"""Explain which part of an event JSON cannot represent, and how to fix it."""
 
 import math
 from collections.abc import Iterable, Iterator, Mapping
@@ -12,7 +12,7 @@ NAIVE = "is a time without a zone; use datetime.now(UTC)"
 
 
 def cause(event: object, error: Exception | None) -> str:
-    """Say which field does not come back unchanged, and what to do."""
+    """Return an error message that names the field that does not round-trip, and the fix."""
     name, private = type(event).__qualname__, ""
     try:
         for path, value in walk(event, ""):
@@ -51,7 +51,7 @@ def _wrong(value: object) -> str | None:
 
 
 def surrogate(error: UnicodeEncodeError) -> str:
-    """Say which character of a text is none."""
+    """Return an error message that locates the lone surrogate in a string."""
     return (
         f"contains the lone surrogate U+{ord(error.object[error.start]):04X} at position "
         f"{error.start}, which is no character; decode the text with errors='replace'"
@@ -59,7 +59,7 @@ def surrogate(error: UnicodeEncodeError) -> str:
 
 
 def walk(value: object, path: str) -> Iterator[tuple[str, object]]:
-    """Go through a value and all that it is made of, each with the way there."""
+    """Yield a value and all its nested values, each with its path."""
     yield path, value
     if type(value) not in _LEAVES:
         for step, part in _parts(value):
@@ -67,11 +67,11 @@ def walk(value: object, path: str) -> Iterator[tuple[str, object]]:
 
 
 _LEAVES = frozenset({str, int, float, bool, bytes, type(None), Decimal, UUID, datetime})
-"""What most values are; those have no parts, which takes long to find out otherwise."""
+"""Common types without nested values; a fast path, because `_parts` is slow to find none."""
 
 
 def _parts(value: object) -> Iterator[tuple[str, object]]:
-    """Go through what a value is made of: fields, items, keys."""
+    """Yield the direct children of a value: fields, items and keys."""
     if isinstance(value, Mapping):
         for key, item in value.items():
             yield f" key {key!r:.40}", key

@@ -1,4 +1,4 @@
-"""The fields of a message that come back unchanged from every database and broker."""
+"""Validate that a message's fields round-trip through every database and broker."""
 
 import re
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ MAX_TOPIC_BYTES = 255
 MAX_KEY_BYTES = 512
 MAX_CONTENT_TYPE_BYTES = 255
 RESERVED = "postroom-"
-"""Header names that begin so are Postroom's own."""
+"""The prefix of the header names reserved for Postroom."""
 
 
 def check(message: Message) -> None:
@@ -30,11 +30,11 @@ def check(message: Message) -> None:
 
 
 def check_fields(message: Message) -> None:
-    """Check everything but payload and id, which are right where we made them ourselves."""
+    """Check all fields except payload and id, which are valid when Postroom creates them."""
     names = message.type, message.content_type, message.topic
     try:
         _remembered(*names)
-    except TypeError:  # what has no hash is no text either
+    except TypeError:  # an unhashable value is not a string; report it uncached
         _check_names(*names)
     if message.key is not None:
         _check_text("key", message.key, MAX_KEY_BYTES, empty="use None for a message without a key")
@@ -53,7 +53,7 @@ _VERSIONS = range(-(2**63), 2**63)
 
 
 def _check_names(type_: object, content_type: object, topic: object) -> None:
-    """Check the texts of which a process has few."""
+    """Check the fields that have few distinct values, so that the result can be cached."""
     _check_text("type", type_, MAX_TYPE_BYTES)
     _check_text("content_type", content_type, MAX_CONTENT_TYPE_BYTES)
     if topic != "":
@@ -61,7 +61,7 @@ def _check_names(type_: object, content_type: object, topic: object) -> None:
 
 
 _remembered = lru_cache(maxsize=1024)(_check_names)
-"""Remembers those that were right."""
+"""Caches the combinations that passed."""
 
 
 def _check_text(field: str, value: object, limit: int, *, empty: str = "give it a name") -> None:
@@ -111,7 +111,7 @@ def _check_revision(message: Message) -> None:
 
 
 def check_moment(field: str, moment: datetime) -> None:
-    """Raise `InvalidMessage` unless this is a moment that every database can keep."""
+    """Raise `InvalidMessage` unless this is an aware datetime that every database can store."""
     if not isinstance(moment, datetime):
         raise InvalidMessage(f"{field} must be a datetime, not {type(moment).__name__}")
     if moment.utcoffset() is None:

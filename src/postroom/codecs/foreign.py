@@ -18,12 +18,12 @@ MAX_DECOMPRESSED = Limits().max_payload_bytes
 CONTENT_ENCODING = "content-encoding"
 CHARSET = re.compile(r';\s*charset="?([\w.:-]+)', re.IGNORECASE)
 _UNSPECIFIC = {"", "json", "text/plain", "application/octet-stream"}
-"""What senders, or drivers for them, say of JSON when nobody has set a content type."""
+"""Content types that senders or their drivers use for JSON when none was set."""
 _MASSTRANSIT = "application/vnd.masstransit+json"
 _GZIP = b"\x1f\x8b"
 _ZLIB = b"\x78"
 _KOMBU_ZLIB = "application/x-gzip"
-"""What kombu's header `compression` calls zlib."""
+"""The value for zlib in kombu's `compression` header."""
 _REGISTRY_PREFIX = 5
 """Confluent's Schema Registry puts byte 0 and a schema id of four bytes before the payload."""
 _REGISTRY_JSON = re.compile(rb"\0.{4}\s*[{\[]", re.DOTALL)
@@ -48,7 +48,7 @@ def media_type(content_type: str) -> str:
 
 
 def may_be_json(content_type: str) -> bool:
-    """Return whether the content type is JSON, or says nothing."""
+    """Return whether the content type is JSON or unspecific."""
     media = media_type(content_type)
     return media.endswith(("/json", "+json", "/x-json")) or media in _UNSPECIFIC
 
@@ -153,7 +153,7 @@ def _decompressed(payload: bytes, labels: list[str], max_bytes: int) -> bytes:
 
 
 def candidates(payload: bytes, content_type: str, cls: Any) -> Iterator[bytes]:
-    """Yield what the class may describe, likeliest first: an envelope, or the event in it."""
+    """Yield the payloads to try for the class, likeliest first: the envelope and its event."""
     is_envelope = media_type(content_type) == _MASSTRANSIT
     event = _members(payload).get("message") if is_envelope else None
     if event is None:
@@ -179,7 +179,10 @@ def _takes_envelope(cls: Any) -> bool:
 
 
 def without_rounding(payload: bytes, cls: Any) -> bytes:
-    """Cut times such as 23:59:59.9999999 to microseconds; msgspec would round to the next day."""
+    """Truncate times such as 23:59:59.9999999 to microseconds; msgspec would round them up.
+
+    Rounding could move the value to the next day.
+    """
     if b".999999" not in payload:
         return payload
     try:
@@ -189,7 +192,7 @@ def without_rounding(payload: bytes, cls: Any) -> bytes:
 
 
 def _truncated(data: bytes, kind: types.Type) -> bytes:
-    """Follow the type, so that a text field which looks like a time stays as it is."""
+    """Truncate by type, so that a string field that looks like a time is unchanged."""
     if not _ROUNDS_UP.search(data):
         return data
     if isinstance(kind, types.DateTimeType | types.TimeType):

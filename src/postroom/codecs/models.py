@@ -1,6 +1,6 @@
-"""Models and dataclasses of pydantic, written and read by pydantic itself.
+"""Encode and decode pydantic models and dataclasses with pydantic itself.
 
-Loaded only when such a class shows up, so that nobody else needs pydantic.
+Imported only when such a class is used, so that pydantic stays optional.
 """
 
 from collections.abc import Callable, Iterator
@@ -13,17 +13,17 @@ from pydantic import TypeAdapter, ValidationError
 from postroom.codecs.decimals import Places, places_in, quoted
 
 _SAID = 3
-"""How many faults of a payload are told; one wrong class finds one in every field."""
+"""The maximum number of validation errors to report; a wrong class fails on every field."""
 
 
 def write(event: object) -> bytes:
-    """Return the model as the JSON that it reads: by its aliases, without computed fields."""
+    """Return the model as JSON that it can read back: with aliases, without computed fields."""
     cls: Any = type(event)
     return _adapter(cls).dump_json(event, by_alias=True, round_trip=True, warnings="error")
 
 
 def reader(cls: type) -> Callable[[bytes], object]:
-    """Return what reads JSON as the model; it raises a ValueError that says where it failed."""
+    """Return a JSON decoder for the model; it raises ValueError with the failing path."""
     validate = _adapter(cls).validate_json
 
     def read(payload: bytes) -> object:
@@ -35,7 +35,7 @@ def reader(cls: type) -> Callable[[bytes], object]:
         try:
             return validate(payload)
         except ValidationError as error:
-            # Not from it: a traceback would show what was in the payload.
+            # No chaining: the traceback would show payload values.
             raise ValueError("; ".join(_faults(error))) from None
 
     return read
@@ -48,12 +48,12 @@ def _adapter(cls: type) -> TypeAdapter[Any]:
 
 @cache
 def _decimals(cls: type) -> Places | None:
-    """Look at the first read: until then a model may have unresolved forward references."""
+    """Find the Decimals on first read; forward references may be unresolved before that."""
     return places_in(_adapter(cls).core_schema)
 
 
 def _faults(error: ValidationError) -> Iterator[str]:
-    """Say what is wrong and where, as msgspec does for the other classes."""
+    """Yield each error with its path, in msgspec's format."""
     found = error.errors(include_url=False, include_context=False, include_input=False)
     for fault in found[:_SAID]:
         steps = (f"[{step}]" if isinstance(step, int) else f".{step}" for step in fault["loc"])

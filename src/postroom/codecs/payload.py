@@ -1,4 +1,4 @@
-"""Payloads: JSON, and only what comes back from it unchanged."""
+"""Encode an event as a JSON payload, and verify that it round-trips."""
 
 from collections.abc import Callable
 from datetime import UTC, datetime
@@ -12,7 +12,7 @@ from postroom.errors import InvalidMessage
 
 
 class _Form(NamedTuple):
-    """How the events of one class are written and read; found out once."""
+    """The cached encoder and decoder for the events of one class."""
 
     write: Callable[[object], bytes]
     read: Callable[[bytes], object]
@@ -21,7 +21,7 @@ class _Form(NamedTuple):
 
 
 def payload_of(event: object, cls: Any) -> bytes:
-    """Return the event as JSON. Raises `InvalidMessage` unless the class reads the same again."""
+    """Return the event as JSON. Raises `InvalidMessage` unless it decodes to an equal value."""
     made: Any = type(event)
     try:
         write, read, comparable = _form(made, cls)

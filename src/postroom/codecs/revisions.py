@@ -1,4 +1,4 @@
-"""Revisions of a type: which one a message has, and how an older one becomes the present one."""
+"""Read a message's revision, and upcast older payloads to the current one."""
 
 import re
 from typing import Any
@@ -8,12 +8,12 @@ from postroom.errors import Undecodable, UnknownType
 from postroom.message import Message, Upcaster, message_type, upcasters
 
 REVISION = "postroom-revision"
-"""The header that says which revision of its type a payload has; without it, the first."""
+"""The header with the payload's revision; without it, the revision is 1."""
 _NUMBER = re.compile(r"[1-9][0-9]{0,8}", re.ASCII)
 
 
 def revision_of(message: Message) -> int:
-    """Return the revision of its type that the message's payload has."""
+    """Return the revision of the message's payload."""
     said = message.headers.get(REVISION)
     if said is None:
         return 1
@@ -23,9 +23,9 @@ def revision_of(message: Message) -> int:
 
 
 def known_revision(message: Message, cls: type) -> int:
-    """Return the revision that the class has of the message's type.
+    """Return the revision that the class expects for the message's type.
 
-    Only the class's own names count its revisions; any other type is read as it comes.
+    Revisions apply only to the class's own type names; any other type is not upcast.
     """
     stamp = message_type(cls) if isinstance(cls, type) else None
     if stamp is None or stamp.revision == 1 or message.type not in stamp.names:
@@ -34,10 +34,10 @@ def known_revision(message: Message, cls: type) -> int:
 
 
 def upcasted(message: Message, cls: type, *, since: int, until: int) -> bytes:
-    """Return the payload of an older revision as the class's own would be.
+    """Return the payload upcast from revision `since` to revision `until`.
 
-    Raises one of `UNFIT` for data that no upcaster can take, and `UnknownType` where a step is
-    missing: another worker may know it.
+    Raises one of `UNFIT` if an upcaster rejects the data. Raises `UnknownType` if an upcaster is
+    missing, because another worker may have it.
     """
     steps = upcasters(cls)
     data = reader(Any)(message.payload)

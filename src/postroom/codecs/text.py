@@ -1,4 +1,4 @@
-"""JSON as text: by msgspec, and by pydantic for the classes that are its own."""
+"""Encode and decode JSON with msgspec, or with pydantic for pydantic classes."""
 
 from collections.abc import Callable
 from functools import cache
@@ -7,18 +7,18 @@ from typing import Any
 import msgspec
 
 UNFIT = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError)
-"""What is raised for a value that cannot be written, and for bytes that cannot be read."""
+"""The exceptions raised for a value that cannot be encoded or bytes that cannot be decoded."""
 
 
 def written(value: object) -> bytes:
-    """Return the value as JSON; raises one of `UNFIT` if it cannot be."""
+    """Return the value as JSON; raises one of `UNFIT` on failure."""
     cls: Any = type(value)
     return writer(cls)(value)
 
 
 @cache
 def writer(cls: Any) -> Callable[[object], bytes]:
-    """Return what writes objects of the class as JSON; it raises one of `UNFIT`."""
+    """Return a JSON encoder for the class; it raises one of `UNFIT` on failure."""
     if _is_model(cls):
         from postroom.codecs import models
 
@@ -28,7 +28,7 @@ def writer(cls: Any) -> Callable[[object], bytes]:
 
 @cache
 def reader(cls: Any) -> Callable[[bytes], object]:
-    """Return what reads JSON as the class; it raises one of `UNFIT`, which says where it failed."""
+    """Return a JSON decoder for the class; it raises one of `UNFIT`, with the failing path."""
     if _is_model(cls):
         from postroom.codecs import models
 
@@ -43,12 +43,12 @@ def plain(value: object) -> object:
 
 @cache
 def _is_model(cls: Any) -> bool:
-    """Whether pydantic made the class: a model, or one of its dataclasses."""
+    """Return whether the class is a pydantic model or pydantic dataclass."""
     return hasattr(cls, "__pydantic_validator__")
 
 
 def _write_part(value: object) -> msgspec.Raw:
-    """Write a model that stands within something else."""
+    """Encode a pydantic model that is nested in another type."""
     cls: Any = type(value)
     if not _is_model(cls):
         raise TypeError(f"Encoding objects of type {cls.__qualname__} is unsupported")
@@ -56,7 +56,7 @@ def _write_part(value: object) -> msgspec.Raw:
 
 
 def _read_part(cls: type, value: object) -> object:
-    """Read a model that stands within something else; what is no model is left as it is."""
+    """Decode a pydantic model that is nested in another type; return other values unchanged."""
     return reader(cls)(_encoder.encode(value)) if _is_model(cls) else value
 
 

@@ -1,4 +1,4 @@
-"""Where in a class a time can stand."""
+"""Find the fields of a class that can contain a datetime."""
 
 from collections.abc import Collection, Iterator
 from functools import cache
@@ -9,9 +9,9 @@ import msgspec
 
 @cache
 def timed_fields(cls: Any) -> Collection[str] | None:
-    """Return the fields of the class in which a datetime can stand and come back as one.
+    """Return the fields of the class that can contain a value that decodes as a datetime.
 
-    None if the class has no fields of its own, but datetimes somewhere.
+    Returns None if the class is not a dataclass or struct but may contain datetimes.
     """
     whole = msgspec.inspect.type_info(cls)
     if isinstance(whole, msgspec.inspect.DataclassType | msgspec.inspect.StructType):
@@ -20,13 +20,13 @@ def timed_fields(cls: Any) -> Collection[str] | None:
 
 
 def _has_times(kind: msgspec.inspect.Type) -> bool:
-    # A custom type is a model of pydantic's, which may hold anything.
+    # A custom type is a pydantic model, which may contain anything.
     timed = msgspec.inspect.DateTimeType | msgspec.inspect.CustomType
     return any(isinstance(part, timed) for part in _kinds(kind))
 
 
 def _kinds(kind: msgspec.inspect.Type) -> Iterator[msgspec.inspect.Type]:
-    """Go through all types that this one is made of, each once."""
+    """Yield this type and all its nested types, each once."""
     waiting: list[object] = [kind]
     seen: set[int] = set()
     while waiting:
