@@ -1,1 +1,1 @@
-"""The brokers: each module implements the contract of `postroom.broker` on one kind of server."""
+"""Broker drivers: each implements the contract of `postroom.broker` for one kind of broker."""

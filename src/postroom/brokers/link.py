@@ -1,4 +1,4 @@
-"""A connection that is there when it is needed: made on demand, and again after it was lost."""
+"""Open a broker connection on demand, and reopen it after it is lost."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -9,19 +9,19 @@ from postroom.errors import BrokerUnavailable
 
 
 class Connection(Protocol):
-    """What a driver connects by."""
+    """A driver's connection to its broker."""
 
     @property
     def ended(self) -> object | None:
-        """How it has ended; None while it can be used."""
+        """Why the connection ended; None while it is usable."""
         ...
 
     async def close(self) -> None:
-        """Disconnect in good order; the caller limits the time."""
+        """Close gracefully; the caller applies the timeout."""
         ...
 
     def abort(self, reason: str) -> None:
-        """End it at once."""
+        """Close immediately."""
         ...
 
 
@@ -29,19 +29,19 @@ C = TypeVar("C", bound=Connection)
 
 
 class OnDemand(Generic[C]):
-    """One connection at a time; whoever needs it while there is none makes it."""
+    """Holds at most one connection; the first caller that needs one opens it."""
 
     def __init__(self, connect: Callable[[], Awaitable[C]], *, patience: timedelta) -> None:
-        """Connect by that; a good-bye takes no longer than `patience`."""
+        """Open connections with `connect`; `patience` is the timeout for closing one."""
         self._connect = connect
         self._patience = patience
         self._turn = asyncio.Lock()
         self._closed = False
         self.current: C | None = None
-        """The last one that was made."""
+        """The most recent connection, if any."""
 
     async def connection(self) -> C:
-        """Return the connection, made if need be. Raises BrokerUnavailable."""
+        """Return the connection, opening one if needed. Raises BrokerUnavailable."""
         async with self._turn:
             if self._closed:
                 raise BrokerUnavailable("the broker was closed")
@@ -51,7 +51,7 @@ class OnDemand(Generic[C]):
             return self.current
 
     async def close(self) -> None:
-        """Disconnect, for good."""
+        """Close the connection and refuse to open new ones."""
         self._closed = True
         connection, self.current = self.current, None
         if connection is not None:

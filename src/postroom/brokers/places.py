@@ -41,9 +41,9 @@ def cluster_of(urls: str, *, schemes: Collection[str], port: int, hint: str) -> 
 
 
 def servers_of(places: str, *, port: int) -> tuple[str, ...]:
-    """Return each as `host:port`, with that port where none is named.
+    """Return each server as `host:port`, using `port` as the default.
 
-    Raises ValueError without a message: the bad part may be a piece of a password.
+    Raises ValueError without a message, because the invalid part may belong to a password.
     """
     return tuple(_server(place.strip(" "), port) for place in places.split(","))
 

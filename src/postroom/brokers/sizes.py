@@ -1,4 +1,4 @@
-"""The refusal of a payload over the option `max_message_bytes`."""
+"""Build the error for a payload that exceeds `max_message_bytes`."""
 
 from postroom.errors import RefusedForGood
 

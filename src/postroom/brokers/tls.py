@@ -1,4 +1,4 @@
-"""How the wire to a broker is protected, the same for every driver that speaks TLS itself."""
+"""TLS settings shared by the drivers that set up TLS themselves."""
 
 import ssl
 from dataclasses import dataclass
@@ -7,7 +7,7 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tls:
-    """How the server is checked, and how we show who we are."""
+    """The settings for server verification and the client certificate."""
 
     cacertfile: str | None = None
     """Certificates to trust instead of the system's."""
@@ -25,7 +25,7 @@ class Tls:
             raise ValueError("keyfile needs a certfile")
 
     def context(self) -> ssl.SSLContext:
-        """Return it as Python's `ssl` takes it; raises ValueError for files that cannot be used."""
+        """Return the settings as an SSL context; raises ValueError for unusable files."""
         self.check_files()
         try:
             context = ssl.create_default_context(cafile=self.cacertfile)
