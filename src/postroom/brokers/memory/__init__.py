@@ -1,4 +1,4 @@
-"""A broker in this process's memory, for tests."""
+"""An in-memory broker for tests."""
 
 from postroom.brokers.memory.broker import MemoryBroker
 

@@ -1,4 +1,4 @@
-"""The memory broker: what was published, and the groups that receive it."""
+"""The memory broker: keeps published messages and delivers them to consumer groups."""
 
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence
@@ -17,11 +17,11 @@ from postroom.message import Message
 
 
 class MemoryBroker:
-    """The broker contract in plain Python, for the tests of those who use Postroom.
+    """An in-memory implementation of the broker contract, for application tests.
 
-    Everything confirmed stays in `published`, and reaches a group that subscribes later too;
-    nothing survives the process. One event loop at a time may use it. Delays follow the clock,
-    so that a test with a `ManualClock` decides when a retry is due.
+    Every confirmed message stays in `published` and also reaches groups that subscribe later.
+    Nothing survives the process. Only one event loop may use it at a time. Delays follow the clock,
+    so a test with a `ManualClock` controls when a retry is due.
 
     Example:
         broker = MemoryBroker()
@@ -32,9 +32,9 @@ class MemoryBroker:
     name = "memory"
 
     def __init__(self, *, clock: Clock | None = None, max_message_bytes: int | None = None) -> None:
-        """Start empty; payloads over `max_message_bytes` are refused for good."""
+        """Start empty; payloads over `max_message_bytes` are refused permanently."""
         self.published: list[Message] = []
-        """Everything that was confirmed, in order, copies included."""
+        """All confirmed messages, in order, including duplicates."""
         self._clock = clock or SystemClock()
         self._limit = max_message_bytes
         self._positions = count(1)
@@ -60,11 +60,11 @@ class MemoryBroker:
         )
 
     async def open(self) -> None:
-        """Take part again after a `close`; a new one is open already."""
+        """Reopen after `close`; a new broker is already open."""
         self._closed = False
 
     async def close(self) -> None:
-        """End all subscriptions and give back what is out; messages stay for the next `open`."""
+        """End all subscriptions and requeue their deliveries; messages remain for `open`."""
         self._closed = True
         for subscription in list(self._subscriptions):
             subscription.fail(BrokerUnavailable("the memory broker was closed"))
@@ -77,8 +77,8 @@ class MemoryBroker:
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Keep the messages; only one over the size limit is refused, for good."""
-        del timeout  # memory answers at once
+        """Store the messages; only those over the size limit are refused, permanently."""
+        del timeout  # nothing here blocks
         if self._closed:
             return [BrokerUnavailable("the memory broker is closed") for _ in messages]
         stopped: set[str] = set()
@@ -89,21 +89,22 @@ class MemoryBroker:
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Receive what was and is published to these topics, shared within the group."""
+        """Receive past and future messages of these topics, shared within the group."""
         if prefetch < 1:
             raise ValueError("prefetch must be at least 1")
         return self._subscribe(frozenset(topics), group, prefetch)
 
     def lose_consumers(self) -> None:
-        """Act as if every consumer had lost its connection with messages in its hands.
+        """Simulate that every consumer lost its connection with deliveries in flight.
 
-        They come again, to whoever asks next; late answers raise DeliveryLost.
+        The messages are redelivered to the next consumer that asks. Ending one of the old
+        deliveries raises DeliveryLost.
         """
         for subscription in list(self._subscriptions):
             subscription.give_back()
 
     async def queues(self) -> Sequence[QueueStatus]:
-        """Return every group's state, by topic, after the topics that no group receives."""
+        """Return the status of topics without a group, then that of each group by topic."""
         groups = sorted(self._groups.items())
         alive = Counter(subscription.group.name for subscription in self._subscriptions)
         return [
@@ -118,7 +119,7 @@ class MemoryBroker:
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
-        """Return what was given up, the oldest first."""
+        """Return the dead letters, oldest first."""
         groups = [one for one in self._groups.values() if group in {None, one.name}]
         letters = [letter for one in groups for letter in one.dead]
         return sorted(letters, key=lambda letter: letter.died_at)[:limit]
@@ -126,7 +127,7 @@ class MemoryBroker:
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Put dead letters at the end of their group's queue, attempts 0; return how many."""
+        """Append dead letters to their group's queue with zero attempts; return how many."""
         letters = self._take_dead(group, positions, limit)
         for letter in letters:
             pending = Pending(next(self._positions), letter.message, self._clock.now())
@@ -137,11 +138,11 @@ class MemoryBroker:
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Delete dead letters for good; return how many."""
+        """Delete dead letters permanently; return how many."""
         return len(self._take_dead(group, positions, limit))
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
-        """End a group's subscription, of all topics or of these; return how many that deleted."""
+        """Unsubscribe a group from all or these topics; return the number of deleted messages."""
         if (mine := self._groups.get(group)) is None:
             return 0
         dropped = mine.drop(set(mine.topics) if topics is None else set(topics))

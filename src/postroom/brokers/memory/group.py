@@ -1,4 +1,4 @@
-"""The queue of one group: what is ready, out, delayed, behind another of its key, or dead."""
+"""Track one group's messages: ready, in flight, delayed, blocked by their key, or dead."""
 
 import heapq
 from collections import Counter, deque
@@ -12,7 +12,7 @@ from postroom.message import Message
 
 
 class Place(Enum):
-    """Where a pending message is; only the first of a key is anywhere but behind."""
+    """The state of a pending message; all but the first of a key are BEHIND."""
 
     BEHIND = auto()
     READY = auto()
@@ -33,7 +33,7 @@ class Pending:
 
 
 class Group:
-    """One group's queue. Knows no clock: the caller says what time it is, in microseconds."""
+    """One group's queue. It has no clock: callers pass the time, `elapsed` in microseconds."""
 
     def __init__(self, name: str) -> None:
         """Start with no topics."""
@@ -46,7 +46,7 @@ class Group:
         self._delayed: list[tuple[int, int]] = []
 
     def add(self, pending: Pending) -> None:
-        """Put it at the end of the queue."""
+        """Append a message to the queue."""
         self._pending[pending.position] = pending
         key = pending.message.key
         if key is None:
@@ -58,7 +58,7 @@ class Group:
             self._make_ready(pending)
 
     def take(self, topics: Collection[str], *, now: datetime, elapsed: int) -> Pending | None:
-        """Hand out the first that may go; what has expired becomes a dead letter instead."""
+        """Take the first ready message of these topics, dead-lettering any expired ones."""
         self._end_delays(elapsed)
         while (pending := self._first(topics)) is not None:
             expires_at = pending.message.expires_at
@@ -70,15 +70,15 @@ class Group:
         return None
 
     def next_delay(self) -> int | None:
-        """Return the moment of `elapsed` at which the next delayed one is due."""
+        """Return the `elapsed` value at which the next delayed message is due."""
         return self._delayed[0][0] if self._delayed else None
 
     def has(self, pending: Pending) -> bool:
-        """Whether it is still to be done."""
+        """Return whether the message is still pending."""
         return self._pending.get(pending.position) is pending
 
     def finish(self, pending: Pending) -> None:
-        """Forget it, and let the next of its key go."""
+        """Remove the message, and make the next one of its key ready."""
         del self._pending[pending.position]
         key = pending.message.key
         if key is None:
@@ -91,18 +91,18 @@ class Group:
             self._make_ready(line[0])
 
     def give_back(self, pending: Pending) -> None:
-        """Make it ready again, at its old place."""
+        """Requeue the message at its original position."""
         if self.has(pending):
             self._make_ready(pending)
 
     def delay(self, pending: Pending, due: int) -> None:
-        """Keep it, and its key, until `elapsed` reaches `due`."""
+        """Count a failure, and block the message and its key until `elapsed` reaches `due`."""
         pending.failed += 1
         pending.place = Place.DELAYED
         heapq.heappush(self._delayed, (due, pending.position))
 
     def bury(self, pending: Pending, reason: str, now: datetime) -> None:
-        """Make it a dead letter."""
+        """Move the message to the dead letters."""
         letter = DeadLetter(
             group=self.name,
             position=pending.position,
@@ -115,7 +115,7 @@ class Group:
         self.finish(pending)
 
     def drop(self, topics: Collection[str]) -> int:
-        """Forget these topics with everything of them; return how many messages that was."""
+        """Remove these topics with their messages and dead letters; return how many there were."""
         self.topics.difference_update(topics)
         doomed = [one for one in self._pending.values() if one.message.topic in topics]
         for pending in doomed:
@@ -126,7 +126,7 @@ class Group:
         return dropped
 
     def status(self, topic: str) -> QueueStatus:
-        """Count what there is of one topic."""
+        """Return the message counts of one topic."""
         mine = [one for one in self._pending.values() if one.message.topic == topic]
         places = Counter(one.place for one in mine)
         return QueueStatus(

@@ -1,4 +1,4 @@
-"""A consumer's side of the memory broker: waiting for messages, and answering them."""
+"""Subscriptions and deliveries of the memory broker."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
@@ -13,7 +13,7 @@ from postroom.message import Message
 
 
 class Subscription:
-    """Iterates over deliveries; ends when it is left, raises when the broker is closed."""
+    """Iterates over deliveries; stops after `leave`, and raises once the broker is closed."""
 
     def __init__(
         self,
@@ -24,7 +24,7 @@ class Subscription:
         clock: Clock,
         changed: Callable[[], None],
     ) -> None:
-        """Take from `group`; `changed` is called when something may be ready for others."""
+        """Consume from `group`; call `changed` when messages may be ready for other consumers."""
         self.group = group
         self.clock = clock
         self._topics = topics
@@ -53,23 +53,23 @@ class Subscription:
             await self._wait()
 
     def wake(self) -> None:
-        """Look again."""
+        """Wake the iterator to check the queue again."""
         self._woken.set()
 
     def fail(self, failure: BrokerUnavailable) -> None:
-        """Give back what is out, and raise this from now on."""
+        """Requeue the deliveries in flight, and raise `failure` from now on."""
         self._failure = failure
         self.give_back()
         self.wake()
 
     def leave(self) -> None:
-        """Give back what is out, and end."""
+        """Requeue the deliveries in flight, and stop the iteration."""
         self._left = True
         self.give_back()
         self.wake()
 
     def give_back(self) -> None:
-        """Let others have what is out; whoever answers it later is told that it is lost."""
+        """Requeue the deliveries in flight; ending one of them later raises DeliveryLost."""
         lost, self._out = self._out, {}
         self._lost.update(lost)
         for pending in lost.values():
@@ -77,7 +77,7 @@ class Subscription:
         self._changed()
 
     def end(self, delivery: "MemoryDelivery") -> Pending:
-        """Take the delivery out of this consumer's hands."""
+        """End the delivery; raise DeliveryLost if this consumer no longer owns it."""
         pending = self._out.pop(delivery, None)
         self._lost.discard(delivery)
         self._changed()
@@ -118,10 +118,10 @@ def micros(clock: Clock) -> int:
 
 
 class MemoryDelivery:
-    """One message in a consumer's hands."""
+    """One message delivered to a consumer."""
 
     def __init__(self, subscription: Subscription, pending: Pending) -> None:
-        """Remember how often it was handed out and had failed at this moment."""
+        """Record the message's attempt count and redelivery flag at the time of delivery."""
         self._subscription = subscription
         self.message: Message = received(pending.message, typed=bool(pending.message.id))
         self.attempt: int | None = pending.failed + 1
@@ -129,24 +129,24 @@ class MemoryDelivery:
         self.native_id: str | None = f"{pending.position}@{to_micros(pending.published_at)}"
 
     async def ack(self) -> None:
-        """Tell the broker that the message is done."""
+        """Acknowledge the message."""
         pending = self._subscription.end(self)
         self._subscription.group.finish(pending)
 
     async def retry(self, delay: timedelta, reason: str) -> None:
-        """Have it delivered again after the delay, counted as a failed attempt."""
-        del reason  # it comes with the dead letter, if it ever is one
+        """Redeliver the message after the delay, and count a failed attempt."""
+        del reason  # only the reason given to `reject` is kept
         pending = self._subscription.end(self)
         due = micros(self._subscription.clock) + min(delay, LONGEST) // timedelta(microseconds=1)
         self._subscription.group.delay(pending, due)
 
     async def release(self) -> None:
-        """Give it back at once, uncounted."""
+        """Requeue the message immediately, without counting an attempt."""
         pending = self._subscription.end(self)
         self._subscription.group.give_back(pending)
 
     async def reject(self, reason: str) -> None:
-        """Move it to the dead letters of its group, with the reason."""
+        """Move the message to its group's dead letters, with the reason."""
         pending = self._subscription.end(self)
         pending.failed += 1
         self._subscription.group.bury(pending, reason, self._subscription.clock.now())
