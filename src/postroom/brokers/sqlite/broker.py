@@ -1,4 +1,4 @@
-"""The embedded broker: publishing into the file, subscribing, and looking at the queues."""
+"""The embedded broker's API: publish, subscribe and inspect the queues."""
 
 import asyncio
 import os
@@ -33,18 +33,19 @@ _ABANDONED: list[Worker] = []
 _BEATS_PER_LEASE = 4
 _SHORTEST_LEASE = timedelta(milliseconds=100)
 _PRUNE_EVERY = 60.0
-_LARGEST_LIMIT = 500_000_000  # SQLite itself takes a little under 1 GB for a row
+_LARGEST_LIMIT = 500_000_000  # SQLite's own row limit is just under 1 GB
 
 
 class EmbeddedBroker:
     """Durable topics and consumer groups in one SQLite file, for the processes of one machine.
 
-    Confirmed means committed and on the disk. Every group receives every message of its topics
-    once it is acknowledged; the consumers of a group share them, and a key is with one of them
-    at a time, in order. A consumer that shows no life for `lease` loses what it had in its
-    hands to the others. A group that subscribes for the first time receives everything that is
-    still kept: messages that all their groups have finished stay for `retention`, those of
-    topics that nobody subscribes to for `unclaimed_retention`.
+    A confirmed message is committed and synced to disk. Every group receives every message of its
+    topics until it acknowledges it. The consumers of a group share the messages, with one message
+    per key in flight, in order. If a consumer sends no heartbeat for `lease`, its deliveries go to
+    other consumers.
+
+    A new group receives all retained messages. Messages that all their groups have finished are
+    retained for `retention`, and those of topics without a group for `unclaimed_retention`.
 
     Example:
         broker = EmbeddedBroker("broker.db")
@@ -68,9 +69,9 @@ class EmbeddedBroker:
         retention: timedelta = timedelta(days=1),
         unclaimed_retention: timedelta = timedelta(days=7),
     ) -> None:
-        """Remember the settings; the file is created by the first use.
+        """Validate and store the settings; the file is created on first use.
 
-        `max_message_bytes` limits the payload. `busy_timeout` is how long anything waits while
+        `max_message_bytes` limits the payload. `busy_timeout` is how long an operation waits while
         another process holds the file's write lock.
         """
         if str(path) == ":memory:":
@@ -94,7 +95,7 @@ class EmbeddedBroker:
         self._pid = os.getpid()
         self._watch: Watch | None = None
         self._closed = False
-        self._subscriptions: tuple[Subscription, ...] = ()  # replaced, never changed: threads read
+        self._subscriptions: tuple[Subscription, ...] = ()  # immutable: other threads read it
         self._prune_at = 0.0
 
     @property
@@ -114,12 +115,12 @@ class EmbeddedBroker:
         )
 
     async def open(self) -> None:
-        """Get ready; idempotent. Does not touch the file yet: `ping` tells whether it works."""
+        """Open the broker; idempotent. Does not access the file: use `ping` to test it."""
         self._abandon_if_forked()
         self._closed = False
 
     async def close(self) -> None:
-        """End all subscriptions, give back what is out, and end the threads; idempotent."""
+        """End all subscriptions, requeue their deliveries and stop the threads; idempotent."""
         self._abandon_if_forked()
         self._closed = True
         for subscription in self._subscriptions:
@@ -133,7 +134,7 @@ class EmbeddedBroker:
             await asyncio.to_thread(worker.stop)
 
     async def ping(self) -> None:
-        """Raise BrokerUnavailable where the file cannot be written now; makes none."""
+        """Raise BrokerUnavailable if the file is not writable now; never creates the file."""
         check_library(self.path)
         if not await self._is_unused():
             await self._change(_write_something)
@@ -141,7 +142,7 @@ class EmbeddedBroker:
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Commit the messages in one transaction; None for each that is on the disk."""
+        """Commit the messages in one transaction; the result is None for each one on disk."""
         refused = self._refusals(messages)
         good = [message for message, no in zip(messages, refused, strict=True) if no is None]
         if not good:
@@ -152,9 +153,9 @@ class EmbeddedBroker:
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Receive what is sent to these topics; the consumers of a group share it.
+        """Receive the messages of these topics, shared among the consumers of the group.
 
-        Entering raises BrokerUnavailable where the file cannot be used, as iterating does.
+        Entering and iterating raise BrokerUnavailable if the file cannot be used.
         """
         if prefetch < 1:
             raise ValueError("prefetch must be at least 1")
@@ -167,11 +168,11 @@ class EmbeddedBroker:
         return self._subscribe(consumer, prefetch)
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:  # noqa: ARG002 - one for all
-        """Return how long messages are kept that all their groups have finished."""
+        """Return the retention of messages that all their groups have finished."""
         return self._retention
 
     async def queues(self) -> Sequence[QueueStatus]:
-        """Return every group's state, by topic, after the topics that no group receives."""
+        """Return the status of topics without a group, then that of each group by topic."""
         if await self._is_unused():
             return ()
         return await self._read(partial(inspecting.queues, now=self._now()))
@@ -179,7 +180,7 @@ class EmbeddedBroker:
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
-        """Return what was given up, the oldest first."""
+        """Return the dead letters, oldest first."""
         if await self._is_unused():
             return ()
         return await self._read(partial(inspecting.dead_letters, group=group, limit=limit))
@@ -187,7 +188,7 @@ class EmbeddedBroker:
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Put dead letters at the end of their group's queue, attempts 0; return how many."""
+        """Append dead letters to their group's queue with zero attempts; return how many."""
         now = self._now()
         return await self._change(
             partial(inspecting.replay_dead, group=group, positions=positions, limit=limit, now=now)
@@ -196,13 +197,13 @@ class EmbeddedBroker:
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Delete dead letters for good; return how many."""
+        """Delete dead letters permanently; return how many."""
         return await self._change(
             partial(inspecting.discard_dead, group=group, positions=positions, limit=limit)
         )
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
-        """End a group's subscription, of all topics or of these; return how many that deleted."""
+        """Unsubscribe a group from all or these topics; return the number of deleted messages."""
         return await self._change(partial(inspecting.drop_group, group=group, topics=topics))
 
     def _refusals(self, messages: Sequence[Message]) -> list[BrokerError | None]:
@@ -220,7 +221,7 @@ class EmbeddedBroker:
 
     async def _publish(self, messages: Sequence[Message], seconds: float) -> BrokerError | None:
         work = partial(publishing.publish, messages=messages, now=self._now())
-        patience = min(seconds * 0.9, self._patience)  # answer before the caller's time is over
+        patience = min(seconds * 0.9, self._patience)  # fail before the caller's timeout
         try:
             job = self._working().write(work, patience=patience, durable=True)
         except BrokerUnavailable as closed:
@@ -264,7 +265,7 @@ class EmbeddedBroker:
             yield subscription
         finally:
             left = self._give_back(subscription)
-            with suppress(BrokerError):  # then the lease gives it back
+            with suppress(BrokerError):  # the deliveries are then requeued when the lease expires
                 await asyncio.shield(left)
 
     def _give_back(self, subscription: Subscription) -> "asyncio.Future[None]":
@@ -273,7 +274,7 @@ class EmbeddedBroker:
         return _wrapped(subscription.leave())
 
     async def _is_unused(self) -> bool:
-        """Whether there is no file, and one could be made: who only looks leaves none behind."""
+        """Return whether the file is absent but creatable; read-only calls do not create it."""
         self._working()
         return await asyncio.to_thread(_could_be_made, self.path)
 
@@ -302,7 +303,7 @@ class EmbeddedBroker:
         return self._worker
 
     def _abandon_if_forked(self) -> None:
-        """Forget, unclosed, what belongs to the parent: its threads did not come along."""
+        """After a fork, drop the parent's worker and watch unclosed; their threads are gone."""
         if self._worker is None or self._pid == os.getpid():
             return
         _ABANDONED.append(self._worker)
@@ -312,7 +313,7 @@ class EmbeddedBroker:
     def _now(self) -> int:
         return to_micros(self._clock.now())
 
-    # These run on the worker's thread, or the watch's.
+    # These run on the worker thread or the watch thread.
 
     def _hint(self) -> None:
         for subscription in self._subscriptions:
@@ -323,7 +324,7 @@ class EmbeddedBroker:
         if not ours:
             return None
 
-        def beat(connection: Connection) -> None:  # the time counts from when the lock is there
+        def beat(connection: Connection) -> None:  # read the time once the lock is held
             self._lives.beat(connection, ours, now=self._now(), elapsed=time.monotonic())
 
         return beat
@@ -346,13 +347,13 @@ class EmbeddedBroker:
 
     def _pruned(self, job: "Future[int | None]") -> None:
         if job.cancelled() or job.exception() is not None:
-            return  # the next time is soon enough
+            return  # the next periodic prune retries
         if (low := job.result()) is not None:
             self._prune(low)
 
 
 def _wrapped(job: "Future[T]") -> "asyncio.Future[T]":
-    """Return the job for this loop; nobody has to ask for its failure."""
+    """Wrap the job in an asyncio future whose exception need not be retrieved."""
     future = asyncio.wrap_future(job)
     future.add_done_callback(_look_at_failure)
     return future

@@ -1,7 +1,8 @@
-"""Handing messages to consumers, and what consumers answer. Each function runs in a transaction.
+"""Deliver messages to consumers and record the results. Each function runs in a transaction.
 
-Of each key of a group only the first pending message is anywhere but `behind`; whatever removes
-it makes the next one ready. So a key is with one consumer at a time, and taking never searches.
+In a group, all pending messages of a key except the first are in state `behind`. Removing the first
+makes the next one ready. So a key is with one consumer at a time, and taking a message never has to
+skip blocked ones.
 """
 
 import json
@@ -16,23 +17,23 @@ from postroom.errors import DeliveryLost
 from postroom.message import Message
 
 _EXPIRED_AT_ONCE = 200
-"""How many expired messages one call buries at most, so that its transaction stays short."""
+"""The most expired messages that one call dead-letters, to keep its transaction short."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Consumer:
-    """One subscription, as the file knows it."""
+    """One subscription, as recorded in the file."""
 
     name: str
     group: str
     topics: tuple[str, ...]
     lease: int
-    """Microseconds without a sign of life after which its deliveries go to others."""
+    """Microseconds without a heartbeat after which its deliveries go to other consumers."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Handed:
-    """One message that was handed out. `number` tells it from another time it was."""
+    """One delivery of a message. `number` distinguishes it from the message's other ones."""
 
     position: int
     number: int
@@ -43,15 +44,15 @@ class Handed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Taken:
-    """What a look into the queue found."""
+    """The result of polling the queue."""
 
     handed: Sequence[Handed] = ()
     more: bool = False
-    """Whether another look may find more at once."""
+    """Whether polling again immediately may find more."""
     next_at: int | None = None
     """When the next delay ends."""
     gone: bool = False
-    """Whether the file knows nothing of this subscription: another file, or a dropped group."""
+    """Whether the subscription is missing: file replaced, group dropped or lease expired."""
 
 
 _BELONGS = """
@@ -122,7 +123,7 @@ _MINE = "grp = ? AND position = ? AND state = 'out' AND owner = ? AND handed_out
 
 
 def join(connection: Connection, consumer: Consumer, now: int) -> None:
-    """Add the consumer, and its group to its topics; new ones bring all that is still kept."""
+    """Register the consumer and subscribe its group; new topics get all retained messages."""
     connection.execute(
         "INSERT INTO consumer (name, grp, seen_at, lease) VALUES (?, ?, ?, ?)",
         (consumer.name, consumer.group, now, consumer.lease),
@@ -141,17 +142,17 @@ def join(connection: Connection, consumer: Consumer, now: int) -> None:
 
 
 def free_keys(connection: Connection, group: str) -> None:
-    """Make the first message of each key ready where the key has nothing ready, out or delayed."""
+    """Make the first message of a key ready if all its messages are in state `behind`."""
     connection.execute(_FIRSTS_OF_KEYS, {"grp": group})
 
 
 def show_life(connection: Connection, consumer: Consumer, now: int) -> None:
-    """Write down that the consumer lives; one that the file does not know stays unknown."""
+    """Record a heartbeat; a consumer that was removed is not registered again."""
     connection.execute("UPDATE consumer SET seen_at = ? WHERE name = ?", (now, consumer.name))
 
 
 def look(connection: Connection, consumer: Consumer, now: int) -> Taken:
-    """Say whether there is anything to take, without writing."""
+    """Check whether there is anything to take, without writing."""
     if not _belongs(connection, consumer):
         return Taken(gone=True)
     next_at: int | None = connection.execute(_NEXT_DELAY, (consumer.group,)).fetchone()[0]
@@ -164,10 +165,10 @@ def look(connection: Connection, consumer: Consumer, now: int) -> Taken:
 
 
 def take(connection: Connection, consumer: Consumer, room: int, now: int) -> Taken:
-    """Hand out at most `room` messages, in order; what has expired becomes a dead letter.
+    """Deliver at most `room` messages, in order; expired ones become dead letters.
 
-    Nothing to a consumer that the file does not know: what it has in its hands may be of another
-    file, and an answer to that must not be taken for one to a message of this.
+    An unregistered consumer gets nothing. Its deliveries may come from a replaced file, and their
+    acknowledgements must not be applied to messages of this one.
     """
     if not _belongs(connection, consumer):
         return Taken(gone=True)
@@ -194,7 +195,7 @@ def take(connection: Connection, consumer: Consumer, room: int, now: int) -> Tak
 
 
 def ack(connection: Connection, consumer: Consumer, handed: Handed) -> None:
-    """Forget the delivery."""
+    """Delete the delivery, and make the next message of its key ready."""
     _own(
         connection.execute(f"DELETE FROM delivery WHERE {_MINE}", _mine(consumer, handed)).rowcount
     )
@@ -204,7 +205,7 @@ def ack(connection: Connection, consumer: Consumer, handed: Handed) -> None:
 def retry(
     connection: Connection, consumer: Consumer, handed: Handed, *, free_at: int, reason: str
 ) -> None:
-    """Keep the delivery, and its key, until `free_at`."""
+    """Count a failed attempt, and block the message and its key until `free_at`."""
     _own(
         connection.execute(
             "UPDATE delivery SET state = 'delayed', owner = NULL, free_at = ?,"
@@ -215,7 +216,7 @@ def retry(
 
 
 def release(connection: Connection, consumer: Consumer, handed: Handed) -> None:
-    """Make the delivery ready again, at its old place."""
+    """Requeue the message at its original position."""
     _own(
         connection.execute(
             f"UPDATE delivery SET state = 'ready', owner = NULL WHERE {_MINE}",
@@ -239,7 +240,7 @@ def reject(
 
 
 def leave(connection: Connection, consumer: Consumer, unseen: Sequence[Handed]) -> None:
-    """Give back all that is out, and remove the consumer; `unseen` were never really handed out."""
+    """Requeue the consumer's deliveries and remove it; `unseen` ones count as undelivered."""
     connection.executemany(
         f"UPDATE delivery SET handed_out = handed_out - 1 WHERE {_MINE}",
         (_mine(consumer, handed) for handed in unseen),
@@ -248,7 +249,7 @@ def leave(connection: Connection, consumer: Consumer, unseen: Sequence[Handed]) 
 
 
 def remove(connection: Connection, names: Collection[str]) -> None:
-    """Remove consumers; what they have out becomes ready, at its old place."""
+    """Remove consumers, and requeue their deliveries at the original positions."""
     rows = [(name,) for name in names]
     connection.executemany(
         "UPDATE delivery INDEXED BY delivery_out SET state = 'ready', owner = NULL"

@@ -1,4 +1,4 @@
-"""The broker's file: opening and checking it, transactions, and what its errors mean."""
+"""Open and validate the broker's file, run transactions, and translate SQLite errors."""
 
 import sqlite3
 import time
@@ -12,7 +12,7 @@ from postroom.brokers.versions import check_version
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
 
 APPLICATION_ID = 0x506F7374
-"""Marks the file as ours in its header, so that no other database is taken for a broker."""
+"""Identifies the file in its header, so that no other database is mistaken for a broker."""
 SCHEMA_VERSION = 1
 
 _MINIMUM = (3, 9)
@@ -42,10 +42,10 @@ class LockTimeout(BrokerUnavailable):
 
 
 class BrokerFile(Forkable):
-    """One connection to the file, for one thread; opened when needed and after every failure."""
+    """One thread's connection to the file; opened on demand, and reopened after a failure."""
 
     def __init__(self, path: Path) -> None:
-        """Remember the path; nothing is touched yet."""
+        """Store the path without accessing the file."""
         super().__init__(path)
         self.path = path
         self._connection: sqlite3.Connection | None = None
@@ -54,10 +54,10 @@ class BrokerFile(Forkable):
 
     @contextmanager
     def transaction(self, *, durable: bool, deadline: float) -> Iterator[sqlite3.Connection]:
-        """Run the body in a write transaction; its commit is on the disk if `durable`.
+        """Run the block in a write transaction; with `durable`, sync the commit to disk.
 
-        Raises BrokerUnavailable where nothing was changed (LockTimeout after the deadline, a
-        moment of `time.monotonic`), OutcomeUnknown where the commit itself failed strangely.
+        Raises BrokerUnavailable if nothing was changed (LockTimeout after `deadline`, a
+        `time.monotonic` value), and OutcomeUnknown if a failed commit may have taken effect.
         """
         with self._translated(), self.using():
             connection = self._opened(deadline)
@@ -72,7 +72,7 @@ class BrokerFile(Forkable):
 
     @contextmanager
     def reading(self, *, deadline: float) -> Iterator[sqlite3.Connection]:
-        """Run the body outside of a transaction: each statement sees the newest state."""
+        """Run the block outside of a transaction, so each statement sees the latest state."""
         with self._translated(), self.using():
             yield self._opened(deadline)
 
@@ -97,7 +97,7 @@ class BrokerFile(Forkable):
             self.path,
             timeout=0,
             isolation_level=None,
-            check_same_thread=False,  # a fork closes it on its own thread
+            check_same_thread=False,  # a fork closes it from the forking thread
         )
         try:
             patience = max(int((deadline - time.monotonic()) * 1000), 0)
@@ -112,14 +112,14 @@ class BrokerFile(Forkable):
         return connection
 
     def _set_durable(self, connection: sqlite3.Connection, *, durable: bool) -> None:
-        # A commit that is lost with the power only repeats a message, unless it is a publish:
-        # so only that one waits for the disk. Neither mode can damage the file.
+        # A commit lost in a power failure only causes a redelivery, unless it is a publish or an
+        # administrative change; only those wait for fsync. Neither mode can corrupt the file.
         if self._durable is not durable:
             connection.execute(f"PRAGMA synchronous = {'FULL' if durable else 'NORMAL'}")
             self._durable = durable
 
     def _begin(self, connection: sqlite3.Connection, deadline: float) -> None:
-        # SQLite's own busy handler sleeps up to 100 ms at a time; a message should not.
+        # SQLite's busy handler sleeps up to 100 ms at a time, which adds too much latency.
         pause = _FIRST_PAUSE
         while True:
             try:
@@ -150,14 +150,14 @@ class BrokerFile(Forkable):
             raise BrokerUnavailable(str(error)) from error
         except sqlite3.Error as error:
             if primary_code(error) is None:
-                raise  # a mistake in how sqlite3 is used, not the state of the file
+                raise  # misuse of the sqlite3 module, not a problem with the file
             raise self._unavailable(error) from error
 
     def _unavailable(self, error: sqlite3.Error) -> BrokerUnavailable:
         reason = f"{self.path}: {explain(error)}"
         if primary_code(error) in _BUSY:
             return LockTimeout(reason)
-        self.close()  # a connection opened while the file was read-only stays so
+        self.close()  # a connection opened on a read-only file stays read-only
         return BrokerUnavailable(reason)
 
 
@@ -173,7 +173,7 @@ def primary_code(error: sqlite3.Error) -> int | None:
 
 
 def explain(error: sqlite3.Error) -> str:
-    """Say in words what a result code means."""
+    """Return a readable description of the error's result code."""
     name = getattr(error, "sqlite_errorname", type(error).__name__)
     return f"{_REASONS.get(primary_code(error) or 0, 'SQLite reports an error')} ({name})"
 
@@ -185,7 +185,7 @@ def _roll_back(connection: sqlite3.Connection) -> None:
 
 
 def _prepare(connection: sqlite3.Connection, path: Path) -> None:
-    """Create the tables in a new file; refuse one that is not, or not yet, ours."""
+    """Create the tables in a new file; refuse a file of another program or a newer version."""
     if _looked_at_once(connection, path):
         connection.execute("PRAGMA journal_mode = WAL")
         return
@@ -203,7 +203,7 @@ def _prepare(connection: sqlite3.Connection, path: Path) -> None:
 
 
 def _looked_at_once(connection: sqlite3.Connection, path: Path) -> bool:
-    """Ask in one read transaction: between two questions another process may create the file."""
+    """Check in one read transaction, because another process may be creating the tables."""
     connection.execute("BEGIN")
     try:
         return _is_current(connection, path)

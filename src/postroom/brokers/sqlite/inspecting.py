@@ -1,4 +1,4 @@
-"""What people see of the queues, and what they do with dead letters."""
+"""Inspect the queues, manage dead letters and drop groups."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -37,7 +37,7 @@ SELECT topic, count(*), min(position) FROM message
 
 
 def queues(connection: Connection, now: int) -> Sequence[QueueStatus]:
-    """Count what every group has of every topic, and what no group has."""
+    """Return the message counts per group and topic, including topics without a group."""
     counts: dict[tuple[str, str], dict[str, int]] = defaultdict(dict)
     oldest: dict[tuple[str, str], int] = {}
     for group, topic in connection.execute("SELECT grp, topic FROM group_topic"):

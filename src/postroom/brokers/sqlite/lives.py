@@ -1,4 +1,4 @@
-"""Which consumers are alive: showing one's own life, and judging that of others."""
+"""Send consumer heartbeats, and detect and remove dead consumers."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,16 +14,17 @@ class _Sighting:
 
 
 class Lives:
-    """Renews our consumers and removes dead ones, whose deliveries then go to others.
+    """Renews this process's consumers and removes dead ones, which requeues their deliveries.
 
-    A consumer is dead when its lease is over by the clock *and* it showed no life between two
-    of our own renewals. It is also dead when we watched it for a whole lease without a sign,
-    whatever the clock says: that one can be set back. Where our own renewal came late (the file
-    was locked, the machine slept) we forget what we saw: the others may have been held up too.
+    A consumer is dead if its lease has expired by the wall clock *and* it sent no heartbeat between
+    two of our renewals. Because the wall clock can be set back, it is also dead if we observed no
+    heartbeat for a whole lease of monotonic time. If our own renewal was late (the file was locked,
+    the machine slept), we discard our observations, because the other consumers may have been
+    delayed too.
     """
 
     def __init__(self, *, late: float) -> None:
-        """Start without having seen anybody; renewals more than `late` seconds apart are late."""
+        """Treat renewals that are more than `late` seconds apart as late."""
         self._late = late
         self._last = 0.0
         self._sightings: dict[str, _Sighting] = {}
@@ -31,7 +32,7 @@ class Lives:
     def beat(
         self, connection: Connection, ours: Sequence[Consumer], *, now: int, elapsed: float
     ) -> None:
-        """Renew ours, judge the others. `elapsed` are seconds that never step back."""
+        """Renew our consumers and remove dead ones. `elapsed` is monotonic time in seconds."""
         if elapsed - self._last > self._late:
             self._sightings = {}
         self._last = elapsed

@@ -1,4 +1,4 @@
-"""Writing messages into the file, one delivery for each group, and pruning what is done."""
+"""Insert messages with one delivery row per group, and prune finished messages."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -33,7 +33,7 @@ DELETE FROM message
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Horizon:
-    """What is old enough to be deleted, in microseconds since 1970."""
+    """The cutoff times for pruning, in microseconds since 1970."""
 
     claimed_before: int
     unclaimed_before: int
@@ -51,13 +51,13 @@ def publish(connection: Connection, messages: Sequence[Message], now: int) -> No
 
 
 def next_position(connection: Connection) -> int:
-    """Return the position after the highest that was ever given."""
+    """Return the position after the highest one ever assigned."""
     row = connection.execute("SELECT seq FROM sqlite_sequence WHERE name = 'message'").fetchone()
     return 1 if row is None else int(row[0]) + 1
 
 
 def prune(connection: Connection, low: int, horizon: Horizon) -> int | None:
-    """Delete a chunk of what every group is done with; return where to go on, None at the end."""
+    """Prune one chunk of old, finished messages; return the next `low`, or None at the end."""
     row = connection.execute(
         "SELECT position, sent_at FROM message WHERE position > ?"
         " ORDER BY position LIMIT 1 OFFSET ?",

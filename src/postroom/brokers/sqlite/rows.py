@@ -1,4 +1,4 @@
-"""Messages as rows of the file, and back."""
+"""Convert between messages and table rows."""
 
 import json
 from datetime import datetime
@@ -11,7 +11,7 @@ from postroom.errors import RefusedForGood
 from postroom.message import NO_HEADERS, Message
 
 COLUMNS = "topic, key, id, type, version, content_type, payload, headers, deliver_at, expires_at"
-"""What a message is made of, in the order of `to_row` and `from_row`."""
+"""The columns of a message, in the order of `to_row` and `from_row`."""
 PLACES = ", ".join("?" * 10)
 
 Row = tuple[Any, ...]
@@ -21,7 +21,7 @@ _decode = json.JSONDecoder().decode
 
 
 def refusal(message: Message, limit: int) -> RefusedForGood | None:
-    """Return why the file can never hold this message, None if it can."""
+    """Return the error for a message that can never be stored, otherwise None."""
     size = len(message.payload)
     if size > limit:
         return too_large(size, limit)
@@ -52,7 +52,7 @@ def to_row(message: Message) -> Row:
 
 
 def from_row(row: Row) -> Message:
-    """Return the message of these columns; a CloudEvent has what it says of itself."""
+    """Return the message for these columns, applying any CloudEvent attributes."""
     topic, key, message_id, type_, version, content_type, payload, headers, *moments = row
     deliver_at, expires_at = moments
     message = Message(

@@ -1,4 +1,4 @@
-"""A consumer's side of the embedded broker: waiting for messages, and answering them."""
+"""Subscriptions and deliveries of the embedded broker."""
 
 import asyncio
 from collections import deque
@@ -17,20 +17,20 @@ from postroom.errors import BrokerUnavailable, DeliveryLost, OutcomeUnknown
 from postroom.message import Message
 
 _POLL = 0.5
-"""Seconds after which the queue is looked at without any hint."""
+"""Seconds between polls of the queue when no commit is detected."""
 _FEW = 4
-"""With less than this part of the prefetch free, looks are not made one for each that is done."""
+"""While less than 1/_FEW of the prefetch is free, do not poll after every finished delivery."""
 _PAUSE = 0.01
-"""Seconds from one look to the next while there is only little room."""
+"""Seconds between polls while little of the prefetch is free."""
 
 
 class Subscription:
-    """Iterates over deliveries; ends when it is left, raises when the file cannot be used."""
+    """Iterates over deliveries; stops after `leave`, and raises if the file cannot be used."""
 
     def __init__(
         self, worker: Worker, consumer: Consumer, *, prefetch: int, clock: Clock, patience: float
     ) -> None:
-        """Take at most `prefetch` messages at once for this consumer."""
+        """Keep at most `prefetch` deliveries in flight for this consumer."""
         self.consumer = consumer
         self.clock = clock
         self._worker = worker
@@ -72,22 +72,22 @@ class Subscription:
         return to_micros(self.clock.now())
 
     def hint(self) -> None:
-        """Say, from any thread, that there may be something new."""
-        if self._hinted or self._stale:  # a look is due, and will see what was committed
+        """Signal that there may be new messages; safe to call from any thread."""
+        if self._hinted or self._stale:  # a poll is already due and will see the commit
             return
         self._hinted = True
         try:
             self._loop.call_soon_threadsafe(self._look_again)
-        except RuntimeError:  # the loop was closed under a forgotten subscription
+        except RuntimeError:  # the loop was closed without leaving the subscription
             self._left = True
 
     def fail(self, failure: BrokerUnavailable) -> None:
-        """Raise this from now on."""
+        """Make the iterator raise `failure` from now on."""
         self._failure = failure
         self._changed.set()
 
     def leave(self) -> Future[None]:
-        """End, and give back what is out."""
+        """Stop the iteration and requeue the deliveries in flight."""
         self._left = True
         self._changed.set()
         work = partial(delivering.leave, consumer=self.consumer, unseen=tuple(self._ready))
@@ -96,7 +96,7 @@ class Subscription:
     async def settle(
         self, delivery: "EmbeddedDelivery", work: Callable[[Connection], None]
     ) -> None:
-        """End a delivery; what was begun is finished even if the caller is cancelled."""
+        """End a delivery; the write completes even if the caller is cancelled."""
         future = asyncio.wrap_future(self._worker.write(work, patience=self._patience))
         future.add_done_callback(partial(self._settled, delivery))
         try:
@@ -111,7 +111,7 @@ class Subscription:
         if failure is None or isinstance(failure, DeliveryLost):
             self._out.discard(delivery)
             if self._stale and self._looking is None:
-                self._changed.set()  # there is room; what was freed by it is hinted at
+                self._changed.set()  # prefetch has room; the commit signals unblocked messages
 
     def _look_again(self) -> None:
         self._hinted = False
@@ -176,52 +176,52 @@ class Subscription:
 
 
 class EmbeddedDelivery:
-    """One message in a consumer's hands.
+    """One message delivered to a consumer.
 
-    Where an answer raises BrokerUnavailable the delivery has not ended: try again, or leave the
-    subscription, which gives it back.
+    If `ack`, `retry`, `release` or `reject` raises BrokerUnavailable, the delivery is still open.
+    Call it again, or leave the subscription, which requeues the message.
     """
 
     def __init__(self, subscription: Subscription, handed: Handed) -> None:
-        """Keep what is needed to answer."""
+        """Bind the delivery to its subscription."""
         self._subscription = subscription
         self._handed = handed
 
     @property
     def message(self) -> Message:
-        """What arrived."""
+        """The delivered message."""
         return self._handed.message
 
     @property
     def attempt(self) -> int | None:
-        """1 for the first; one more for every `retry` before."""
+        """The attempt number: 1 plus the number of earlier `retry` calls."""
         return self._handed.attempts + 1
 
     @property
     def redelivered(self) -> bool:
-        """Whether it was handed out before; a copy may have been handled."""
+        """Whether the message was delivered before, and so may already have been handled."""
         return self._handed.number > 1
 
     @property
     def native_id(self) -> str | None:
-        """Its place in the file; with the time, because the file may be made anew."""
+        """The position in the file, plus the publish time in case the file is recreated."""
         return f"{self._handed.position}@{self._handed.sent_at}"
 
     async def ack(self) -> None:
-        """Tell the broker that the message is done."""
+        """Acknowledge the message."""
         await self._settle(delivering.ack)
 
     async def retry(self, delay: timedelta, reason: str) -> None:
-        """Have it delivered again after the delay, counted as a failed attempt."""
+        """Redeliver the message after the delay, and count a failed attempt."""
         free_at = self._subscription.now() + min(delay, LONGEST) // timedelta(microseconds=1)
         await self._settle(partial(delivering.retry, free_at=free_at, reason=printable(reason)))
 
     async def release(self) -> None:
-        """Give it back at once, uncounted."""
+        """Requeue the message immediately, without counting an attempt."""
         await self._settle(delivering.release)
 
     async def reject(self, reason: str) -> None:
-        """Move it to the dead letters of its group, with the reason."""
+        """Move the message to its group's dead letters, with the reason."""
         now = self._subscription.now()
         await self._settle(partial(delivering.reject, reason=printable(reason), now=now))
 
@@ -231,5 +231,5 @@ class EmbeddedDelivery:
 
 
 def printable(reason: str) -> str:
-    """Return the text with whatever UTF-8 cannot hold written as an escape."""
+    """Return the text with backslash escapes for characters that UTF-8 cannot encode."""
     return reason.encode("utf-8", "backslashreplace").decode()

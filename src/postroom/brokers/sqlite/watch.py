@@ -1,4 +1,4 @@
-"""A thread that notices when another process commits."""
+"""Detect commits by other processes, in a background thread."""
 
 import sqlite3
 import threading
@@ -11,14 +11,14 @@ from postroom._forks import Forkable, check, place_of
 from postroom._notice import VERSION, Notice
 
 _CHECK = 0.5
-"""Seconds after which it looks whether another file took the place of its own."""
+"""Seconds between checks whether the file was replaced."""
 _REOPEN = 0.1
 
 
 class Watch(Forkable):
-    """Calls `changed` within some milliseconds after each commit to the file, by anybody.
+    """Calls `changed` within milliseconds of each commit to the file, by any connection.
 
-    Only a hint: whoever waits for it also looks by itself from time to time.
+    This is only a hint; subscriptions also poll periodically.
     """
 
     def __init__(self, path: Path, changed: Callable[[], None]) -> None:
@@ -33,7 +33,7 @@ class Watch(Forkable):
         self._thread.start()
 
     def stop(self) -> None:
-        """End the thread and wait for it."""
+        """Stop the thread and wait for it."""
         self._stop.set()
         self._notice.ring()
         self._thread.join()
@@ -49,7 +49,7 @@ class Watch(Forkable):
             self._stop.wait(_REOPEN)
 
     def let_go(self) -> None:
-        """Close the connection, also before a fork."""
+        """Close the connection; also called before a fork."""
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.close()
@@ -61,12 +61,12 @@ class Watch(Forkable):
             uri=True,
             isolation_level=None,
             timeout=0,
-            check_same_thread=False,  # a fork closes it on its own thread
+            check_same_thread=False,  # a fork closes it from the forking thread
         )
         return self._connection
 
     def _follow(self, connection: sqlite3.Connection) -> None:
-        """Poll until the file fails, another takes its place, or a fork closes it."""
+        """Poll until the file fails or is replaced, or a fork closes the connection."""
         followed = place_of(self._path)
         version = connection.execute(VERSION).fetchone()
         self._notice.follow(self._path)

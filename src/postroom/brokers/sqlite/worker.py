@@ -1,4 +1,4 @@
-"""The thread that owns the file: it does jobs in order, many in one transaction, and beats."""
+"""The thread that owns the file: runs jobs in order, batches their commits, sends heartbeats."""
 
 import sqlite3
 import threading
@@ -31,11 +31,11 @@ class _Job:
     future: Future[Any] = field(default_factory=Future)
 
     def begin(self) -> bool:
-        """Whether it still is to be done; it cannot be cancelled any more then."""
+        """Mark the job as running and no longer cancellable; False if it was cancelled."""
         return self.future.set_running_or_notify_cancel()
 
     def settle(self, answer: object, failure: Exception | None) -> None:
-        """Give its owner the answer, or raise the failure there."""
+        """Complete the job's future with the result or the exception."""
         if not self.future.running() and not self.begin():
             return
         if failure is None:
@@ -47,9 +47,10 @@ class _Job:
 class Worker:
     """Runs jobs on one thread and one connection.
 
-    Jobs that wait at the same moment share a transaction, so that acknowledgements and publishes
-    of many tasks cost one commit. Between jobs, every `interval` seconds, it asks `beat` for
-    work of its own; `committed` is called after each commit. Both are called on the thread.
+    Jobs that are queued together share a transaction, so the acknowledgements and publishes of many
+    tasks cost one commit. Every `interval` seconds, between jobs, it runs the work that `beat`
+    returns. `committed` is called after each commit, except one of only `write_unless` jobs. Both
+    callbacks run on the worker thread.
     """
 
     def __init__(
@@ -72,16 +73,16 @@ class Worker:
         self._thread.start()
 
     def write(self, work: Work[T], *, patience: float, durable: bool = False) -> Future[T]:
-        """Run the work in a write transaction, waiting `patience` seconds for the lock.
+        """Run the work in a write transaction, waiting up to `patience` seconds for the lock.
 
-        The future can be cancelled until the lock is there, and fails with BrokerUnavailable or
-        OutcomeUnknown as `BrokerFile.transaction` says, or with the work's own DeliveryLost,
-        before which it must not have written.
+        The future can be cancelled until the lock is acquired. It fails with BrokerUnavailable or
+        OutcomeUnknown, as in `BrokerFile.transaction`, or with a DeliveryLost from the work, which
+        must not have written anything before raising it.
         """
         return self._submit(work, patience, writes=True, durable=durable)
 
     def write_unless(self, peek: Work[T | None], work: Work[T], *, patience: float) -> Future[T]:
-        """Run the work in a write transaction, unless `peek` finds the answer by reading."""
+        """Run the work in a write transaction, unless the read-only `peek` returns a result."""
         return self._submit(work, patience, peek=peek, writes=True)
 
     def read(self, work: Work[T], *, patience: float) -> Future[T]:
@@ -89,7 +90,7 @@ class Worker:
         return self._submit(work, patience)
 
     def stop(self) -> None:
-        """Do what was asked before, then end the thread and wait for it."""
+        """Finish the queued jobs, then stop the thread and wait for it."""
         with self._lock:
             if not self._stopped:
                 self._stopped = True
@@ -143,7 +144,7 @@ class Worker:
             with self._file.transaction(durable=False, deadline=deadline) as connection:
                 work(connection)
         except Exception:  # noqa: BLE001
-            return False  # tried again soon; the jobs' owners are told what is wrong
+            return False  # retried soon; callers see the error through their own jobs
         return True
 
     def _perform(self, jobs: Sequence[_Job]) -> None:
@@ -166,7 +167,7 @@ class Worker:
             with self._file.reading(deadline=job.deadline) as connection:
                 return work(connection), None
         except Exception as failure:  # noqa: BLE001
-            return None, failure  # the job's owner raises it
+            return None, failure  # raised through the job's future
 
     def _write(self, jobs: Sequence[_Job]) -> None:
         begun: list[_Job] = []
@@ -188,7 +189,7 @@ class Worker:
             for job, outcome in zip(begun, answers, strict=True):
                 job.settle(*outcome)
             if any(job.peek is None for job in begun):
-                self._committed()  # what only took has nothing new for others
+                self._committed()  # jobs that only take messages create no work for others
             return
 
 
