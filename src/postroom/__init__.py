@@ -1,4 +1,4 @@
-"""Postroom: a transactional outbox and inbox. What you commit gets sent, once in effect."""
+"""Postroom: a transactional outbox and inbox. Committed messages are sent and take effect once."""
 
 from importlib.metadata import version as _version
 

@@ -1,4 +1,4 @@
-"""`python -m postroom`, and where the `postroom` command starts."""
+"""The entry point of the `postroom` command and of `python -m postroom`."""
 
 import os
 import signal
@@ -7,12 +7,12 @@ from pathlib import Path
 
 
 def run() -> None:
-    """Run the command line; Ctrl-C while it loads ends it without a traceback."""
+    """Run the command line; Ctrl-C during imports exits without a traceback."""
     for name in ("stdout", "stderr"):
-        if getattr(sys, name) is None:  # whoever started us has closed it
-            setattr(sys, name, Path(os.devnull).open("w"))  # noqa: SIM115 - until the end
+        if getattr(sys, name) is None:  # closed by the parent process
+            setattr(sys, name, Path(os.devnull).open("w"))  # noqa: SIM115 - open until exit
     try:
-        from postroom.cli.main import app  # noqa: PLC0415 - it takes a while to load
+        from postroom.cli.main import app  # noqa: PLC0415 - slow to import
 
         app()
     except KeyboardInterrupt:

@@ -1,4 +1,4 @@
-"""Refuse arguments of a wrong kind where a thing is made, not where it is first needed."""
+"""Check arguments against their type hints at construction, rather than at first use."""
 
 import inspect
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
@@ -13,16 +13,16 @@ from postroom._redact import redacted
 
 
 def check_fields(declared: Any, error: type[Exception] = ValueError) -> None:
-    """Raise the error for the first field of a dataclass that its type does not allow."""
+    """Raise `error` for the first field of a dataclass that does not match its type hint."""
     hints = _hints(declared.__class__)
     for each in fields(declared):
         _require(each.name, getattr(declared, each.name), hints[each.name], error)
 
 
 def check_arguments(made: Callable[..., object], error: type[Exception], **given: object) -> None:
-    """Raise the error for the first argument that the signature does not allow.
+    """Raise `error` for the first argument that does not match its type hint.
 
-    `made` is the function that was given them, or the `__init__` of the class.
+    `made` is the function that received the arguments, or the `__init__` of the class.
     """
     hints = _hints(made)
     for name, value in given.items():
@@ -47,8 +47,8 @@ def _require(name: str, value: object, hint: Any, error: type[Exception]) -> Non
 
 
 def _faults(name: str, value: object, hint: Any) -> Iterator[tuple[str, object, Any]]:
-    """Go through the innermost parts that do not fit: name, value, and what is allowed."""
-    if type(value) is hint:  # most are, and the rest takes its time
+    """Yield the name, value and expected type of each innermost part that does not match."""
+    if type(value) is hint:  # fast path for the common case
         return
     kind, of = get_origin(hint) or hint, get_args(hint)
     if kind in (Union, UnionType):
@@ -62,23 +62,23 @@ def _faults(name: str, value: object, hint: Any) -> Iterator[tuple[str, object, 
             yield from _faults(f"a key of {name}", key, of[0])
             yield from _faults(f"{name}[{getattr(key, '__name__', repr(key))}]", each, of[1])
     elif _is_list(kind, of) and isinstance(value, Collection):
-        # What can be gone through only once is left to whoever needs it.
+        # One-shot iterators are not checked, because that would consume them.
         for number, each in enumerate(value):
             yield from _faults(f"{name}[{number}]", each, of[0])
 
 
 def check_run(result: object, name: str, cure: str) -> None:
-    """Raise TypeError if a function of the user's gave back what has still to run."""
+    """Raise TypeError if a user's function returned an awaitable or generator that never ran."""
     unrun = (inspect.isawaitable, inspect.isgenerator, inspect.isasyncgen)
     if result is None or not any(is_one(result) for is_one in unrun):
         return
     if inspect.iscoroutine(result):
-        result.close()  # else Python warns of it as well
+        result.close()  # avoids the "never awaited" warning
     raise TypeError(f"the {name} has not run, it returned a {type(result).__name__}: {cure}")
 
 
 def _fits(value: object, kind: Any, of: tuple[Any, ...]) -> bool:
-    """Say whether the value itself is of that kind, whatever is in it."""
+    """Return whether the value has that type, ignoring its contents."""
     if kind is Literal:
         return value in of
     if kind is type:
@@ -93,12 +93,12 @@ def _fits(value: object, kind: Any, of: tuple[Any, ...]) -> bool:
 
 
 def _is_list(kind: Any, of: tuple[Any, ...]) -> bool:
-    """Say whether that is a list or the like, of something."""
+    """Return whether the hint is a list-like type with an element type."""
     return bool(of) and kind in _LISTS
 
 
 def _told(hint: Any) -> str:
-    """Say what is allowed."""
+    """Describe a type hint for an error message."""
     kind, of = get_origin(hint) or hint, get_args(hint)
     if kind in (Union, UnionType):
         return " or ".join(map(_told, of))

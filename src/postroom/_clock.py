@@ -1,4 +1,4 @@
-"""Time, so that tests can bring their own."""
+"""A clock that tests can replace, and helpers for durations and timestamps."""
 
 import asyncio
 import time
@@ -8,14 +8,14 @@ from typing import Protocol, runtime_checkable
 
 @runtime_checkable
 class Clock(Protocol):
-    """Tells the time and waits."""
+    """A source of time and of sleeps."""
 
     def now(self) -> datetime:
         """Return the wall-clock time, aware and in UTC."""
         ...
 
     def elapsed(self) -> float:
-        """Return seconds since some fixed point; never steps back."""
+        """Return seconds since a fixed point; never decreases."""
         ...
 
     async def sleep(self, seconds: float) -> None:
@@ -24,7 +24,7 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    """The machine's own clocks."""
+    """The system's clocks."""
 
     def now(self) -> datetime:
         """Return the wall-clock time, aware and in UTC."""
@@ -33,8 +33,8 @@ class SystemClock:
     def elapsed(self) -> float:
         """Return seconds since boot, time spent suspended included.
 
-        A relay judges its own lease by this clock: `CLOCK_MONOTONIC` stands still while a
-        laptop or a virtual machine sleeps, and the owner would wake up believing it still owns.
+        A relay checks its own lease against this clock. `CLOCK_MONOTONIC` stops while a laptop or
+        virtual machine is suspended, so an expired lease would look valid after resuming.
         """
         return time.monotonic() if _BOOT_CLOCK is None else time.clock_gettime(_BOOT_CLOCK)
 
@@ -48,16 +48,16 @@ _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", N
 
 
 LONGEST = timedelta(days=36_500)
-"""No length of time that can be set is longer: added to now it must still be a moment."""
+"""The longest configurable duration: now plus the duration must still fit in a datetime."""
 
 LONGEST_PATIENCE = timedelta(days=1)
-"""The longest time to wait for a lock; SQLite counts milliseconds in 32 bits."""
+"""The longest lock timeout; SQLite stores it as milliseconds in 32 bits."""
 
 
 def check_span(
     name: str, span: timedelta, *, least: timedelta = timedelta(0), most: timedelta = LONGEST
 ) -> None:
-    """Raise ValueError where a length of time could not work, because it is absurd."""
+    """Raise ValueError unless the duration is between `least` and `most`."""
     if not least <= span <= most:
         raise ValueError(f"{name} must be from {_told(least)} to {_told(most)}, not {_told(span)}")
 
@@ -67,7 +67,7 @@ def _told(span: timedelta) -> str:
 
 
 def to_micros(moment: datetime) -> int:
-    """Return the moment as microseconds since 1970, the form in which SQL keeps it."""
+    """Return the datetime as microseconds since 1970, the form stored in SQL."""
     if moment.tzinfo is None:
         raise ValueError("a datetime without a time zone is ambiguous; use datetime.now(UTC)")
     delta = moment - _EPOCH
@@ -75,7 +75,7 @@ def to_micros(moment: datetime) -> int:
 
 
 def span(length: timedelta) -> str:
-    """Return a length of time as the settings can read it, in two units at most."""
+    """Format a duration in the syntax of the settings, with at most two units."""
     seconds = max(int(length.total_seconds()), 0)
     parts = []
     for unit, size in (("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)):
@@ -86,20 +86,20 @@ def span(length: timedelta) -> str:
 
 
 def span_micros(span: timedelta) -> int:
-    """Return the length of time in whole microseconds."""
+    """Return the duration in whole microseconds."""
     return span // _MICROSECOND
 
 
 def from_micros(micros: int) -> datetime:
-    """Return the moment that `to_micros` made this number from."""
-    # Half the time of `timedelta(microseconds=micros)`, for every row that is read.
+    """Return the datetime for microseconds since 1970; the inverse of `to_micros`."""
+    # Twice as fast as `timedelta(microseconds=micros)`, and this runs for every row read.
     return _EPOCH + _MICROSECOND * micros
 
 
 def nearest_moment(micros: float) -> datetime:
-    """Return the moment that this number stands for, or the nearest that a datetime can tell.
+    """Return the datetime for microseconds since 1970, clamped to the range of `datetime`.
 
-    For numbers that others wrote: one in nanoseconds is a year that no datetime has.
+    For timestamps from other programs: one in nanoseconds would be out of range.
     """
     return from_micros(min(max(int(micros), _FIRST), _LAST))
 

@@ -1,4 +1,4 @@
-"""Read dataclasses from a TOML document and the environment, by their own fields."""
+"""Build dataclasses from a TOML document and the environment, based on their fields."""
 
 import difflib
 import re
@@ -17,21 +17,21 @@ from postroom.errors import SettingsError
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Kind:
-    """One value: what is wanted, an example as the file has it, and how it is read."""
+    """The type of a setting: a description, an example in TOML, and a parser."""
 
     wanted: str
     example: str
     read: Callable[[object], object]
-    """Raises ValueError for what it cannot take."""
+    """Raises ValueError for an invalid value."""
     toml: bool = False
-    """The text of an environment variable is read as TOML (a number, a list), not as it is."""
+    """Whether an environment variable is parsed as TOML (a number, a list) rather than as text."""
     secret: bool = False
-    """The value must not be repeated in an error."""
+    """Whether the value must be kept out of error messages."""
 
 
 @dataclass(frozen=True, slots=True)
 class Table:
-    """Keys of one table, and what to make of the values that were given."""
+    """The keys of a table, and a function that builds an object from the given values."""
 
     keys: Mapping[str, "Kind | Table | Tables | Named"]
     build: Callable[[dict[str, Any]], Any]
@@ -46,13 +46,13 @@ class Tables:
 
 @dataclass(frozen=True, slots=True)
 class Named:
-    """A table whose keys are names that the user gives, all with values of one kind."""
+    """A table with user-defined keys, whose values are all of one kind."""
 
     each: Kind
 
 
 def table_of(default: Any, **special: Kind | Table | Tables) -> Table:
-    """Return the table that changes fields of this dataclass; what it leaves out stays.
+    """Return a table that overrides the fields of `default`; omitted fields keep their value.
 
     The kind of a field follows from its type, or is given in `special`.
     """
@@ -93,7 +93,7 @@ def duration(text: str) -> timedelta:
 
 
 class ExplainedError(ValueError):
-    """An invalid value whose message says more than the general description of its type."""
+    """An invalid value, with a more specific message than the description of its type."""
 
 
 _UNITS = {
@@ -239,17 +239,17 @@ def _choice(values: tuple[str, ...]) -> Kind:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reader:
-    """Reads a document, and lets environment variables come first."""
+    """Reads a document; environment variables take precedence."""
 
     file: str
-    """How errors name the document."""
+    """The document's name in error messages."""
     variables: Mapping[str, tuple[str, str]]
     """By dotted key: the name of the environment variable, and its text."""
     root: Table
-    """All tables of the document, for hints where a key belongs."""
+    """The top-level table, used to suggest where a misplaced key belongs."""
 
     def build(self, table: Table, raw: object, path: str = "") -> Any:
-        """Return what the table makes of the document, or raise SettingsError."""
+        """Build the table's object from the raw values, or raise SettingsError."""
         if not isinstance(raw, Mapping):
             raise SettingsError(f"{self.file}: {path}: expected a table, for example [{path}]")
         for key in raw:
@@ -320,7 +320,7 @@ class Reader:
             ) from None
 
     def origin(self, path: str) -> str:
-        """Return where the value of this key is from."""
+        """Return the source of this key's value: a variable's name, or the file and key."""
         return self.variables[path][0] if path in self.variables else f"{self.file}: {path}"
 
     def _origin(self, path: str) -> str:
@@ -332,14 +332,14 @@ _BARE = re.compile(
     r"^\s*[\w.]+\s*=\s*((?!(true|false|inf|nan)\b)[a-z/]|\d+ ?[a-z]+\b)",
     re.MULTILINE | re.IGNORECASE,
 )
-"""A value that begins like text, or like a duration, and not like anything that TOML knows."""
+"""Matches an unquoted value that looks like text or a duration, and is not a TOML literal."""
 _MISSPELLED_FLAG = re.compile(
     r"^[ \t]*[\w.]+\s*=\s*(?!true|false)(?i:true|false|yes|no|on|off)\b", re.MULTILINE
 )
 
 
 def parse(text: str, file: str) -> Mapping[str, Any]:
-    """Return the document that this TOML text is, or raise SettingsError."""
+    """Parse TOML text, or raise SettingsError."""
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
@@ -350,7 +350,7 @@ def parse(text: str, file: str) -> Mapping[str, Any]:
 
 
 def dotted_keys(table: Table, path: str = "") -> Iterator[str]:
-    """Go through the keys of single values, as an environment variable can give them."""
+    """Yield the dotted keys of the single values, which environment variables can set."""
     for key, kind in table.keys.items():
         here = f"{path}.{key}" if path else key
         match kind:
@@ -363,12 +363,12 @@ def dotted_keys(table: Table, path: str = "") -> Iterator[str]:
 
 
 def named_tables(table: Table) -> Iterator[str]:
-    """Go through the keys of the tables in which the user gives the names."""
+    """Yield the keys of the tables that have user-defined keys."""
     return (key for key, kind in table.keys.items() if isinstance(kind, Named))
 
 
 def unknown(key: str, table: Table, path: str, root: Table) -> str:
-    """Say that the table has no such key, and where it belongs or which one was meant."""
+    """Return the error text for an unknown key, with where it belongs or a likely correction."""
     place = f"in [{path}]" if path else "at the top level"
     homes = list(_homes(key, root))
     hint = f"it belongs to {' or '.join(homes)}" if homes else suggestion(key, table.keys)
@@ -376,7 +376,7 @@ def unknown(key: str, table: Table, path: str, root: Table) -> str:
 
 
 def _homes(key: str, table: Table, heading: str = "the top, before all tables") -> Iterator[str]:
-    """Go through the headings under which this key is a single value."""
+    """Yield the headings under which this key is a single value."""
     if isinstance(table.keys.get(key), Kind):
         yield heading
     path = heading.strip("[]") + "." if heading.startswith("[") else ""
@@ -388,7 +388,7 @@ def _homes(key: str, table: Table, heading: str = "the top, before all tables") 
 
 
 def suggestion(name: str, known: Iterable[str]) -> str:
-    """Return `did you mean ...?`, or all that is known where nothing is close."""
+    """Return `did you mean ...?`, or a list of all known names if none is close."""
     known = list(known)
     close = difflib.get_close_matches(name, known, n=1)
     return f"did you mean {close[0]!r}?" if close else f"known here: {', '.join(known)}"

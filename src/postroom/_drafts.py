@@ -1,4 +1,4 @@
-"""Objects of frozen classes, for places that make one of every message."""
+"""Construct frozen dataclass instances quickly, for code that creates one per message."""
 
 from collections.abc import Callable
 from dataclasses import fields
@@ -6,14 +6,14 @@ from typing import Any
 
 
 def draft_of(cls: type[Any]) -> Callable[[], Any]:
-    """Return what makes an empty object, to be filled and then sealed as one of that class.
+    """Return a factory of mutable drafts, which are filled in and then converted to `cls`.
 
         order = _draft()
         order.number = 42
         order.__class__ = Order
 
-    The constructor of a frozen class sets each field by a call, which takes five times as long.
-    A draft knows no defaults: a field that was not set is missing.
+    A frozen class's constructor sets each field through a call, which takes five times as long. A
+    draft has no defaults: a field that was not set is missing.
     """
-    # Only objects with the same slots can change their class.
+    # Assigning `__class__` requires identical slots.
     return type(f"{cls.__name__}Draft", (), {"__slots__": [field.name for field in fields(cls)]})

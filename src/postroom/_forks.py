@@ -1,10 +1,10 @@
 """Close SQLite's connections before a fork, since they do not survive one.
 
-SQLite notes in the memory of the process which locks it holds on a file, and the system gives a
-child none of them. A child that inherits an open connection writes without a lock, on any other
-connection too, into a log that the next process may delete: what it commits is lost, and nothing
-says so. Connections that stand idle are therefore closed before the fork, and opened again by
-their next use. `subprocess` does not fork in this sense, and is not slowed.
+SQLite tracks its file locks in process memory, but a child process does not inherit the locks
+themselves. A child that inherits an open connection writes without a lock, on any other connection
+too, to a WAL that the next process may delete. Its commits are then lost silently. Idle connections
+are therefore closed before the fork, and reopened on their next use. `subprocess` does not run
+these fork hooks and is not slowed.
 """
 
 import os
@@ -18,15 +18,15 @@ from pathlib import Path
 from weakref import WeakSet
 
 Place = tuple[int, int] | None
-"""Device and number of a file; None where the address is no file."""
+"""A file's device and inode; None if the path does not exist."""
 
 _PATIENCE = 6.0
-"""Seconds that a fork waits for running transactions: a little longer than they wait for a lock."""
+"""Seconds that a fork waits for running transactions: slightly longer than their lock timeout."""
 _BRIEFLY = 0.5
 
 
 def place_of(path: str | PathLike[str]) -> Place:
-    """Tell one file from another that took its place."""
+    """Return the file's identity, which changes when another file replaces it."""
     try:
         found = Path(path).stat()
     except (OSError, ValueError):
@@ -48,7 +48,7 @@ class InheritedTransaction(sqlite3.OperationalError):
 
 
 def check(path: str | PathLike[str]) -> None:
-    """Raise InheritedTransaction where to open the file would not be safe in this process."""
+    """Raise InheritedTransaction if this process cannot safely open the file."""
     if _gate.lost and place_of(path) in _gate.lost:
         raise InheritedTransaction(path)
 
@@ -59,20 +59,20 @@ def paused() -> AbstractContextManager[None]:
 
 
 class Forkable:
-    """Keeps connections to a file open between two uses, and lets a fork find them closed."""
+    """Base class for an owner of SQLite connections that must be closed before a fork."""
 
     def __init__(self, path: str | PathLike[str]) -> None:
-        """Name the file."""
+        """Register as a user of this file."""
         self.database = path
         with _gate.changed:
             _gate.known.add(self)
 
     def let_go(self) -> None:
-        """Close the connections that stand idle; called on any thread, while none is used."""
+        """Close the idle connections; called from any thread, while none is in use."""
 
     @contextmanager
     def using(self) -> Iterator[None]:
-        """Let no fork happen in the block, as long as it does not take too long."""
+        """Delay forks until the block ends, up to a timeout."""
         use = self, threading.get_ident()
         _gate.enter(use)
         try:
@@ -82,7 +82,7 @@ class Forkable:
 
     @contextmanager
     def resting(self) -> Iterator[None]:
-        """Let a fork happen within a use; the connection may be closed afterwards."""
+        """Allow forks inside a `using` block; the connection may be closed afterwards."""
         use = self, threading.get_ident()
         _gate.leave(use)
         try:
@@ -92,24 +92,24 @@ class Forkable:
 
 
 _Use = tuple[Forkable, int]
-"""Who uses a connection, and the thread on which that began."""
+"""The owner of a connection in use, and the thread on which the use began."""
 
 
 class _Gate:
-    """Lets transactions pass, or a fork."""
+    """A lock that admits either transactions or a fork."""
 
     def __init__(self) -> None:
         self.changed = threading.Condition()
         self.known: WeakSet[Forkable] = WeakSet()
         self.uses: list[_Use] = []
         self.lost: set[Place] = set()
-        """Files that were in use at the fork that made this process."""
+        """Files that were in use at the fork that created this process."""
         self._forks = 0
         """How many threads want to fork."""
 
     def enter(self, use: _Use) -> None:
         with self.changed:
-            # Who is in one transaction and begins another is what the fork waits for.
+            # A thread that is already in a transaction may proceed: the fork is waiting for it.
             while self._forks and all(thread != use[1] for _, thread in self.uses):
                 self.changed.wait()
             self.uses.append(use)
@@ -133,11 +133,11 @@ class _Gate:
             self.open()
 
     def close(self) -> None:
-        """Wait for what is running and close what is idle; nobody passes until `open`."""
+        """Wait for running transactions, close idle connections, and block until `open`."""
         self.changed.acquire()
         self._forks += 1
         me = threading.get_ident()
-        # Others may wait for the transaction that this thread is in, and would not end.
+        # Other threads may be blocked on this thread's transaction, so wait only briefly.
         inside = any(thread == me for _, thread in self.uses)
         try:
             self.changed.wait_for(
@@ -154,13 +154,13 @@ class _Gate:
             warnings.warn(_advice(files), RuntimeWarning, stacklevel=2)
 
     def open(self) -> None:
-        """Go on in the parent."""
+        """Resume in the parent."""
         self._forks -= 1
         self.changed.notify_all()
         self.changed.release()
 
     def begin_anew(self) -> None:
-        """Go on in the child, which has none of the other threads."""
+        """Reset the state in the child, where the other threads do not exist."""
         used = {one for one, _ in self.uses}
         self.lost |= {place_of(one.database) for one in used} - {None}
         self.known -= used

@@ -1,19 +1,19 @@
-"""How often Python looks for garbage that refers to itself."""
+"""Run Python's cyclic garbage collector less often."""
 
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 _BATCHES = 10_000
-"""New objects between two looks: more than the batches under way consist of."""
+"""Allocations between collections: more than the objects of all batches in flight."""
 
 
 @contextmanager
 def collected_seldom() -> Iterator[None]:
-    """Look seldom while the block runs, unless this process does so already, or never.
+    """Raise the collection threshold during the block, unless it is already higher or disabled.
 
-    By default Python looks after every 700 new objects (2,000 in newer versions), several times
-    for each batch, and finds all of it in use. That was a seventh of a relay's processor time.
+    By default Python collects after every 700 allocations (2,000 in newer versions), which is
+    several times per batch, and frees nothing. That costs a seventh of a relay's CPU time.
     """
     first, *others = before = gc.get_threshold()
     if 0 < first < _BATCHES:

@@ -1,8 +1,8 @@
-"""When to ask a SQLite file whether somebody has committed.
+"""Decide when to poll a SQLite file for commits of other connections.
 
-SQLite tells nobody, so a process that waits for commits has to ask. Every question wakes a
-processor, which takes far longer than the answer. Where the kernel tells of writes (inotify, on
-Linux) it is asked after a write, and else every two milliseconds.
+SQLite has no commit notifications, so a waiting process has to poll. Each poll wakes a CPU, which
+costs far more than the query. If the kernel reports writes (inotify, on Linux), the file is polled
+after a write, and otherwise every two milliseconds.
 """
 
 import ctypes
@@ -15,28 +15,27 @@ from pathlib import Path
 from typing import Any
 
 VERSION = "pragma data_version"
-"""Answers with another number after each commit of another connection."""
+"""Returns a different number after each commit of another connection."""
 _SOON = 0.000_2
-"""Seconds from a write to the first question; each next pause is twice as long, up to `_OFTEN`."""
+"""Seconds from a write to the first poll; the interval then doubles, up to `_OFTEN`."""
 _OFTEN = 0.002
 _SELDOM = 0.1
-"""Seconds between two questions, where writes are not announced and where they are."""
+"""Seconds between polls: `_OFTEN` without write notifications, `_SELDOM` with them."""
 _WRITING = 0.05
-"""Seconds after a write in which its commit may still come: it waits for the disk."""
+"""Seconds after a write in which its commit may still appear, because it waits for the disk."""
 _MODIFY = 0x2
 _READ = 4096
 
 
 class Notice:
-    """Waits until it is time to ask.
+    """Waits until the next poll is due.
 
-    Whether writes are announced is seen, not assumed: file systems that several machines share
-    take part in inotify and stay silent. Only after a commit that was announced it is relied on,
-    until one comes that was not.
+    Network file systems accept inotify watches but send no events. Notifications are therefore
+    relied on only after a commit that had one, and only until a commit has none.
     """
 
     def __init__(self) -> None:
-        """Listen to nothing yet."""
+        """Start without watching any file."""
         self._writes = _listener()
         self._bell = -1 if self._writes < 0 else os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._announced = False
@@ -44,19 +43,19 @@ class Notice:
         self._pause = _OFTEN
 
     def follow(self, path: Path) -> None:
-        """Listen to a database that is open, and to its log."""
+        """Watch an open database and its WAL."""
         self._announced = False
         if self._writes >= 0:
             for name in (path, f"{path}-wal"):
-                # One that is not there is never announced, so it is asked for often.
+                # A missing file produces no events, so polling stays frequent.
                 _libc.inotify_add_watch(self._writes, os.fsencode(name), _MODIFY)
 
     def committed(self) -> None:
-        """Learn from a commit, whether its write was announced."""
+        """Record whether a notification preceded the commit that was just detected."""
         self._announced = self._writing
 
     def wait(self) -> None:
-        """Return when it is time to ask, and at the latest a tenth of a second from now."""
+        """Block until the next poll is due, for at most 100 ms."""
         if self._writes < 0 or self._writing:
             time.sleep(self._pause)
             self._pause = min(self._pause * 2, _OFTEN)
@@ -72,12 +71,12 @@ class Notice:
             self._pause = _SOON
 
     def ring(self) -> None:
-        """Let a wait end now, or the next one."""
+        """End the current wait, or the next one."""
         if self._bell >= 0:
             os.eventfd_write(self._bell, 1)
 
     def close(self) -> None:
-        """Stop listening; nobody may wait any more."""
+        """Stop watching; `wait` must not be running or be called again."""
         for number in {self._writes, self._bell} - {-1}:
             os.close(number)
         self._writes = self._bell = -1
@@ -87,7 +86,7 @@ class Notice:
         return time.monotonic() - self._written < _WRITING
 
     def _heard(self) -> bool:
-        """Tell whether there was a write, and remember when."""
+        """Return whether a write was reported, and record the time."""
         try:
             os.read(self._writes, _READ)
         except OSError:
@@ -97,7 +96,7 @@ class Notice:
 
 
 def _listener() -> int:
-    """Return a file descriptor of inotify, or -1 where there is none, or no more of them."""
+    """Return an inotify file descriptor, or -1 if inotify is unavailable or at its limit."""
     try:
         return int(_libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))
     except AttributeError:

@@ -1,38 +1,38 @@
-"""Keep secrets out of everything that is printed: addresses, errors, log lines."""
+"""Redact secrets from URLs, errors and log lines."""
 
 import re
 from collections.abc import Iterator
 
 _USERINFO = re.compile(
     r"(?<=://)(?P<user>[^\s:/@'\"]*)"
-    # A word to its end, whatever is in it; behind a colon also blanks and quotes, to the end of
-    # the line or to the next address.
+    # Match to the end of the word. After a colon, also match spaces and quotes, up to the end of
+    # the line or the next URL.
     r"(?P<rest>:[^\s'\"]*+(?:(?!://)[^\r\n])*(?=@)|[^\s'\"]*)@"
 )
 _FIELD = re.compile(
-    # Each word is looked at once: errors may quote very long ones.
+    # Scan each word only once: errors may quote very long ones.
     r"(?<![\w.-])(?=[\w.-]*?(?:pass|pwd|secret|token|key|sig|credential|jwt|jaas|bearer\.config))"
     # A quote before a letter is in the value, and so is a semicolon unless another field follows.
     r"[\w.-]++=(?P<value>(?:[^&;\s'\"]|['\"](?=\w)|;(?![\w.-]++=|\s|$))+)",
     re.IGNORECASE,
 )
 _QUOTED_PASSWORD = re.compile(r"password ?= ?(?P<value>'(?:\\.|[^'\\\n])*+')", re.IGNORECASE)
-"""As libpq's keyword syntax writes it."""
+"""A password in libpq's keyword syntax."""
 _ENCODED_USERINFO = re.compile(
     r"=\w++(?::|%3A)(?://|%2F%2F)(?P<value>[^&\s=]+)%40(?![^&\s=]*@)", re.IGNORECASE
 )
-"""Of a URL that is the value of an option."""
+"""The credentials of a percent-encoded URL that is the value of an option."""
 _NEXT_URL = re.compile(r"(?=[,;](?:amqps?|nats|tls|kafka(?:\+ssl)?|rediss?)://)", re.IGNORECASE)
 _HIDDEN = "***"
 _OF_USERS = ("postgresql://", "postgres://", "amqp://", "amqps://")
-"""Addresses in which a name without a colon is a user; in others it may be a token."""
+"""Schemes in which a name without a colon is a user; in others it may be a token."""
 
 
 def redacted(text: str) -> str:
-    """Return the text with every password, token and key of the addresses in it hidden.
+    """Return the text with every password, token and key in its URLs hidden.
 
-    Everything from the first colon to the last `@` is taken for a password: people put
-    unescaped slashes, quotes and blanks into them. Hiding too much is the safe side.
+    Everything from the first colon to the last `@` counts as the password, because passwords often
+    contain unescaped slashes, quotes and spaces. Hiding too much is safer than too little.
 
         >>> redacted("amqp://ann:s3/cret@host/vhost?heartbeat=5")
         'amqp://ann:***@host/vhost?heartbeat=5'
@@ -52,7 +52,7 @@ def redacted(text: str) -> str:
 
 
 def _userinfo_spans(text: str) -> Iterator[tuple[int, int]]:
-    """Yield where each URL has its password, or a token in place of a user."""
+    """Yield the span of each URL's password, or of a token in place of a user."""
     end = 0
     for url in _NEXT_URL.split(text):
         start, end = end, end + len(url)

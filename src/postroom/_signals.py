@@ -1,4 +1,4 @@
-"""A clean stop by SIGTERM or Ctrl-C."""
+"""Shut down gracefully on SIGTERM or Ctrl-C."""
 
 import asyncio
 import signal
@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from types import FrameType
 
 _ONE_WISH = 1.0
-"""Seconds in which a second signal says the same as the first."""
+"""Seconds within which a second signal counts as a duplicate of the first."""
 
 
 @contextmanager
@@ -18,12 +18,12 @@ def stopped_by_signals(
     *,
     at_once: bool = False,
 ) -> Iterator[None]:
-    """Set `stop` on SIGTERM or Ctrl-C; a later second one has its usual effect.
+    """Set `stop` on SIGTERM or Ctrl-C; a later second signal has its usual effect.
 
-    Two of them within a second are one wish: `timeout` signals the process and its group. After
-    a signal the handlers stay also behind the block, where a program that ends takes its time.
-    With `at_once` a second signal ends the process, whatever runs: the exception that Ctrl-C
-    usually raises would wait for the threads of handlers.
+    Two signals within a second count as one, because `timeout` signals both the process and its
+    group. After a signal, the handlers stay installed beyond the block, since the program may take
+    a while to exit. With `at_once`, a second signal kills the process immediately; the usual
+    `KeyboardInterrupt` would wait for handler threads.
     """
     loop = asyncio.get_running_loop()
     first: list[float] = []

@@ -1,4 +1,4 @@
-"""Tasks that run beside each other, and the error that ended them."""
+"""Helpers for asyncio task groups and cancellation."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
@@ -10,10 +10,10 @@ T = TypeVar("T")
 
 @asynccontextmanager
 async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
-    """Give a task group whose first failure is raised as it is, not in an `ExceptionGroup`.
+    """Yield a task group that raises its first failure directly, not in an `ExceptionGroup`.
 
-    Callers catch `SchemaMismatch`; that the work runs in several tasks is not their concern. What
-    failed besides is noted on it.
+    Callers can then catch errors such as `SchemaMismatch` without knowing that several tasks ran.
+    Other failures are attached as notes.
     """
     try:
         async with asyncio.TaskGroup() as group:
@@ -22,13 +22,13 @@ async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
         first, *others = failures.exceptions
         for other in others:
             if repr(other) == repr(first):
-                continue  # two tasks that met the same trouble
+                continue  # two tasks failed with the same error
             first.add_note(f"at the same time: {other!r}")
         raise first from first.__cause__
 
 
 async def to_its_end(work: Awaitable[T]) -> T:
-    """Await the work even when cancelled meanwhile; the cancellation follows it."""
+    """Await the work to completion even if cancelled, then propagate the cancellation."""
     task = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(task)

@@ -1,4 +1,4 @@
-"""Postroom: puts a store, a broker and the steps together, and runs them."""
+"""`Postroom`: build the store, brokers, relay and consumers from settings, and run them."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
@@ -37,10 +37,10 @@ _PATIENCE = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(seconds=10
 
 
 class Postroom:
-    """All parts of one process, made from one `Settings`.
+    """All components of one process, built from one `Settings`.
 
-    Nothing connects before `async with`; the outboxes work without it, because they use the
-    caller's own connection. Signals are left to the program, except by `serve`.
+    Nothing connects before `async with`. The outboxes work without it, because they use the
+    caller's connection. Only `serve` installs signal handlers.
 
         async with Postroom.from_settings() as postroom:
             await postroom.serve(billing)
@@ -57,14 +57,14 @@ class Postroom:
         actor: str = "",
         patient: bool = False,
     ) -> None:
-        """Take the drivers that the settings name, unless they are given ready made.
+        """Create the drivers that the settings name, unless instances are passed.
 
-        Unless observers are given, what happens is logged to the logger `postroom`; Python shows
-        its warnings and errors by default. `actor` is the name under which the desk writes down
-        what people change.
+        Without `observers`, events go to the logger `postroom`, whose warnings and errors Python
+        shows by default. `actor` is the name under which the desk records changes in the audit log.
 
-        A `patient` one waits at `async with` for a database that is not up yet, and logs that it
-        does, instead of raising StoreUnavailable: for programs that start beside their database.
+        With `patient`, `async with` logs a warning and waits for a database that is not up yet,
+        instead of raising StoreUnavailable. Use it for programs that start together with their
+        database.
         """
         if settings is not None and not isinstance(settings, Settings):
             raise SettingsError(
@@ -83,7 +83,7 @@ class Postroom:
         )
         self.settings = settings or Settings()
         self.health = Health()
-        """Whether the relays and consumers that run here do their work."""
+        """The health of the relays and consumers that this object runs."""
         given = (LogObserver(),) if observers is None else tuple(observers)
         self.observers: tuple[Observer, ...] = (self.health, *given)
         self.routes = Routes(self.settings.routes)
@@ -112,7 +112,7 @@ class Postroom:
         return cls(Settings.load(path), observers=observers)
 
     async def __aenter__(self) -> Self:
-        """Open the store and the brokers; they belong to this object from now on."""
+        """Open the store and the brokers, and take ownership of them."""
         async with AsyncExitStack() as opened:
             await self._open(self.store)
             opened.push_async_callback(self.store.close)
@@ -128,12 +128,12 @@ class Postroom:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Close all of them."""
+        """Close the stores and the brokers."""
         self._stores = [self.store]
         await self._opened.aclose()
 
     async def _open(self, store: Store) -> None:
-        """Open it, by and by if need be; what no waiting can cure is raised."""
+        """Open the store; if `patient`, retry while the error is transient."""
         for attempt in count(1):
             try:
                 await store.open()
@@ -156,7 +156,7 @@ class Postroom:
     def relay(self, *, name: str | None = None) -> Relay:
         """Return a relay for all routes, with the options of the settings.
 
-        A random part is added to `name`: two relays of one name would believe in the same lease.
+        A random suffix is added to `name`, because two relays with one name would share a lease.
         """
         self._report(self.implicit_broker())
         return Relay(
@@ -172,9 +172,9 @@ class Postroom:
     async def run_relay(
         self, stop: asyncio.Event | None = None, *, relay: Relay | None = None
     ) -> None:
-        """Relay until `stop` is set, or for ever; gives the lanes back at the end.
+        """Run a relay until `stop` is set, or forever; it gives up its lanes at the end.
 
-        With `retention.automatic` it prunes beside that, a little at a time.
+        With `retention.automatic`, it also prunes every hour, in small transactions.
         """
         async with task_group() as group:
             pruning = group.create_task(self._prune(), name="prune")
@@ -188,16 +188,16 @@ class Postroom:
             try:
                 await desk.prune_old(sent=kept.sent, inbox=kept.inbox)
             except StoreUnavailable:
-                pass  # the relay reports it; the next hour is soon enough
+                pass  # the relay reports it; retry in an hour
             except StoreError as error:
                 fix = "it is retried in an hour; check the relay's grants if it fails again"
                 self._report(Finding(about="pruning", problem=error.reason, cure=fix))
             await asyncio.sleep(_HOUR)
 
     async def run_consumer(self, consumer: Consumer, stop: asyncio.Event | None = None) -> None:
-        """Consume from the broker that the consumer names until `stop` is set, or for ever.
+        """Consume from the consumer's broker until `stop` is set, or forever.
 
-        See `prepare` for what it is given.
+        The consumer is first configured by `prepare`.
         """
         effect = asyncio.Event()
 
@@ -245,9 +245,9 @@ class Postroom:
             Observers(self.observers).emit(warning)
 
     async def _warn(self, found: AsyncIterator[Finding]) -> None:
-        """Say what will go wrong with a consumer that has just started.
+        """Emit warnings for the findings about a consumer that has just started.
 
-        Whatever this meets, such as a database that is away, the consumer meets and tells too.
+        Errors such as a database outage are ignored, because the consumer reports them too.
         """
         with suppress(Exception):
             async for one in found:
@@ -256,10 +256,10 @@ class Postroom:
     async def prepare(self, consumer: Consumer) -> Consumer:
         """Return the consumer with the observers, and with the settings' routes and limits.
 
-        Where it has a store of its own, that is opened, and closed at the end of this object.
+        If the consumer has its own store, that store is opened now and closed with this object.
         """
         store = consumer.store
-        # Consumers that begin together may share a store: each waits until it is open.
+        # Consumers that start together may share a store: each waits until it is open.
         async with self._opening:
             if isinstance(store, Store) and all(store is not one for one in self._stores):
                 await self._open(store)
@@ -275,18 +275,19 @@ class Postroom:
         return self.brokers[consumer.broker]
 
     def know(self, groups: Iterable[str]) -> None:
-        """Have brokers that cannot list their groups show these too, where they exist."""
+        """Pass these group names to the brokers that cannot list their groups."""
         named = list(groups)
         for broker in self.brokers.values():
             if isinstance(broker, Introduced):
                 broker.know(named)
 
     async def serve(self, *consumers: Consumer) -> None:
-        """Run a relay and these consumers until SIGTERM or Ctrl-C, and end them in order.
+        """Run a relay and these consumers until SIGTERM or Ctrl-C, then stop them gracefully.
 
-        A second signal within a second says the same, because some senders signal the process and
-        its group; a later one has its usual effect. If one of them fails, the others are ended
-        and its error is raised. Raises SettingsError where two of them have one name.
+        A second signal within a second is ignored, because some senders signal both the process and
+        its group; a later one has its usual effect. If the relay or a consumer fails, the others
+        are cancelled and its error is raised. Raises SettingsError if two consumers of one broker
+        have the same name.
         """
         require_own_names(consumers)
         stop = asyncio.Event()
@@ -297,18 +298,18 @@ class Postroom:
                     group.create_task(self.run_consumer(consumer, stop))
 
     def stopping(self) -> None:
-        """Say that the process was told to end, before anything does: `health` is red from then on.
+        """Report that shutdown is about to begin; `health` is not ready from then on.
 
-        `serve` and the command line do so; a program with its own signal handlers calls it there.
+        `serve` and the command line call this. Call it from your own signal handlers.
         """
         Observers(self.observers).emit(Stopping())
 
     @asynccontextmanager
     async def running_relay(self) -> AsyncIterator[Relay]:
-        """Relay in the background of a program that does something else, such as a web app.
+        """Run a relay in the background during the block, for example in a web app.
 
-        The relay ends cleanly when the block does. If it fails before, its error is raised at
-        the end of the block; until then the messages wait in the outbox for another relay.
+        The relay stops gracefully when the block ends. If it fails earlier, its error is raised at
+        the end of the block; meanwhile the messages wait in the outbox for another relay.
 
             @asynccontextmanager
             async def lifespan(app):
@@ -321,10 +322,10 @@ class Postroom:
 
     @asynccontextmanager
     async def running_consumer(self, consumer: Consumer) -> AsyncIterator[None]:
-        """Consume in the background of a test, or of a program that does something else.
+        """Run a consumer in the background during the block, for example in a test.
 
-        The block begins when the consumer has subscribed, or must wait for its broker or database.
-        The consumer ends cleanly when the block does, and an error of its own is raised then.
+        The block starts once the consumer has subscribed, or has paused for its broker or database.
+        The consumer stops gracefully when the block ends, and any error from it is raised then.
 
             async with postroom, postroom.running_relay(), postroom.running_consumer(billing):
                 ...
@@ -348,7 +349,7 @@ class Postroom:
 async def _beside(
     run: Callable[[asyncio.Event], Coroutine[None, None, None]],
 ) -> AsyncIterator[asyncio.Task[None]]:
-    """Run beside the block, and tell it to stop at the end."""
+    """Run a task during the block, then set its stop event and await it."""
     stop = asyncio.Event()
     task = asyncio.create_task(run(stop))
     try:
@@ -359,10 +360,10 @@ async def _beside(
 
 
 def require_own_names(consumers: Iterable[Consumer]) -> None:
-    """Refuse two consumers of one name: each would get only a part of the messages."""
+    """Reject two consumers with the same name: each would get only some of the messages."""
     seen: set[tuple[str, str | None]] = set()
     for consumer in consumers:
-        # The same name at another broker is how a consumer moves from one to the other.
+        # The same name on another broker is allowed: that is how a consumer migrates.
         if (consumer.name, consumer.broker) in seen:
             raise SettingsError(
                 f"two consumers are called {consumer.name!r}, and each would get only a part of "

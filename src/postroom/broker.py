@@ -1,4 +1,4 @@
-"""The contract to a broker: what the relay publishes to and the consumer receives from."""
+"""The broker contract: what a driver implements to publish and receive messages."""
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -12,7 +12,7 @@ from postroom.message import Message
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerFeatures:
-    """What differs between brokers; the same object serves code, tests and documentation."""
+    """A broker's capabilities, used by the code, the tests and the documentation."""
 
     durable: bool
     """A confirmed message survives the end of the broker's process."""
@@ -39,78 +39,78 @@ class BrokerFeatures:
 
 
 class Publisher(Protocol):
-    """The relay's side."""
+    """The part of a broker that the relay uses."""
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Send the messages in order, after those of an earlier call that may still be under way.
+        """Send the messages in order, after any of an earlier call that are still in flight.
 
-        Returns one result for each message: None only where the broker confirmed it. Never raises
-        for anything that the broker or the network did, and answers within the time-out (a hang
-        is `OutcomeUnknown`).
+        Returns one result per message: None only if the broker confirmed it. Never raises for a
+        broker or network failure, and returns within the timeout (a hang is `OutcomeUnknown`).
         """
         ...
 
     async def ping(self) -> None:
-        """Return once a publish has a chance; reconnects if needed.
+        """Return if a publish could succeed now, reconnecting if needed.
 
-        Raises BrokerUnavailable where it has none.
+        Raises BrokerUnavailable otherwise.
         """
         ...
 
 
 class Delivery(Protocol):
-    """One message in a consumer's hands. Exactly one of the four methods ends it.
+    """One message delivered to a consumer. Exactly one of the four methods completes it.
 
-    Each raises `DeliveryLost` where the broker gave the message to another consumer meanwhile,
-    and `BrokerUnavailable` where the broker could not be told.
+    Each raises `DeliveryLost` if the broker has since reassigned the message to another consumer,
+    and `BrokerUnavailable` if the broker could not be reached.
     """
 
     @property
     def message(self) -> Message:
-        """What arrived."""
+        """The received message."""
         ...
 
     @property
     def attempt(self) -> int | None:
-        """1 for the first; one more for every `retry` before. None where nobody counts."""
+        """1 at first, plus 1 for each earlier `retry`; None if attempts are not counted."""
         ...
 
     @property
     def redelivered(self) -> bool:
-        """Whether the broker handed it out before; a copy may have been handled."""
+        """Whether the broker delivered it before, so that it may already have been handled."""
         ...
 
     @property
     def native_id(self) -> str | None:
-        """What names it in the broker itself: the same whenever it is handed out again.
+        """The broker's own id for the message, which is the same on every redelivery.
 
-        Another for a copy that is published anew, and for whatever takes its place after the
-        broker has lost or forgotten everything. None where the broker names no messages.
+        A duplicate that is published again gets a different id. An id is never reused for another
+        message, even after the broker has lost or deleted all its data. None if the broker has no
+        message ids.
         """
         ...
 
     async def ack(self) -> None:
-        """Tell the broker that the message is done."""
+        """Acknowledge the message."""
         ...
 
     async def retry(self, delay: timedelta, reason: str) -> None:
-        """Have it delivered again after the delay, counted as a failed attempt."""
+        """Request redelivery after the delay, and count a failed attempt."""
         ...
 
     async def release(self) -> None:
-        """Give it back at once, uncounted: the consumer stops or its database is down."""
+        """Requeue it now without counting an attempt, on shutdown or in a database outage."""
         ...
 
     async def reject(self, reason: str) -> None:
-        """Move it to the dead letters of its group, with the reason."""
+        """Move it to its group's dead letters, with the reason."""
         ...
 
 
 @runtime_checkable
 class Positioned(Protocol):
-    """A delivery that knows where its message is stored in the broker (optional)."""
+    """A delivery that reports its message's position in the broker (optional)."""
 
     @property
     def broker_position(self) -> str:
@@ -119,26 +119,27 @@ class Positioned(Protocol):
 
 
 class Subscriber(Protocol):
-    """The consumer's side."""
+    """The part of a broker that consumers use."""
 
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Receive what is sent to these topics; the consumers of a group share it.
+        """Receive the messages of these topics, shared among the consumers of the group.
 
-        At most `prefetch` deliveries are out at once. On leaving, whatever is still out is
-        given back, uncounted. Iterating raises `BrokerUnavailable` when the broker is lost.
+        At most `prefetch` deliveries are unacknowledged at a time. On exit, unacknowledged
+        deliveries are requeued without counting an attempt. Iterating raises `BrokerUnavailable`
+        when the connection to the broker is lost.
         """
         ...
 
 
 @runtime_checkable
 class Broker(Publisher, Subscriber, Protocol):
-    """One implementation per broker."""
+    """A broker driver."""
 
     @property
     def name(self) -> str:
-        """The driver's name, as in an address."""
+        """The driver's name, as in a URL scheme."""
         ...
 
     @property
@@ -147,7 +148,7 @@ class Broker(Publisher, Subscriber, Protocol):
         ...
 
     async def open(self) -> None:
-        """Get ready; idempotent. Does not fail while the broker is down: `ping` tells."""
+        """Prepare for use; idempotent. Succeeds while the broker is down; `ping` reports that."""
         ...
 
     async def close(self) -> None:
@@ -156,38 +157,38 @@ class Broker(Publisher, Subscriber, Protocol):
 
 
 ALL_TOPICS = "*"
-"""Stands for a topic where a broker counts all topics of a group together."""
+"""Used in place of a topic if a broker counts all topics of a group together."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueStatus:
-    """What one group still has to do of one topic."""
+    """The backlog of one group on one topic."""
 
     group: str
-    """Empty: messages of a topic that no group receives, kept for one that may come."""
+    """Empty for messages of a topic that has no group yet, which are kept for a future one."""
     topic: str
-    """`ALL_TOPICS` where the broker counts all topics of a group together."""
+    """`ALL_TOPICS` if the broker counts all topics of a group together."""
     ready: int
-    """Can be handed out, or comes right after an earlier message of its key."""
+    """Messages that can be delivered, or that wait only for an earlier message of their key."""
     out: int
-    """In a consumer's hands; where the broker does not tell, in those of this client."""
+    """Unacknowledged deliveries; only this client's if the broker does not report them."""
     delayed: int | None
-    """Waiting for the delay of a retry, unless it counts as out; None where some may wait, and
-    the broker does not know how many."""
+    """Messages that wait for a retry delay, unless they count as `out`; None if there may be some
+    but the broker cannot count them."""
     dead: int
     oldest_at: datetime | None
-    """When the oldest message was published that is ready, out or delayed."""
+    """The publish time of the oldest message that is ready, out or delayed."""
     consumers: int | None = None
-    """How many consumers of the group are alive; None where the broker does not know."""
+    """The group's live consumers; None if the broker does not report them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeadLetter:
-    """A message that one group gave up."""
+    """A message that one group gave up on."""
 
     group: str
     position: int
-    """Names it within its group."""
+    """Identifies the dead letter within its group."""
     message: Message
     reason: str
     attempts: int
@@ -197,117 +198,119 @@ class DeadLetter:
 
 @runtime_checkable
 class Pipelining(Protocol):
-    """What a broker offers whose `publish` has one message of a key under way (optional)."""
+    """For a broker whose `publish` has only one message per key in flight (optional)."""
 
     async def publish_pipelined(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Do as `publish` does, but let no message wait for the one before it in its key.
+        """Like `publish`, but without waiting for the previous message of the same key.
 
-        For routes that give up the order of a key where one of its messages is refused, or that
-        send each message at most once.
+        Used for routes that accept losing a key's order when one of its messages is refused, and
+        for at-most-once routes.
         """
         ...
 
 
 @runtime_checkable
 class Keeper(Protocol):
-    """What a broker that keeps its queues itself shows to people (optional)."""
+    """For a broker that lets operators inspect and manage queues and dead letters (optional)."""
 
     async def queues(self) -> Sequence[QueueStatus]:
-        """Return every group's state, by topic, after the topics that no group receives."""
+        """Return the status of each group and topic, with topics that have no group first."""
         ...
 
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
-        """Return what was given up, the oldest first."""
+        """Return dead letters, oldest first."""
         ...
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Put dead letters (None: the oldest) at the end of their group's queue, attempts 0.
+        """Move dead letters to the end of their group's queue, with attempts reset to 0.
 
-        Returns how many. The id stays; an inbox that has it already drops the copy.
+        Without `positions`, takes the oldest. Returns the count. The id is unchanged, so an inbox
+        that already has it drops the duplicate.
         """
         ...
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Delete dead letters for good; return how many."""
+        """Delete dead letters permanently; return how many."""
         ...
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
-        """End a group's subscription, of all topics or of these.
+        """Remove a group's subscription to these topics, or to all topics.
 
-        What it had not done and its dead letters of these topics are deleted; returns how many.
+        Deletes the group's unfinished messages and dead letters of these topics, and returns their
+        count.
         """
         ...
 
 
 @runtime_checkable
 class Introduced(Protocol):
-    """What a `Keeper` offers that cannot list its groups, and shows those it knows (optional)."""
+    """For a `Keeper` that cannot list its groups and must be given their names (optional)."""
 
     def know(self, groups: Iterable[str]) -> None:
-        """Show these groups too from now on, where they exist."""
+        """Include these groups in listings from now on, if they exist."""
         ...
 
 
 @runtime_checkable
 class Rewindable(Protocol):
-    """What a broker tells that keeps messages also after they were handled (optional).
+    """For a broker that retains messages after they are handled (optional).
 
-    A group that begins anew, or is set back by a person, receives them again.
+    A new group, or one that an operator rewinds, receives them again.
     """
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
-        """Return how old a message of these topics can be that comes again.
+        """Return the maximum age of a message that can be redelivered from these topics.
 
-        None where nobody can tell, or where nothing is ever deleted. Raises BrokerUnavailable.
+        None if it is unknown, or if messages are never deleted. Raises BrokerUnavailable.
         """
         ...
 
 
 @runtime_checkable
 class Compacting(Protocol):
-    """What a broker tells that may keep only the newest message of each key (optional)."""
+    """For a broker that may keep only the newest message of each key (optional)."""
 
     async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
-        """Return those of these topics where it does so. Raises BrokerUnavailable."""
+        """Return those of these topics that are compacted. Raises BrokerUnavailable."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopologyPart:
-    """One thing that has to exist in a broker before messages flow."""
+    """A resource that must exist in a broker before messages can flow."""
 
     kind: str
-    """What it is in the broker's own words: `exchange`, `queue`, `binding`, `stream`."""
+    """Its type in the broker's terms: `exchange`, `queue`, `binding`, `stream`."""
     name: str
     detail: str
-    """How it is made."""
+    """The settings that it is created with."""
     common: bool = False
-    """Whether all groups need the same one, whoever they are."""
+    """Whether all groups share it."""
 
 
 APPLY = "`postroom topology MODULE:CONSUMER --apply` makes what is missing"
-"""The end of an error of a `Builder` about what was not made."""
+"""The hint that ends a `Builder`'s error about missing topology."""
 
 
 @runtime_checkable
 class Builder(Protocol):
-    """What a broker that makes nothing by itself offers to those who deploy (optional)."""
+    """For a broker whose topology must be created beforehand (optional)."""
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
-        """Return what has to exist for these groups, each with its topics; asks nobody."""
+        """Return what must exist for these groups, each mapped to its topics. Does no I/O."""
         ...
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
-        """Make what is missing of it, and change nothing that is there.
+        """Create the missing parts of the topology, and leave existing ones unchanged.
 
-        Raises SettingsError for what exists but was made differently, and BrokerUnavailable.
+        Raises SettingsError if a part exists with different settings, and BrokerUnavailable.
         """
         ...

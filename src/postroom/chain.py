@@ -1,4 +1,4 @@
-"""The chain of messages: which one caused which, and the trace that they belong to."""
+"""Propagate causation, correlation and trace headers to the messages that a handler puts."""
 
 import re
 from collections.abc import Iterator, Mapping
@@ -12,19 +12,19 @@ CAUSATION, CORRELATION = "causation-id", "correlation-id"
 TRACEPARENT, TRACESTATE = "traceparent", "tracestate"
 
 _LABELS = frozenset({"postroom-seq", "postroom-epoch", "postroom-cloudevent"})
-"""What a relay says of a message that it sends; it is not true of the next one."""
+"""Headers that a relay adds to one message; they must not be copied to another."""
 _EVENT_ID = "ce-id"
 _TRACEPARENT = re.compile(
     r"(?!ff|00.{54})[0-9a-f]{2}-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f]{2}(?:-.*)?"
 )
-"""Trace Context of the W3C, section 3.2; versions after 00 may say more at the end."""
+"""W3C Trace Context, section 3.2; versions after 00 may append fields."""
 
 _cause: ContextVar[Message | None] = ContextVar("postroom_cause", default=None)
 
 
 @contextmanager
 def caused_by(message: Message) -> Iterator[None]:
-    """Say that whatever is put inside of the block was caused by this message."""
+    """Record this message as the cause of every message that is put inside the block."""
     token = _cause.set(message)
     try:
         yield
@@ -33,10 +33,10 @@ def caused_by(message: Message) -> Iterator[None]:
 
 
 def chained(message: Message) -> Message:
-    """Return the message with the headers that tie it to the one that is handled now, if any.
+    """Return the message with headers that link it to the message being handled, if any.
 
-    Headers of its own come first; those that it has from the cause, because it was made from a
-    copy, do not count as its own.
+    The message's own headers take precedence. A causation id, relay headers and CloudEvents
+    attributes that were copied from the cause do not count as its own.
     """
     cause = _cause.get()
     if cause is None or not isinstance(message.headers, Mapping):
@@ -46,19 +46,19 @@ def chained(message: Message) -> Message:
     if own.get(CAUSATION) == said.get(CAUSATION):
         own.pop(CAUSATION, None)
     if _EVENT_ID in own and own[_EVENT_ID] == said.get(_EVENT_ID):
-        # The attributes of the cause as a CloudEvent: this is another event.
+        # Drop the cause's CloudEvents attributes: this is a different event.
         own = {name: text for name, text in own.items() if not name.startswith("ce-")}
     return message.with_headers({**_passed_on(cause.id, said, own), **own})
 
 
 def _passed_on(identity: str, said: Mapping[str, str], own: Mapping[str, str]) -> dict[str, str]:
-    """Return what the cause hands on: its id, and what it said of the chain itself."""
+    """Return the headers derived from the cause: its id, correlation id and trace context."""
     headers = {}
     if identity:
         headers[CAUSATION] = printable(identity)
     if correlation := said.get(CORRELATION) or identity:
         headers[CORRELATION] = printable(correlation)
-    # The state belongs to its parent: with another parent, or a broken one, it would lie.
+    # `tracestate` is valid only with its own `traceparent`, not a different or malformed one.
     parent = said.get(TRACEPARENT, "")
     if _TRACEPARENT.fullmatch(parent) and not any(name.lower() == TRACEPARENT for name in own):
         headers[TRACEPARENT] = parent

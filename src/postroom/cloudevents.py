@@ -1,7 +1,7 @@
-"""CloudEvents 1.0 in binary mode: what a message says of itself, as attributes, and back.
+"""Convert between messages and CloudEvents 1.0 attributes, in binary mode.
 
-Within Postroom an attribute is a header `ce-...` of the message. A driver sends it under the name
-that its protocol's binding gives to it, and that is all in which the brokers differ.
+Within Postroom, an attribute is a `ce-...` header of the message. Each driver renames it as its
+protocol binding requires, which is the only difference between brokers.
 """
 
 import re
@@ -15,7 +15,7 @@ from postroom.message import Message
 SPECVERSION = "ce-specversion"
 """Every CloudEvent has it, and no other message."""
 OURS = "postroom-cloudevent"
-"""Tells that Postroom made the event, so that its own id and type stand beside it."""
+"""Marks an event that Postroom created, whose message id and type are sent separately."""
 
 _AS_HEADERS = {
     "ce-traceparent": "traceparent",
@@ -23,7 +23,7 @@ _AS_HEADERS = {
     "ce-correlationid": "correlation-id",
     "ce-causationid": "causation-id",
 }
-"""Extensions of CloudEvents that say what headers of ours say."""
+"""CloudEvents extensions and the Postroom headers that they correspond to."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _UUID7 = re.compile(r"([0-9a-f]{8})-([0-9a-f]{4})-7[0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 _ATTRIBUTE = re.compile(r"ce-([a-z0-9]+)")
@@ -33,8 +33,8 @@ _NAME = re.compile(r"[a-z0-9]+")
 def event_of(message: Message, source: str) -> Message:
     """Return the message with the attributes of a CloudEvent of that source.
 
-    What its own headers `ce-...` say comes first, but for the id, the type and the version of the
-    specification. The time is that of the message's id, so every copy has the same.
+    The message's own `ce-...` headers take precedence, except for the id, type and spec version.
+    The time comes from the message id, so it is the same on every duplicate.
     """
     headers = message.headers
     optional = {
@@ -48,9 +48,9 @@ def event_of(message: Message, source: str) -> Message:
 
 
 def understood(message: Message) -> Message:
-    """Return a CloudEvent of somebody else under its own id, type and key; any other as it is.
+    """Give a foreign CloudEvent its own id, type and key; return any other message unchanged.
 
-    An event's id is unique within its source only, so it is known by both: `/shop 42`.
+    An event's id is unique only within its source, so the message id combines both: `/shop 42`.
     """
     headers = message.headers
     if SPECVERSION not in headers or OURS in headers:
@@ -65,12 +65,12 @@ def understood(message: Message) -> Message:
 
 
 def is_source(text: str) -> bool:
-    """Whether events can be of that source: a URI, or a part of one such as `/shop`."""
+    """Return whether the text can be an event source: a URI, or a reference such as `/shop`."""
     return bool(text) and text.isprintable() and " " not in text
 
 
 class Binding:
-    """Under which names the attributes travel by one protocol."""
+    """Maps attributes to and from the header names of one protocol."""
 
     def __init__(self, *prefixes: str) -> None:
         """Write the first of these prefixes, and read all of them."""
@@ -79,12 +79,12 @@ class Binding:
         self.received = lru_cache(maxsize=4096)(self._received)
 
     def _sent(self, name: str) -> str | None:
-        """Return the name on the wire of a header that is an attribute; None for any other."""
+        """Return the wire name of an attribute header; None for any other header."""
         found = _ATTRIBUTE.fullmatch(name)
         return f"{self._prefixes[0]}{found[1]}" if found else None
 
     def _received(self, name: str) -> str | None:
-        """Return which header it is that came under this name; None where it is no attribute."""
+        """Return the `ce-...` header for a wire name; None if it is not an attribute."""
         for prefix in self._prefixes:
             if name.startswith(prefix) and _NAME.fullmatch(name, len(prefix)):
                 return f"ce-{name.removeprefix(prefix)}"
@@ -96,7 +96,7 @@ def _said(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def _time_of(message_id: str) -> str | None:
-    """Return when a UUIDv7 was made, as RFC 3339 writes it."""
+    """Return the timestamp of a UUIDv7 in RFC 3339 format; None for any other id."""
     found = _UUID7.fullmatch(message_id)
     if found is None:
         return None

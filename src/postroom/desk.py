@@ -1,4 +1,4 @@
-"""The desk: look, replay, discard, release and prune. For people, through any front end."""
+"""The operator API: find, replay, discard, release and prune rows."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
@@ -12,16 +12,16 @@ from postroom.store import AuditRecord, InboxStatus, Query, Stats, Store
 
 
 class Desk:
-    """What a person does with rows at rest.
+    """Operator commands for rows that are not in flight.
 
-    Every change takes a limit, has an exact preview (`dry_run=True` counts what the same call
-    would change), and is written to the audit table under the name of `actor`.
+    Every change takes a limit and is recorded in the audit log under `actor`. With `dry_run=True`,
+    it only counts exactly what the same call would change.
     """
 
     def __init__(
         self, store: Store, *, actor: str = "", observers: Iterable[Observer] = ()
     ) -> None:
-        """Work on that store, in that person's name."""
+        """Operate on `store`, and record changes under the name `actor`."""
         check_arguments(Desk.__init__, SettingsError, store=store, actor=actor, observers=observers)
         self._store = store
         self._actor = actor
@@ -32,7 +32,7 @@ class Desk:
         return await self._store.stats()
 
     async def find(self, query: Query, *, limit: int = 100) -> Sequence[Entry]:
-        """Return matching rows in the order of their seq."""
+        """Return matching rows in `seq` order."""
         return await self._store.find(query, limit=limit)
 
     async def replay(self, query: Query, *, limit: int = 1000, dry_run: bool = False) -> int:
@@ -43,14 +43,15 @@ class Desk:
     async def discard(self, query: Query, *, limit: int = 1000, dry_run: bool = False) -> int:
         """Delete matching rows that are dead, waiting, held or scheduled.
 
-        Ready ones too where the query names that state and the route of a consumer's inbox. What a
-        consumer had stored counts as seen by it, so that no other copy takes effect.
+        Ready rows are deleted too if the query names that state and a consumer's inbox route. A
+        discarded stored message is marked in its consumer's inbox, so that no duplicate takes
+        effect.
         """
         count = await self._store.discard(query, limit=limit, actor=self._actor, dry_run=dry_run)
         return self._done("discard", count, dry_run=dry_run)
 
     async def release(self, query: Query, *, limit: int = 1000, dry_run: bool = False) -> int:
-        """Let keys go on past their dead heads; the heads stay dead. Returns how many heads."""
+        """Unblock keys with a matching dead head, which stays dead; return how many heads."""
         count = await self._store.release(query, limit=limit, actor=self._actor, dry_run=dry_run)
         return self._done("release", count, dry_run=dry_run)
 
@@ -62,11 +63,11 @@ class Desk:
         limit: int = 1000,
         dry_run: bool = False,
     ) -> tuple[int, int]:
-        """Delete what was sent, and inbox rows, before these moments; return how many of each.
+        """Delete sent rows and inbox rows older than these cutoffs; return how many of each.
 
-        An inbox row is the memory that a copy was handled: `inbox_before` must lie further back
-        than the longest time after which a copy can still come. It may name consumers, each with
-        a moment of its own. `limit` bounds one transaction, not the whole.
+        Inbox rows are what detects duplicates, so `inbox_before` must be older than any message
+        that can still be redelivered. It may map consumer names to separate cutoffs. `limit` bounds
+        each transaction, not the total.
         """
         sent, inbox = await self._store.prune(
             sent_before=sent_before,
@@ -83,8 +84,8 @@ class Desk:
     ) -> tuple[int, int]:
         """Delete sent messages and inbox rows that are older than this; return how many of each.
 
-        For the inbox only the time counts in which its consumer handled something: what comes
-        again after a long outage is still known, whoever prunes first.
+        Inbox retention pauses while a consumer is idle. A message that is redelivered after a long
+        outage is therefore still detected as a duplicate, even if pruning runs first.
         """
         old = {one.consumer: one.old_before for one in await self.inboxes(window=inbox)}
         return await self.prune(
@@ -95,11 +96,11 @@ class Desk:
         )
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
-        """Return what each consumer remembers; old is what lies further back than the window."""
+        """Return each consumer's inbox status; rows beyond `window` of active time are old."""
         return await self._store.inboxes(window=window)
 
     async def audit(self, *, limit: int = 100) -> Sequence[AuditRecord]:
-        """Return what people changed, the newest first."""
+        """Return the audit log, newest first."""
         return await self._store.audit(limit=limit)
 
     def _done(self, action: str, count: int, *, dry_run: bool) -> int:

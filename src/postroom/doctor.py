@@ -1,4 +1,4 @@
-"""The doctor: what will go wrong though everything runs, and what to do about it."""
+"""Checks for problems that do not stop a running system, each with a suggested fix."""
 
 import asyncio
 import math
@@ -24,12 +24,12 @@ from postroom.settings import Retention, Settings
 from postroom.store import InboxStatus, Query, Store, inbox_route
 
 SETTLED = timedelta(seconds=30)
-"""After so long the consumers of a process are up, and those that it replaces are gone."""
+"""The time in which a process's consumers start and the ones that it replaces exit."""
 _AT_ONCE = timedelta(hours=1)
-"""Who begins within this time after another fell silent may be the same under a new name."""
+"""A consumer that starts within this time after another went idle may be the same one, renamed."""
 
 _SCARCE = 16 * 2**20
-"""Four times what the log of a SQLite file grows to before it is written back."""
+"""The minimum free disk space: four times the size of a SQLite WAL at a checkpoint."""
 
 _MAX_SCANNED = 1000
 """RabbitMQ has to read all dead letters of a group to find the oldest."""
@@ -40,7 +40,7 @@ _FULL = "free space on the disk of the database of its `begin`"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """Something that will go wrong, and the cure."""
+    """A detected problem and its fix."""
 
     about: str
     problem: str
@@ -48,13 +48,13 @@ class Finding:
 
 
 async def is_new(store: Store, consumer: str) -> bool:
-    """Tell whether a consumer of that name has never handled anything, and others have."""
+    """Return whether this consumer has no inbox rows while other consumers do."""
     known = {one.consumer for one in await store.inboxes(window=SETTLED)}
     return bool(known) and consumer not in known
 
 
 async def predecessors(store: Store, consumer: str) -> Finding | None:
-    """Look who fell silent, for a consumer that was new when it started."""
+    """Report inactive consumers that a new consumer may have been renamed from."""
     now = await store.now()
     found = await store.inboxes(window=SETTLED)
     silent = [
@@ -73,9 +73,9 @@ async def predecessors(store: Store, consumer: str) -> Finding | None:
 
 
 def successors(inboxes: Sequence[InboxStatus], now: datetime) -> Iterator[Finding]:
-    """Go through consumers that began when another one fell silent for good, and work since.
+    """Yield the consumers that started when another stopped, and have been active since.
 
-    Who handled one message and no more, as on the desk of a developer, is no predecessor.
+    A consumer that was active only briefly, as in development, does not count as a predecessor.
     """
     for old in inboxes:
         if old.alive or min(now - old.last_at, old.last_at - old.first_at) < _AT_ONCE:
@@ -112,7 +112,7 @@ async def window(
 
 
 async def compacted(name: str, broker: Broker, topics: Collection[str]) -> Finding | None:
-    """Tell which topics lose messages that nobody has read yet, by their own settings."""
+    """Report compacted topics, which can drop messages before they are read."""
     if not isinstance(broker, Compacting) or not topics:
         return None
     if not (found := await broker.compacted(sorted(topics))):
@@ -126,7 +126,7 @@ async def compacted(name: str, broker: Broker, topics: Collection[str]) -> Findi
 
 
 async def idle_queues(broker: Broker, consumers: Collection[str]) -> AsyncIterator[Finding]:
-    """Go through the groups that nobody works for, and the consumers that have no queue."""
+    """Yield groups with a backlog but no live consumer, and consumers that have no queue."""
     if not isinstance(broker, Keeper):
         return
     queues = await broker.queues()
@@ -145,7 +145,7 @@ async def idle_queues(broker: Broker, consumers: Collection[str]) -> AsyncIterat
 def missing_queues(
     broker: Broker, queues: Collection[QueueStatus], consumers: Collection[str]
 ) -> Iterator[Finding]:
-    """Go through the consumers that have no queue in a broker where one has to be made."""
+    """Yield the consumers that have no queue in a broker where it must be created beforehand."""
     if not isinstance(broker, Builder):
         return
     for group in sorted({*consumers} - {queue.group for queue in queues}):
@@ -157,7 +157,7 @@ def missing_queues(
 
 
 async def old_letters(broker: Broker, kept: Retention) -> AsyncIterator[Finding]:
-    """Go through the groups whose dead letters are older than what consumers remember."""
+    """Yield the groups whose oldest dead letter is older than the inbox retention."""
     if not isinstance(broker, Keeper):
         return
     now = datetime.now(UTC)
@@ -179,7 +179,7 @@ async def old_letters(broker: Broker, kept: Retention) -> AsyncIterator[Finding]
 
 
 async def old_dead(store: Store, kept: Retention, route: str | None = None) -> Finding | None:
-    """Tell whether a dead message in the database is older than what consumers remember."""
+    """Report a dead message in the database that is older than the inbox retention."""
     for entry in await store.find(Query(states=(State.DEAD,), route=route), limit=1):
         age = await store.now() - (entry.created_at or await store.now())
         if age > kept.inbox:
@@ -193,7 +193,7 @@ async def old_dead(store: Store, kept: Retention, route: str | None = None) -> F
 
 
 async def unpruned(store: Store, kept: Retention) -> Finding | None:
-    """Tell whether sent messages stay for much longer than they should."""
+    """Report sent messages that are older than twice their retention period."""
     for entry in await store.find(Query(states=(State.SENT,)), limit=1):
         age = await store.now() - (entry.settled_at or await store.now())
         if age > 2 * kept.sent:
@@ -207,7 +207,7 @@ async def unpruned(store: Store, kept: Retention) -> Finding | None:
 
 
 def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding | None:
-    """Report a database server whose messages go to a local file that nobody asked for."""
+    """Report a database server that is paired with the default local broker file."""
     used = any(
         one.broker == DEFAULT_BROKER and not one.consumers for one in Routes(settings.routes)
     )
@@ -265,7 +265,7 @@ async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Find
 
 
 def linked(about: str, place: Store | Broker) -> Finding | None:
-    """Tell whether the file of a store or broker has a second name."""
+    """Report a store or broker file that has a second hard link."""
     path = file_of(place)
     if path is None or not path.exists() or path.stat().st_nlink <= 1:
         return None
@@ -278,9 +278,9 @@ def linked(about: str, place: Store | Broker) -> Finding | None:
 
 
 def cramped(about: str, place: Store | Broker) -> Finding | None:
-    """Tell whether the disk below the file of a store or broker has next to nothing left."""
+    """Report a store or broker file whose disk is nearly full."""
     path = file_of(place)
-    # The file itself may still have to be made.
+    # The file itself may not exist yet.
     if path is None or not (directory := path.resolve().parent).exists():
         return None
     free = shutil.disk_usage(directory).free
@@ -295,16 +295,16 @@ def cramped(about: str, place: Store | Broker) -> Finding | None:
 
 
 def file_of(place: Store | Broker) -> Path | None:
-    """Return where the file of a store or broker is, or will be; None where it has none."""
+    """Return the path of a store's or broker's file, existing or not; None if it uses no file."""
     path = getattr(place, "path", None)
     return path if isinstance(path, Path) else None
 
 
 async def apart(consumer: Consumer) -> Finding | None:
-    """Compare the database of the consumer's transactions with that of its store."""
+    """Report a consumer whose transactions are not in the database of its store."""
     about = f"consumer {consumer.name}"
     if not any(True for _ in consumer.handlers):
-        # Whether its transactions are awaited is not known yet.
+        # Without a handler, it is unknown whether the transactions are sync or async.
         return None
     try:
         if not await is_apart(consumer):
@@ -318,7 +318,7 @@ async def apart(consumer: Consumer) -> Finding | None:
 
 
 async def elsewhere(consumer: Consumer, effect: asyncio.Event) -> AsyncIterator[Finding]:
-    """Look whether the consumer's store has seen its first effect, once there is one."""
+    """After the consumer's first commit, check that its store sees the inbox row."""
     store = consumer.store
     await effect.wait()
     if isinstance(store, Store) and not await at_work(store, consumer.name, within=SETTLED):
@@ -328,9 +328,9 @@ async def elsewhere(consumer: Consumer, effect: asyncio.Event) -> AsyncIterator[
 async def at_start(
     consumer: Consumer, broker: Broker | None, kept: Retention
 ) -> AsyncIterator[Finding]:
-    """Go through what is to be said of a consumer that has just started.
+    """Yield the findings about a consumer that has just started.
 
-    Whether its name took the place of another's is known only after a while.
+    The check for a renamed consumer runs only after `SETTLED` has elapsed.
     """
     store = consumer.store
     new = isinstance(store, Store) and await is_new(store, consumer.name)

@@ -1,4 +1,4 @@
-"""Drivers: from an address to a store or a broker; a driver is imported only when it is named."""
+"""Create stores and brokers from URLs; a driver is imported only when a URL names it."""
 
 import logging
 import re
@@ -24,22 +24,22 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Driver:
-    """One driver that comes with Postroom."""
+    """A built-in driver."""
 
     module: str
     name: str
     path: bool = False
-    """Its address is the path of a file."""
+    """Whether its URL is a file path."""
     server: bool = False
-    """Its address names a server."""
+    """Whether its URL names a server."""
     client_options: str = ""
     """A pattern for the names of options that stay in the URL, for the driver to parse."""
     normalizer: str = ""
     """A module whose function `normalized` first rewrites the URL conventions of other clients."""
     extra: str = ""
-    """What has to be installed for it, as in `postroom[...]`."""
+    """The extra that it needs, as in `postroom[...]`."""
     options: Mapping[str, Callable[[str], object]]
-    """What may follow the `?` of its address, and how it is read."""
+    """The URL's query options, each with its parser."""
 
 
 def _names(text: str) -> tuple[str, ...]:
@@ -220,34 +220,33 @@ _NOT_YET = frozenset(
 
 
 def open_store(url: str, **options: object) -> Store:
-    """Return the store at this address, not opened yet: `await store.open()` connects.
+    """Return the store for this URL, unopened: `await store.open()` connects.
 
-    `sqlite:///relative.db`, `sqlite:////absolute.db`, `postgresql://user@host/database` or
-    `memory:`; a third party adds others by an entry point of the group `postroom.stores` that
-    takes the address and the options.
-    Raises SettingsError for an address that no driver takes.
+    Accepts `sqlite:///relative.db`, `sqlite:////absolute.db`, `postgresql://user@host/database` and
+    `memory:`. Third parties add schemes with an entry point in the group `postroom.stores`, which
+    takes the URL and the options. Raises SettingsError if no driver accepts the URL.
     """
     return cast("Store", _make("store", _STORES, url, options))
 
 
 def open_broker(url: str, **options: object) -> Broker:
-    """Return the broker at this address, not opened yet: `await broker.open()` connects.
+    """Return the broker for this URL, unopened: `await broker.open()` connects.
 
-    `sqlite:///relative.db`, `amqp://user@host/vhost`, `amqps://...`, `kafka://host`,
-    `nats://host`, `tls://host` (NATS too), `redis://host/0`, `rediss://...` or `memory:`; the
-    entry points of third parties are in `postroom.brokers`.
+    Accepts `sqlite:///relative.db`, `amqp://user@host/vhost`, `amqps://...`, `kafka://host`,
+    `nats://host`, `tls://host` (also NATS), `redis://host/0`, `rediss://...` and `memory:`. Third
+    parties add schemes with an entry point in the group `postroom.brokers`.
     """
     return cast("Broker", _make("broker", _BROKERS, url, options))
 
 
 def store_of(settings: Settings) -> Store:
-    """Return the store that the settings name; an error says where they were read."""
+    """Return the configured store; errors include the source of the setting."""
     with _origin(settings, "store"):
         return open_store(settings.store)
 
 
 def broker_of(settings: Settings, name: str = DEFAULT_BROKER) -> Broker:
-    """Return a broker that the settings name; an error says where they were read."""
+    """Return a configured broker; errors include the source of the setting."""
     with _origin(settings, "broker" if name == DEFAULT_BROKER else f"brokers.{name}"):
         return open_broker(settings.by_broker[name])
 
@@ -262,7 +261,7 @@ def _origin(settings: Settings, key: str) -> Iterator[None]:
 
 
 def scheme_of(url: str) -> str:
-    """Return the part of an address that names the driver, in lower case; empty without one."""
+    """Return the URL's scheme in lower case; empty if it has none."""
     return url.partition(":")[0].strip().lower() if ":" in url else ""
 
 
@@ -318,9 +317,9 @@ def _build(what: str, driver: _Driver, url: str, options: Mapping[str, object]) 
 
 
 def _check_server(what: str, url: str) -> None:
-    """Refuse an address whose parts are not where they belong, without repeating any of them.
+    """Reject a malformed URL without quoting any part of it.
 
-    What a client library says of it may hold a piece of the password.
+    A client library's own error could contain part of the password.
     """
     match = _SERVER.fullmatch(url.partition(":")[2])
     ports = _PORT.findall(match["hosts"] or "") if match else []
@@ -333,7 +332,7 @@ def _check_server(what: str, url: str) -> None:
         raise SettingsError(
             f"{what}: the address cannot be read: in a user or password write / as %2F, ? as %3F, "
             "# as %23, @ as %40, : as %3A, [ as %5B, ] as %5D and % as %25; a port is a number; "
-            # Last, because an `@` behind an address looks like a part of it, and would be hidden.
+            # The example comes last: redaction would treat a later `@` as part of this URL.
             f"write it as in {scheme_of(url)}://user:password@host:port/name"
         )
 
@@ -365,7 +364,7 @@ def _imported(what: str, driver: _Driver) -> Callable[..., Any]:
 
 
 def _divided(driver: _Driver, query: str) -> tuple[str, str]:
-    """Return the part of the query that is ours, and the one that is the client library's."""
+    """Split the query into Postroom's options and those of the client library."""
     if not driver.client_options:
         return query, ""
     parts = [part for part in query.split("&") if part]
@@ -398,7 +397,7 @@ def _path(what: str, rest: str) -> str:
             "memory: keeps everything in this process"
         )
     if not rest.startswith("///"):
-        # What looks like a name and a password is not repeated.
+        # Do not echo what may be a user and password.
         meant = "postroom.db" if "@" in path else path.lstrip("/")
         raise SettingsError(
             f"{what}: a sqlite address has three slashes before a relative path and four before "

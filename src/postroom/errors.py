@@ -1,31 +1,31 @@
 """Every error that Postroom raises.
 
 PostroomError
-├── PutRefused                  the message was not written; nothing is half done
+├── PutRefused                  the outbox refused the message and wrote nothing
 │   ├── NoTransaction           no open transaction to join
-│   ├── InvalidMessage          a field that could not make the round trip unchanged
+│   ├── InvalidMessage          a field would not survive a round trip unchanged
 │   └── MessageTooLarge         over the byte limit of a message or of a call
-├── Undecodable                 bytes at rest or on the wire that the codec cannot read
-├── HandlerNeverEnded           each start of the handler ended the process instead
+├── Undecodable                 a stored or received payload cannot be decoded
+├── HandlerNeverEnded           the process died on every start of the handler
 ├── HandlerTimeout              the handler ran longer than its timeout
-├── UnknownType                 a type, or a revision of it, that this consumer does not know
+├── UnknownType                 the consumer has no handler for this type or revision
 ├── StoreError
 │   ├── StoreUnavailable        down, locked or read-only: wait and try again
 │   └── SchemaMismatch          tables missing, older or newer than this version
-├── BrokerError                 what became of one publish that was not confirmed
-│   ├── BrokerUnavailable       nothing was sent; nobody's fault
-│   │   └── TopologyMissing     the broker is up, and what it needs was not made
+├── BrokerError                 one publish was not confirmed
+│   ├── BrokerUnavailable       nothing was sent; the message is not at fault
+│   │   └── TopologyMissing     an exchange, queue, stream or group does not exist
 │   ├── NotAttempted            not sent because an earlier message of its key was refused
-│   ├── OutcomeUnknown          sent, and no answer came: may have arrived
-│   ├── RefusedForNow           the broker said no to this message; may pass later
-│   └── RefusedForGood          the broker can never take this message
-├── DeliveryLost                the broker gave the delivery to another consumer meanwhile
-└── SettingsError               settings that cannot be used
+│   ├── OutcomeUnknown          sent but not confirmed: may have arrived
+│   ├── RefusedForNow           the broker refused this message temporarily
+│   └── RefusedForGood          the broker refused this message permanently
+├── DeliveryLost                the broker reassigned the delivery to another consumer
+└── SettingsError               a setting is unknown, missing or invalid
 """
 
 
 class PostroomError(Exception):
-    """The root of all errors raised by Postroom."""
+    """The base class of Postroom's errors."""
 
     @property
     def reason(self) -> str:
@@ -34,10 +34,10 @@ class PostroomError(Exception):
 
 
 def printable(text: str) -> str:
-    """Return the text in a form that any database and any log can take.
+    """Return the text in a form that any database or log accepts.
 
-    NUL and lone surrogates become backslash escapes, and very long texts are cut: recording an
-    error must never fail because of what the error says.
+    NUL and lone surrogates become backslash escapes, and very long texts are truncated, so that
+    recording an error never fails because of its text.
     """
     safe = text.replace("\0", "\\x00").encode("utf-8", "backslashreplace").decode("utf-8")
     if len(safe) <= _LONGEST_REASON:
@@ -49,23 +49,23 @@ _LONGEST_REASON = 4000
 
 
 class PutRefused(PostroomError):
-    """The outbox did not take the message; the caller's transaction holds no trace of it."""
+    """The outbox refused the message and wrote nothing to the caller's transaction."""
 
 
 class NoTransaction(PutRefused):
     """The connection has no open transaction that the message could join.
 
-    `opening` is what opens one, where that is all that is missing.
+    `opening` is the code that opens one, if that is all that is missing.
     """
 
     def __init__(self, reason: str, *, opening: str | None = None) -> None:
-        """Keep the cure apart for those whom another one would harm."""
+        """Store `opening` separately, for callers that need a different error message."""
         super().__init__(reason)
         self.opening = opening
 
 
 class InvalidMessage(PutRefused, ValueError):
-    """A field of the message could not make the round trip unchanged."""
+    """A field of the message would not survive a round trip unchanged."""
 
 
 class MessageTooLarge(PutRefused, ValueError):
@@ -73,11 +73,11 @@ class MessageTooLarge(PutRefused, ValueError):
 
 
 class Undecodable(PostroomError):
-    """The payload cannot be read as the type that its name stands for."""
+    """The payload cannot be decoded as its message type."""
 
 
 class HandlerNeverEnded(PostroomError):
-    """The message was started several times, and each time the process ended before the handler."""
+    """The process died several times while handling this message."""
 
 
 class HandlerTimeout(PostroomError):
@@ -85,11 +85,11 @@ class HandlerTimeout(PostroomError):
 
 
 class UnknownType(PostroomError):
-    """No handler of this consumer knows the type, or this revision of it; a newer worker may."""
+    """The consumer has no handler for this type or revision; a newer deployment may have one."""
 
 
 class StoreError(PostroomError):
-    """The database could not do what was asked."""
+    """A database operation failed."""
 
 
 class StoreUnavailable(StoreError):
@@ -101,7 +101,7 @@ class SchemaMismatch(StoreError):
 
 
 class BrokerError(PostroomError):
-    """One message was not confirmed by the broker; the subclass says whose fault it was."""
+    """The broker did not confirm a message; the subclass identifies the cause."""
 
 
 class BrokerUnavailable(BrokerError):
@@ -109,7 +109,7 @@ class BrokerUnavailable(BrokerError):
 
 
 class TopologyMissing(BrokerUnavailable):
-    """The broker answers, but an exchange, a queue, a stream or a group in it does not exist."""
+    """The broker is reachable, but an exchange, queue, stream or group does not exist."""
 
 
 class NotAttempted(BrokerError):
@@ -117,25 +117,25 @@ class NotAttempted(BrokerError):
 
 
 class OutcomeUnknown(BrokerError):
-    """The message was sent and no answer came back; the broker may or may not have it.
+    """The message was sent but not confirmed; the broker may or may not have it.
 
-    `error_reply` is the broker's own error text when it ended the connection with one
-    (RabbitMQ closes the channel on some messages); `timed_out` says that nothing came at all.
+    `error_reply` is the broker's error text, if it closed the connection with one (RabbitMQ closes
+    the channel on some messages). `timed_out` is true if no reply came at all.
     """
 
     def __init__(
         self, reason: str, *, error_reply: str | None = None, timed_out: bool = False
     ) -> None:
-        """Keep what the broker said, if it said anything."""
+        """Record the broker's error reply, if any."""
         super().__init__(reason)
         self.error_reply = error_reply
         self.timed_out = timed_out
 
 
 class RefusedForNow(BrokerError):
-    """The broker refused this one message (negative confirm, unroutable); it may pass later.
+    """The broker refused this message temporarily (negative confirm, unroutable).
 
-    `no_subscribers` means that the only reason is that nothing subscribes to its topic.
+    `no_subscribers` is true if the only reason is that its topic has no subscribers.
     """
 
     no_subscribers: bool = False
@@ -147,11 +147,11 @@ class RefusedForNow(BrokerError):
 
 
 class RefusedForGood(BrokerError):
-    """The broker can never take this message (larger than its limit, cannot be encoded)."""
+    """The broker refused this message permanently (too large, or cannot be encoded)."""
 
 
 class DeliveryLost(PostroomError):
-    """The delivery is no longer ours: its lease ended and the broker gave it to another."""
+    """The delivery's lease expired, and the broker reassigned it to another consumer."""
 
 
 class SettingsError(PostroomError):

@@ -1,4 +1,4 @@
-"""What happened, as values given to observers: logs, metrics, tests and the lab are observers."""
+"""The events that observers receive; logs, metrics, tests and the lab are built on them."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -10,7 +10,7 @@ from postroom.message import Entry, Message
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
-    """The root of all events."""
+    """The base class of all events."""
 
 
 # The relay
@@ -18,7 +18,7 @@ class Event:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayStarted(Event):
-    """A relay began to look for lanes."""
+    """A relay started."""
 
     relay: str
     routes: tuple[str, ...]
@@ -26,16 +26,16 @@ class RelayStarted(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayStopped(Event):
-    """A relay gave its lanes back and ended."""
+    """A relay gave up its lanes and stopped."""
 
     relay: str
     error: str | None = None
-    """Why, where nobody asked it to."""
+    """The error that stopped it; None after a requested stop."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Renewed(Event):
-    """The relay's lease is renewed: for `remaining` its lanes are surely its own."""
+    """The relay's lease was renewed and is valid for `remaining`."""
 
     relay: str
     remaining: timedelta
@@ -43,7 +43,7 @@ class Renewed(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Turned(Event):
-    """One of the relay's loops goes round, as it does all the time: again `within` this time."""
+    """A relay loop ran, and should run again before `within` elapses."""
 
     relay: str
     loop: str
@@ -60,7 +60,7 @@ class LanesTaken(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LanesGiven(Event):
-    """The relay gave these lanes back, to share or to stop."""
+    """The relay gave up these lanes, to rebalance or to stop."""
 
     relay: str
     lanes: tuple[Lane, ...]
@@ -68,7 +68,7 @@ class LanesGiven(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LanesLost(Event):
-    """These lanes have another owner now, or our lease ran out by our own clock."""
+    """Another relay took these lanes, or the lease expired by the local clock."""
 
     relay: str
     lanes: tuple[Lane, ...]
@@ -84,7 +84,7 @@ class Read(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Publishing(Event):
-    """These messages are about to be given to the broker."""
+    """These messages are about to be published."""
 
     route: str
     entries: tuple[Entry, ...]
@@ -92,7 +92,7 @@ class Publishing(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Published(Event):
-    """The broker answered for these; nothing is settled yet."""
+    """The publish of these messages returned; nothing is settled yet."""
 
     route: str
     confirmed: int
@@ -109,7 +109,7 @@ class Sent(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retried(Event):
-    """The message was refused for now and will be tried again after `delay`."""
+    """The message was refused temporarily and will be retried after `delay`."""
 
     entry: Entry
     delay: timedelta
@@ -118,7 +118,7 @@ class Retried(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dead(Event):
-    """The message was given up; `blocks` says whether its key waits for a person."""
+    """The message is dead; `blocks` is true if it is parked and holds the rest of its key."""
 
     entry: Entry
     error: str
@@ -127,7 +127,7 @@ class Dead(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dropped(Event):
-    """A message of an `at_most_once` route was not confirmed; it is in no table any more."""
+    """A message of an `at_most_once` route was not confirmed, and is already deleted."""
 
     entry: Entry
     error: str
@@ -135,7 +135,7 @@ class Dropped(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Suspected(Event):
-    """The outcome was unknown twice in a row; from now on the message is sent alone."""
+    """After `suspect_after` consecutive unknown outcomes, the message is sent alone."""
 
     entry: Entry
     error: str
@@ -151,7 +151,7 @@ class Held(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Swept(Event):
-    """Rows were made ready: due retries, due schedules, held rows with nothing before them."""
+    """Due retries, due scheduled messages and unblocked held rows became ready."""
 
     due: int
     scheduled: int
@@ -160,7 +160,7 @@ class Swept(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SettleRefused(Event):
-    """Rows changed hands while we published; their new owner decides about them."""
+    """The rows changed owner during the publish; the new owner settles them."""
 
     route: str
     entries: tuple[Entry, ...]
@@ -168,7 +168,7 @@ class SettleRefused(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaneMismatch(Event):
-    """A row stands in a lane that its key does not belong to: its writer computes lanes wrongly."""
+    """A row's writer computed the wrong lane for its key."""
 
     entry: Entry
     expected: int
@@ -176,7 +176,7 @@ class LaneMismatch(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reached(Event):
-    """The broker of a route answered a look that was taken while there was nothing to send."""
+    """The broker responded to a probe while the route was idle."""
 
     route: str
 
@@ -192,7 +192,7 @@ class Paused(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resumed(Event):
-    """The broker answers again."""
+    """The broker is reachable again."""
 
     route: str
     after: timedelta
@@ -200,7 +200,7 @@ class Resumed(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreLost(Event):
-    """The database cannot be reached or is read-only; tried again after `delay`."""
+    """The database is unreachable, read-only or failing; the relay retries after `delay`."""
 
     relay: str
     error: str
@@ -209,7 +209,7 @@ class StoreLost(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreBack(Event):
-    """The database answers again."""
+    """The database is available again."""
 
     relay: str
 
@@ -219,7 +219,7 @@ class StoreBack(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumerStarted(Event):
-    """A consumer subscribed to its topics."""
+    """A consumer started on these topics; `Subscribed` follows when it can receive."""
 
     consumer: str
     topics: tuple[str, ...]
@@ -227,7 +227,7 @@ class ConsumerStarted(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subscribed(Event):
-    """Messages arrive from now on; the broker, if there is one, knows of the subscription."""
+    """The consumer is receiving; its subscription is active on the broker, if it has one."""
 
     consumer: str
     warnings: tuple[str, ...] = ()
@@ -236,11 +236,11 @@ class Subscribed(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumerStopped(Event):
-    """A consumer gave back what it held and ended."""
+    """A consumer returned its unfinished deliveries and stopped."""
 
     consumer: str
     error: str | None = None
-    """Why, where nobody asked it to."""
+    """The error that stopped it; None after a requested stop."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -289,7 +289,7 @@ class BatchDivided(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Acknowledged(Event):
-    """The broker knows that the message is done."""
+    """The message was acknowledged to the broker."""
 
     consumer: str
     message: Message
@@ -297,17 +297,17 @@ class Acknowledged(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Duplicate(Event):
-    """A copy of a message whose effect is already there; acknowledged without a second one."""
+    """A duplicate was skipped; it is acknowledged without a second effect."""
 
     consumer: str
     message: Message
     stale: bool = False
-    """No copy, but too late: one of its key with the same or a higher version had an effect."""
+    """True if it is not a duplicate, but its key had already reached this version or higher."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stored(Event):
-    """The message waits in the inbox: for a try that counts, or for an earlier one of its key."""
+    """The message was stored for a later attempt, or behind an earlier one of its key."""
 
     consumer: str
     message: Message
@@ -315,7 +315,7 @@ class Stored(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GapSkipped(Event):
-    """The version before this one did not come in time: the key goes on without it."""
+    """The previous version did not arrive in time; the key continues without it."""
 
     consumer: str
     message: Message
@@ -323,7 +323,7 @@ class GapSkipped(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HandlerFailed(Event):
-    """The handler raised; everything was rolled back and the message comes again."""
+    """The handler raised and was rolled back; the message will be retried."""
 
     consumer: str
     message: Message
@@ -331,23 +331,23 @@ class HandlerFailed(Event):
     attempt: int
     delay: timedelta
     exception: BaseException | None = field(default=None, compare=False)
-    """What was raised, with its traceback; only here, never stored."""
+    """The exception, with its traceback; it is never stored."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeadLettered(Event):
-    """The consumer gave the message up; it is kept with the reason, in the inbox or the broker."""
+    """The message became a dead letter, kept with the reason in the inbox or the broker."""
 
     consumer: str
     message: Message
     error: str
     exception: BaseException | None = field(default=None, compare=False)
-    """What was raised, with its traceback; only here, never stored."""
+    """The exception, with its traceback; it is never stored."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeadLetterFailed(Event):
-    """The dead-letter target did not take the message; it was not acknowledged."""
+    """Writing the dead letter failed; the message was not acknowledged."""
 
     consumer: str
     message: Message
@@ -356,7 +356,7 @@ class DeadLetterFailed(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AcknowledgeFailed(Event):
-    """The effect is committed but the broker was not told; a copy will come and be dropped."""
+    """The acknowledgement failed after the commit; the redelivery will be dropped."""
 
     consumer: str
     message: Message
@@ -365,35 +365,35 @@ class AcknowledgeFailed(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumerPaused(Event):
-    """The consumer's own database or its broker cannot be reached; no delivery is spent."""
+    """The consumer's database or broker is unreachable; no attempt is counted."""
 
     consumer: str
     error: str
     delay: timedelta
     stored: bool = False
-    """Whether the work on stored messages pauses; that on new ones is a matter of its own."""
+    """True if the pause applies to stored messages; new deliveries pause separately."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumerResumed(Event):
-    """The consumer works again."""
+    """The consumer resumed."""
 
     consumer: str
     stored: bool = False
     """As for `ConsumerPaused`."""
 
 
-# The process, and people
+# The process and operators
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stopping(Event):
-    """The process was told to end; what has begun is ended first."""
+    """The process received a stop request and is finishing in-flight work."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Warned(Event):
-    """Something will go wrong though everything runs; `cure` says what to do."""
+    """A problem was detected that does not stop the process; `cure` is the fix."""
 
     about: str
     problem: str
@@ -402,7 +402,7 @@ class Warned(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeskActed(Event):
-    """A person changed rows: replayed, discarded, released or pruned them."""
+    """An operator replayed, discarded, released or pruned rows."""
 
     action: str
     count: int

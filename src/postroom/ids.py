@@ -1,9 +1,9 @@
-"""By which id the inbox knows a message: what to do with those that other programs have sent.
+"""Choose the id that the inbox deduplicates on, for messages from other producers.
 
     Consumer("orders", begin=begin, store=store, ids=ids.header("request-id"))
 
-Any function from a `Delivery` to a text will do. One that returns None, or fails, has the message
-dead-lettered with the reason: of two messages without an id nobody could tell which is a copy.
+Any function from a `Delivery` to a string works. If it returns None or raises, the message is
+dead-lettered with the reason, because duplicates cannot be detected without an id.
 """
 
 from collections.abc import Callable
@@ -15,12 +15,12 @@ Ids = Callable[[Delivery], str | None]
 
 
 def own(delivery: Delivery) -> str | None:
-    """Return the id that the message carries where its broker keeps ids; the default."""
+    """Return the id in the broker's standard message id field; the default."""
     return delivery.message.id or None
 
 
 def header(name: str) -> Ids:
-    """Take this header for the id, in whatever case it is written; without it the message's own."""
+    """Use this header as the id, ignoring case; fall back to the message's own id."""
     lower = name.lower()
 
     def found(delivery: Delivery) -> str | None:
@@ -32,19 +32,19 @@ def header(name: str) -> Ids:
 
 
 def native(delivery: Delivery) -> str | None:
-    """Return the message's own id, or else what names it in its broker.
+    """Return the message's own id, or else the id that the broker assigned to it.
 
-    That protects from redelivery alone: a copy that somebody publishes anew has another name, and
-    takes effect again. RabbitMQ gives no names, so there a message without an id stays without.
+    The broker's id protects only against redelivery: a duplicate that is published again gets a new
+    id and takes effect again. RabbitMQ assigns no ids, so there is no fallback on it.
     """
     return own(delivery) or delivery.native_id
 
 
 def every_delivery(delivery: Delivery) -> str | None:
-    """Return an id that nothing else has: NO deduplication, of any message.
+    """Return a new unique id, which turns OFF deduplication for every message.
 
-    Every delivery takes effect, also the second of one message: at least once, as often as the
-    broker hands it out. For handlers that can bear it.
+    Every delivery takes effect, including redeliveries, so handling is at least once. Use it only
+    for handlers that tolerate duplicates.
     """
     del delivery
     return str(new_id())

@@ -1,4 +1,4 @@
-"""The inbox: the first sight of a message, in the transaction of its effect."""
+"""The inbox: deduplicate messages by recording their ids in the transaction of their effect."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import (
@@ -34,23 +34,23 @@ C = TypeVar("C")
 
 
 class SeenBefore(Exception):
-    """One of many messages is not new; nobody can tell which."""
+    """At least one message of a batch could not be marked; it is unknown which."""
 
 
 class Inbox:
-    """Remembers which messages one consumer has seen.
+    """Records the messages that one consumer has handled, to detect duplicates.
 
         with engine.begin() as connection:
             with inbox.once(connection, message.id) as first:
                 if first:
                     connection.execute(insert(shipments).values(order=order_id))
 
-    The row and the effect are committed together or not at all. Of two parallel copies, one
-    waits for the other (or fails as any conflicting transaction does) and is not the first.
+    The inbox row and the effect are committed atomically. Of two concurrent duplicates, one waits
+    for the other, or fails like any conflicting transaction, and is not the first.
     """
 
     def __init__(self, store: Writer, consumer: str) -> None:
-        """Mark messages as seen by this consumer; its name is part of the key, so keep it."""
+        """Use this consumer's inbox; the name is part of the inbox key, so never change it."""
         check_arguments(Inbox.__init__, ValueError, store=store, consumer=consumer)
         if not consumer or "\0" in consumer:
             raise ValueError("a consumer needs a name, without NUL")
@@ -59,21 +59,21 @@ class Inbox:
         self._consumer = consumer
 
     def once(self, connection: SyncConnection, message_id: str) -> AbstractContextManager[bool]:
-        """Give True for the block of a message's first sight, and False for that of a copy.
+        """Return a context manager that yields True for a new message and False for a duplicate.
 
-        The block joins the caller's transaction, in a savepoint. If it raises, what it wrote is
-        undone, and so is the sight; what the caller wrote before stays, to be committed or not.
+        The block runs in a savepoint of the caller's transaction. If it raises, its writes and the
+        inbox row are rolled back; the caller's earlier writes remain in the transaction.
 
-        Under REPEATABLE READ and SERIALIZABLE a parallel copy that was quicker shows as a
-        serialization failure. No savepoint helps then: run the whole transaction again, or have
-        `apply` do it.
+        Under REPEATABLE READ and SERIALIZABLE, a concurrent duplicate that commits first causes a
+        serialization failure. A savepoint cannot recover from that: retry the whole transaction, or
+        use `apply`, which does.
         """
         return AtOnce(self._once(joined(connection), message_id))
 
     def once_async(
         self, connection: AsyncConnection, message_id: str
     ) -> AbstractAsyncContextManager[bool]:
-        """Give True for the block of a message's first sight, as `once` does."""
+        """The async form of `once`."""
         return self._once(joined_async(connection), message_id)
 
     @asynccontextmanager
@@ -88,11 +88,12 @@ class Inbox:
         message_id: str,
         effect: Callable[[S], object],
     ) -> bool:
-        """Let the effect happen once, in a transaction of its own; return False for a copy.
+        """Apply the effect once, in its own transaction; return False for a duplicate.
 
-        `begin` gives it, as for a `Consumer`, and `effect` is called with the connection. Where
-        another transaction got in the way (a deadlock, a serialization failure) all of it is run
-        again, up to eight times: what `effect` does outside the database then happens again.
+        `begin` opens the transaction, as for a `Consumer`, and `effect` is called with the
+        connection. After a deadlock or serialization failure the whole transaction is retried (at
+        most eight tries, and no new one after three seconds), which repeats anything that `effect`
+        does outside the database.
         """
 
         async def call(connection: S) -> None:
@@ -109,7 +110,7 @@ class Inbox:
         message_id: str,
         effect: Callable[[A], Awaitable[object]],
     ) -> bool:
-        """Let the effect happen once, in a transaction of its own, as `apply` does."""
+        """The async form of `apply`."""
 
         async def call(connection: A) -> None:
             check_run(await effect(connection), "effect", "await in it whatever it calls")
@@ -148,12 +149,12 @@ class Inbox:
             raise
 
     def first(self, connection: SyncConnection, message_id: str) -> bool:
-        """Return True if this consumer has not handled the message before, and remember it."""
+        """Mark the message; return True if this consumer has not handled it before."""
         return at_once(self._first(joined(connection), message_id))
 
     @must_await
     async def first_async(self, connection: AsyncConnection, message_id: str) -> bool:
-        """Return what `first` does, awaited."""
+        """The async form of `first`."""
         return await self._first(joined_async(connection), message_id)
 
     async def _first(self, transaction: Joined, message_id: str) -> bool:
@@ -163,10 +164,11 @@ class Inbox:
     async def mark(
         self, transaction: Joined, message_id: str, *, key: str | None = None
     ) -> Standing | None:
-        """Do what `first` does; return None for False.
+        """Mark the message like `first`; return None for a duplicate.
 
-        Else what tells, after the effect, whether both are still in one transaction. With a key
-        also None while an earlier message of that key is stored in this inbox.
+        Otherwise returns a guard that checks, after the effect, that the effect and the inbox row
+        are still in one transaction. With `key`, also returns None while an earlier message of that
+        key is stored in this inbox.
         """
         await transaction.require(self._driver)
         again = partial(self._marking, message_id)
@@ -175,10 +177,10 @@ class Inbox:
     async def mark_many(
         self, transaction: Joined, messages: Sequence[Message], *, in_turn: bool = True
     ) -> Standing:
-        """Remember them all; return what tells, after the effects, whether all is still there.
+        """Mark all the messages; return a guard for the transaction, as `mark` does.
 
-        Raises SeenBefore where one of them is not new, and, if they are not `in_turn`, where an
-        earlier one of a key is stored in this inbox: the transaction has to be rolled back.
+        Raises SeenBefore if one of them is a duplicate or, unless `in_turn`, if an earlier message
+        of one of their keys is stored in this inbox. The caller must then roll back.
         """
         await transaction.require(self._driver)
         ids = [_known(message.id) for message in messages]

@@ -1,4 +1,4 @@
-"""How large messages may be; larger ones are refused at the put, before anything is written."""
+"""Size limits for messages, which `put` checks before it writes anything."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -10,19 +10,19 @@ from postroom.message import Message
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """The limits of one put; set them no higher than what the broker takes."""
+    """The limits of one `put` call; set them no higher than what the broker accepts."""
 
     max_payload_bytes: int = 1_048_576
-    """Of one message's payload."""
+    """The size of one message's payload."""
     max_headers_bytes: int = 32_768
-    """Of one message's header names and values together, in UTF-8."""
+    """The total size of one message's header names and values, in UTF-8."""
     max_batch_bytes: int = 16_777_216
-    """Of all payloads of one call together."""
+    """The total size of the payloads in one call."""
     max_batch: int = 10_000
-    """Messages of one call."""
+    """The number of messages in one call."""
 
     def __post_init__(self) -> None:
-        """Refuse limits that no message could keep."""
+        """Reject limits below 1."""
         check_fields(self)
         smallest = min(
             self.max_payload_bytes, self.max_headers_bytes, self.max_batch_bytes, self.max_batch

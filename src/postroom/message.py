@@ -1,4 +1,4 @@
-"""What travels (`Message`), what rests in the outbox (`Entry`), and names for types."""
+"""`Message`, its outbox row `Entry`, and the decorators that declare message types."""
 
 import os
 import time
@@ -18,7 +18,7 @@ NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _VERSION = 7
 _NOISE = 0x0FFF_3FFF_FFFF_FFFF_FFFF
 _VERSION_AND_VARIANT = 0x7000_8000_0000_0000_0000
-"""What is random in the last 80 bits of a UUIDv7, and what is not."""
+"""The random bits and the fixed bits among the last 80 bits of a UUIDv7."""
 
 
 def new_id() -> UUID:
@@ -27,7 +27,7 @@ def new_id() -> UUID:
 
 
 def made_at(message_id: str) -> datetime | None:
-    """Return when a message was made, as its id tells; None for an id that does not."""
+    """Return the creation time in a UUIDv7 id; None for any other id."""
     try:
         number = UUID(message_id)
         made = datetime.fromtimestamp((number.int >> 80) / 1000, UTC)
@@ -37,7 +37,7 @@ def made_at(message_id: str) -> datetime | None:
 
 
 def new_id_text() -> str:
-    """Return the text of a new id, without making a UUID of it first: that takes twice as long."""
+    """Return a new id as text, twice as fast as going through a `UUID` object."""
     digits = f"{_new_id_number():032x}"
     return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
@@ -50,29 +50,29 @@ def _new_id_number() -> int:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Message:
-    """One message, as it travels from the writer to the consumers; never changes on the way."""
+    """An encoded message, which is immutable from the producer to the consumers."""
 
     type: str
     """An explicit, stable name such as `shop.order-placed`; never an import path."""
     payload: bytes
     id: str = field(default_factory=new_id_text)
-    """UUIDv7 text, made before any attempt to send; the inbox knows a copy by it."""
+    """A UUIDv7 as text, generated before any publish; the inbox deduplicates on it."""
     content_type: str = "application/json"
     key: str | None = None
-    """Messages of one key keep their order; None promises none."""
+    """The ordering key: messages with the same key keep their order. None means no ordering."""
     version: int | None = None
     """The aggregate's version, for consumers that ignore stale messages."""
     headers: Mapping[str, str] = field(default_factory=lambda: NO_HEADERS)
     topic: str = ""
-    """Where it goes; empty means the route of its type decides."""
+    """The destination; if empty, the route of its type decides."""
     deliver_at: datetime | None = None
-    """Not sent before this moment; such a message has no place in its key's order until then."""
+    """The earliest publish time; until then the message has no position in its key's order."""
     expires_at: datetime | None = None
-    """Given up when it was not sent by this moment."""
+    """The message becomes dead if it was not sent by this time."""
 
     def with_headers(self, headers: Mapping[str, str]) -> "Message":
         """Return the same message with these headers instead of its own."""
-        # `dataclasses.replace` takes twenty times as long, for every message sent.
+        # `dataclasses.replace` takes twenty times as long, and this runs for every message sent.
         message = _draft()
         message.type = self.type
         message.payload = self.payload
@@ -92,28 +92,28 @@ _draft = draft_of(Message)
 
 
 class State(StrEnum):
-    """Where a row of the outbox is; each state has one owner who moves it on."""
+    """The state of an outbox row; in each state, only one component moves the row on."""
 
     SCHEDULED = "scheduled"
-    """Not due yet; has no place in the order."""
+    """Not due yet; has no position in the order."""
     READY = "ready"
-    """To be sent; also while the relay is sending it."""
+    """Ready to be published, or being published."""
     WAITING = "waiting"
-    """Refused for now; goes back to ready when its backoff is over."""
+    """Refused temporarily; becomes ready again when its backoff has elapsed."""
     HELD = "held"
     """Behind an earlier message of its key that is not sent yet."""
     SENT = "sent"
     """Confirmed by the broker; kept until pruned."""
     DEAD = "dead"
-    """Given up, with a reason; may block its key until a person decides."""
+    """Failed permanently, with a reason; may block its key until an operator acts."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """A row of the outbox: the message and what happened to it so far."""
+    """An outbox row: the message and its delivery state."""
 
     seq: int
-    """Place in the order; a scheduled or replayed message gets a new one."""
+    """The position in the order; a scheduled or replayed message gets a new one."""
     route: str
     lane: int
     state: State
@@ -121,19 +121,19 @@ class Entry:
     attempts: int = 0
     """Refusals so far; outages do not count."""
     blocks: bool = False
-    """Whether later messages of its key must stay behind it (waiting, held, dead under park)."""
+    """Whether it blocks the later messages of its key (waiting, held or parked)."""
     behind: bool = False
     """Set by `Store.read`: an earlier message of its key blocks it, so it must be held."""
     unreadable: str | None = None
-    """Set by `Store.read`: why the row cannot be made a message again; it can only be given up."""
+    """Set by `Store.read`: why the row cannot be converted to a message; it must become dead."""
     created_at: datetime | None = None
     due_at: datetime | None = None
     settled_at: datetime | None = None
     error: str | None = None
-    """Why it was refused last, or why it is dead."""
+    """The reason for the last refusal, or why it is dead."""
 
 
-# What a class says of the messages that carry it
+# Message types
 
 
 T = TypeVar("T")
@@ -147,7 +147,7 @@ _UPCASTERS = "__postroom_upcasters__"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MessageType:
-    """What `@message` knows about a class."""
+    """The metadata that `@message` attaches to a class."""
 
     name: str
     aliases: tuple[str, ...] = ()
@@ -172,11 +172,11 @@ def message(
     topic: str = "",
     revision: int = 1,
 ) -> Callable[[type[T]], type[T]]:
-    """Give a class the stable name under which its messages travel.
+    """Give a class the stable type name under which its messages are sent.
 
-    `aliases` are older names that are read as this class. `key` and `version` name the fields
-    that hold the ordering key and the aggregate's version. `revision` rises by one whenever the
-    class changes in a way that older messages do not fit; see `upcast`.
+    `aliases` are older names that decode to this class. `key` and `version` name the fields that
+    hold the ordering key and the aggregate's version. Increase `revision` by one whenever older
+    messages no longer fit the class; see `upcast`.
 
         @message("shop.order-placed", key="order_id")
         @dataclass
@@ -201,16 +201,16 @@ def message(
 
 
 def message_type(cls: type) -> MessageType | None:
-    """Return what `@message` said of this very class (a subclass needs a name of its own)."""
+    """Return the `@message` metadata of this exact class; subclasses do not inherit it."""
     stamp = cls.__dict__.get(_STAMP)
     return stamp if isinstance(stamp, MessageType) else None
 
 
 def upcast(cls: type, /, *, from_revision: int) -> Callable[[U], U]:
-    """Say how a message of an older revision becomes one of the next, on its way in.
+    """Register a function that converts a received payload from one revision to the next.
 
-    The function takes what the payload holds, as plain data (dicts, lists, text, numbers), and
-    returns it as the next revision would have written it.
+    The function takes the payload as plain data (dicts, lists, strings, numbers) and returns it in
+    the form of the next revision.
 
         @upcast(OrderPlaced, from_revision=1)
         def add_currency(order: dict[str, Any]) -> dict[str, Any]:
@@ -235,6 +235,6 @@ def upcast(cls: type, /, *, from_revision: int) -> Callable[[U], U]:
 
 
 def upcasters(cls: type) -> dict[int, Upcaster]:
-    """Return the upcasters of this very class, by the revision that they take."""
+    """Return the upcasters of this exact class, by the revision that they convert from."""
     found: dict[int, Upcaster] = cls.__dict__.get(_UPCASTERS, {})
     return found

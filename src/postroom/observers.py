@@ -1,4 +1,4 @@
-"""Whoever is told what happens."""
+"""Dispatch events to observers."""
 
 import logging
 from collections.abc import Iterable
@@ -7,14 +7,14 @@ from postroom.events import Event, Observer
 
 
 class Observers:
-    """Gives every event to every observer; a failing observer never stops the work."""
+    """Passes every event to every observer; an observer's exception is logged and ignored."""
 
     def __init__(self, observers: Iterable[Observer] = ()) -> None:
         """Take the observers in the order in which they are called."""
         self._observers = tuple(observers)
 
     def emit(self, event: Event) -> None:
-        """Give the event to each observer in turn."""
+        """Call each observer with the event, in order."""
         for observer in self._observers:
             try:
                 observer(event)

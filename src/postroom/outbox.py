@@ -1,4 +1,4 @@
-"""The outbox: messages become rows of the caller's own transaction."""
+"""The outbox: write messages as rows in the caller's transaction."""
 
 import logging
 from collections.abc import Awaitable, Callable
@@ -46,7 +46,7 @@ class SyncOutbox:
     def __init__(
         self, store: Writer, *, routes: Routes | None = None, limits: Limits | None = None
     ) -> None:
-        """Write the rows of this store; the store need not be open."""
+        """Write to this store's outbox; the store need not be open."""
         self._packing = _Packing(store, routes or Routes(), limits or Limits())
 
     def put(
@@ -54,15 +54,15 @@ class SyncOutbox:
     ) -> tuple[Message, ...]:
         """Write the events to the outbox, in this order; return them as written.
 
-        An event is an object whose class bears `@message`, or a ready `Message`; the options
-        apply to each event that is not a `Message`. Nothing is committed and no connection is
-        opened: the messages share the fate of the caller's transaction. All of them are
-        written, or none. Raises `NoTransaction`, `InvalidMessage` or `MessageTooLarge`, all of
-        them `PutRefused`, before anything is written. A SQLAlchemy session with `autoflush` is
-        flushed first, as before a query.
+        An event is an instance of a `@message` class, or a `Message`; the options apply to each
+        event that is not a `Message`. Nothing is committed and no connection is opened: the
+        messages commit or roll back with the caller's transaction. Either all are written or none.
+        Raises `NoTransaction`, `InvalidMessage` or `MessageTooLarge`, all subclasses of
+        `PutRefused`, before anything is written. A SQLAlchemy session with `autoflush` is flushed
+        first, as before a query.
         """
         if not events:
-            # What was meant as an event may stand in the connection's place.
+            # Reject an event that was passed in place of the connection.
             sync_client(type(unwrapped(connection)))
             return ()
         self._check(connection)
@@ -75,17 +75,17 @@ class SyncOutbox:
     def cancel(self, connection: SyncConnection, *message_ids: str) -> int:
         """Delete scheduled messages; return how many of them had not become due yet.
 
-        The others are on their way, or sent. Like a put this shares the fate of the caller's
-        transaction, and until that has ended no relay sends them.
+        Messages that were already due are not affected. Like `put`, this commits or rolls back with
+        the caller's transaction, and no relay sends the messages until that ends.
         """
         self._check(connection)
         return run(connection, self._packing.store.cancel(_texts(message_ids)))
 
     def move(self, connection: SyncConnection, *message_ids: str, deliver_at: datetime) -> int:
-        """Give scheduled messages another time; return how many of them had not become due yet.
+        """Reschedule scheduled messages; return how many of them had not become due yet.
 
-        The same rules as for `cancel`. One that expires before `deliver_at`, or then, keeps its
-        time and does not count: it could never be sent.
+        The rules of `cancel` apply. A message that expires at or before `deliver_at` is neither
+        moved nor counted, because it could never be sent.
         """
         check_moment("deliver_at", deliver_at)
         self._check(connection)
@@ -94,7 +94,7 @@ class SyncOutbox:
     def prepare(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         """Return the events as messages, checked as `put` would, without writing them.
 
-        For whoever writes them later, by a `put` of these messages.
+        Pass the messages to `put` to write them later.
         """
         messages = self._packing.messages(events, options)
         self._packing.require_routes(messages)
@@ -115,7 +115,7 @@ class Outbox:
     def __init__(
         self, store: Writer, *, routes: Routes | None = None, limits: Limits | None = None
     ) -> None:
-        """Write the rows of this store; the store need not be open."""
+        """Write to this store's outbox; the store need not be open."""
         self._packing = _Packing(store, routes or Routes(), limits or Limits())
 
     @must_await
@@ -149,7 +149,7 @@ class Outbox:
     async def move(
         self, connection: AsyncConnection, *message_ids: str, deliver_at: datetime
     ) -> int:
-        """Give scheduled messages another time; return how many of them had not become due yet.
+        """Reschedule scheduled messages; return how many of them had not become due yet.
 
         The same as `SyncOutbox.move`, awaited.
         """
@@ -163,7 +163,7 @@ class Outbox:
 
 
 class _Packing:
-    """Everything of a put that does no I/O."""
+    """The part of `put` that does no I/O."""
 
     def __init__(self, store: Writer, routes: Routes, limits: Limits) -> None:
         check_arguments(_Packing.__init__, SettingsError, store=store, routes=routes, limits=limits)
@@ -174,15 +174,15 @@ class _Packing:
         self._local = store if isinstance(store, Local) else None
 
     def unsure(self) -> Statement | None:
-        """Return, once, what tells whether the first message went into the store's database.
+        """On the first call only, return a statement that checks for the store's database.
 
-        After the insert: where that fails, its error says more.
+        Run it after the insert, whose own error is more informative.
         """
         local, self._local = self._local, None
         return None if local is None else local.here()
 
     def learn(self, affected: int) -> None:
-        """Warn where no relay of this store would ever find the messages."""
+        """Warn if the messages went to a database that this store's relays do not read."""
         if affected == 0 and isinstance(self.store, Local):
             _log.warning(_ELSEWHERE, self.store.path)
 
@@ -205,7 +205,7 @@ class _Packing:
         return messages
 
     def require_routes(self, messages: tuple[Message, ...]) -> None:
-        """Raise PutRefused if no route takes one of the messages."""
+        """Raise PutRefused if one of the messages matches no route."""
         for each in messages:
             self._way_of(each.type)
 
@@ -225,7 +225,7 @@ class _Packing:
 
 
 def _texts(message_ids: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the ids, or raise TypeError for what no database would find."""
+    """Return the ids, or raise TypeError if one is not a string."""
     for one in message_ids:
         if not isinstance(one, str):
             raise TypeError(
@@ -236,14 +236,14 @@ def _texts(message_ids: tuple[str, ...]) -> tuple[str, ...]:
 
 
 class _Way(NamedTuple):
-    """Where the messages of a type go."""
+    """The topic and outbox routes of a message type."""
 
     topic: str
     places: tuple[str, ...]
 
 
 def _by_type(routes: Routes) -> Callable[[str], _Way]:
-    """Return the way of a type by its name; remembered, since a process puts few types."""
+    """Return a cached lookup from type name to destination; a process puts few types."""
 
     @lru_cache(maxsize=1024)
     def way_of(name: str) -> _Way:

@@ -1,4 +1,4 @@
-"""What became of one attempt to send, and of one lane settlement."""
+"""The outcomes of an attempt, as recorded in the outbox."""
 
 from dataclasses import dataclass
 from datetime import timedelta
@@ -15,40 +15,40 @@ class Sent:
 
 @dataclass(frozen=True, slots=True)
 class Retry:
-    """The broker refused it for now: one attempt more, not again before `delay` is over."""
+    """A temporary refusal: count an attempt, and retry after `delay`."""
 
     delay: timedelta
     error: str
     blocks: bool = True
-    """False for one that waits for an earlier message: then the others of its key go on."""
+    """False if it waits for an earlier message, so the others of its key must continue."""
     attempted: bool = True
-    """False where it is not the message's fault, as with an unknown type: no attempt counts."""
+    """False if the message is not at fault, as with an unknown type; no attempt is counted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Dead:
-    """Given up. With `blocks` the later messages of its key stay behind it (policy `park`)."""
+    """A permanent failure. With `blocks`, the later messages of its key are held (`park`)."""
 
     error: str
     blocks: bool
     attempted: bool = True
-    """False where the broker was never asked (expired): then no attempt is counted."""
+    """False if it was never published, as when it expired; no attempt is counted."""
 
 
 Outcome = Sent | Retry | Dead
-"""What is written down. Where it was nobody's fault nothing is: the row stays ready."""
+"""The outcomes that are recorded. An outage has none: the row stays ready."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """One entry of a batch, and what became of it."""
+    """One entry of a batch, and its outcome."""
 
     entry: Entry
     outcome: Outcome
 
 
 def sent(entry: Entry) -> Settled:
-    """Return the entry as one that the broker has confirmed."""
+    """Return the entry with the outcome `Sent`."""
     settled = _draft()
     settled.entry = entry
     settled.outcome = _SENT

@@ -1,4 +1,4 @@
-"""When to try again and when to give up: pure decisions, used by the relay and the consumer."""
+"""Backoff and retry policies for the relay and the consumer. Does no I/O."""
 
 import random
 from collections.abc import Callable
@@ -18,10 +18,10 @@ class Backoff:
     factor: float = 2.0
     maximum: timedelta = timedelta(minutes=5)
     jitter: float = 0.2
-    """Share of the delay that is random, so that failures of one instant do not return as one."""
+    """The random fraction of the delay, so that simultaneous failures are not retried together."""
 
     def __post_init__(self) -> None:
-        """Refuse values that would never wait or never end."""
+        """Reject values that give no delay or an unbounded one."""
         check_fields(self)
         if self.initial <= timedelta(0) or self.maximum < self.initial:
             raise ValueError("backoff needs 0 < initial <= maximum")
@@ -32,7 +32,7 @@ class Backoff:
     def delay(self, attempts: int, chance: Callable[[], float] = random.random) -> timedelta:
         """Return how long to wait after that many attempts (1 or more).
 
-        `chance` gives a number from 0 up to, not including, 1.
+        `chance` returns a random number from 0 (inclusive) to 1 (exclusive).
         """
         ceiling = self.maximum.total_seconds()
         steps = min(max(attempts, 1) - 1, 64)
@@ -45,14 +45,14 @@ class Backoff:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryPolicy:
-    """How often a refused message is tried, and how long apart."""
+    """The number of attempts for a failing message, and the delay between them."""
 
     max_attempts: int = 10
     """Attempts until it is dead, the first included; outages do not count."""
     backoff: Backoff = field(default_factory=Backoff)
 
     def __post_init__(self) -> None:
-        """Refuse a policy under which nothing is ever tried."""
+        """Reject a policy with no attempts."""
         check_fields(self)
         if self.max_attempts < 1:
             raise ValueError("max_attempts must be at least 1")
@@ -65,7 +65,7 @@ class RetryPolicy:
         blocks: bool = False,
         chance: Callable[[], float] = random.random,
     ) -> Retry | Dead:
-        """Decide what follows a refusal; `attempts` includes the one just refused."""
+        """Return the outcome of a failed attempt; `attempts` includes that attempt."""
         if attempts >= self.max_attempts:
             return Dead(error=error, blocks=blocks)
         return Retry(delay=self.backoff.delay(attempts, chance), error=error)

@@ -1,4 +1,4 @@
-"""Routes: which way a type of message goes, and by which rules."""
+"""Routes: the broker, topic and retry policy for each message type."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ from postroom.retry import RetryPolicy
 from postroom.store import consumer_of, inbox_route
 
 DEFAULT_BROKER = "default"
-"""What the broker is called that `broker` in the settings gives the address of."""
+"""The name of the broker that the `broker` setting configures."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -23,30 +23,30 @@ class Route:
     types: tuple[str, ...] = ("*",)
     """Names or patterns (`shop.*`) of message types."""
     topic: str | None = None
-    """Where they go; None means a topic named like the type."""
+    """The destination topic; None uses the type name."""
     broker: str = DEFAULT_BROKER
-    """The broker that they go to, by its name in the settings."""
+    """The destination broker, by its name in the settings."""
     consumers: tuple[str, ...] = ()
-    """Consumers in this same database that get them by the put itself, instead of any broker."""
+    """Consumers in the same database whose inboxes `put` writes to directly, without a broker."""
     retry: RetryPolicy = field(default_factory=RetryPolicy)
     on_dead: Literal["continue", "park"] = "continue"
-    """What a dead message does to its key: let the next go on, or wait for a person."""
+    """Whether a key continues past a dead message, or is blocked until an operator acts."""
     pipelined_keys: bool = False
     """Send several messages of one key at once: faster, but a partial refusal loses the order."""
     at_most_once: bool = False
-    """Delete first and send second: never twice, but what a crash or a refusal meets is lost."""
+    """Delete before publishing: no duplicates, but a crash or a refusal loses the message."""
     cloudevents: str | None = None
-    """Send them as CloudEvents too, of this source: a URI, or a part of one such as `/shop`."""
+    """Also send CloudEvents attributes, with this source: a URI, or a reference like `/shop`."""
     allow_no_subscribers: bool = False
     """Count a message as sent when the broker drops it because its topic has no subscriber."""
 
     @property
     def places(self) -> tuple[str, ...]:
-        """Under which names its messages stand in the table: its own, or its consumers' inboxes."""
+        """The route names of its outbox rows: its own name, or its consumers' inbox routes."""
         return tuple(inbox_route(each) for each in self.consumers) or (self.name,)
 
     def __post_init__(self) -> None:
-        """Refuse a source that no CloudEvent can have."""
+        """Check the field types and the CloudEvents source."""
         check_fields(self)
         if self.cloudevents is not None and not is_source(self.cloudevents):
             raise ValueError(
@@ -56,10 +56,10 @@ class Route:
 
 
 class Routes:
-    """All routes of a process, in order; the first that matches a type takes it."""
+    """All routes of a process, in order; a type uses the first route that matches."""
 
     def __init__(self, routes: Sequence[Route] = ()) -> None:
-        """Take the routes in order; a catch-all `default` follows them unless one is named so."""
+        """Take the routes in order; append a catch-all `default` unless one has that name."""
         check_arguments(Routes.__init__, ValueError, routes=routes)
         named = list(routes)
         if all(route.name != "default" for route in named):
@@ -75,7 +75,7 @@ class Routes:
         self._routes = {route.name: route for route in named}
 
     def __iter__(self) -> Iterator[Route]:
-        """Go through the routes in order."""
+        """Iterate over the routes in order."""
         return iter(self._routes.values())
 
     def of(self, message: Message) -> Route | None:

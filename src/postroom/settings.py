@@ -39,7 +39,7 @@ from postroom.route import DEFAULT_BROKER, Route, Routes
 __all__ = ["LogOptions", "Retention", "Settings", "duration", "redacted", "suggestion"]
 
 FILE = "postroom.toml"
-"""Where settings are looked for when nobody names a file."""
+"""The default settings file."""
 PREFIX = "POSTROOM_"
 
 
@@ -51,17 +51,17 @@ class _ImplicitUrl(str):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Retention:
-    """How long finished things are kept; `postroom prune` goes by it."""
+    """How long finished rows are kept; used by `postroom prune`."""
 
     sent: timedelta = timedelta(days=7)
     """Sent messages."""
     inbox: timedelta = timedelta(days=30)
-    """Ids of handled messages: a copy that comes back later than this takes effect again."""
+    """Ids of handled messages: a duplicate that arrives later than this takes effect again."""
     automatic: bool = False
-    """Relays prune by themselves, once an hour."""
+    """Whether relays prune automatically, once an hour."""
 
     def __post_init__(self) -> None:
-        """Refuse an inbox that forgets what the outbox can still replay."""
+        """Reject an inbox retention shorter than the time that sent messages can be replayed."""
         check_fields(self)
         check_span("retention.sent", self.sent)
         check_span("retention.inbox", self.inbox)
@@ -80,37 +80,36 @@ class LogOptions:
     level: Literal["debug", "info", "warning", "error"] = "info"
 
     def __post_init__(self) -> None:
-        """Refuse what is no format or level."""
+        """Reject an unknown format or level."""
         check_fields(self)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """Everything that can be set, checked.
+    """All settings, validated.
 
-    The addresses may hold passwords: they are left out of the object's own text, and
-    `redacted` makes them fit for printing.
+    The URLs may contain passwords, so `repr` omits them; use `redacted` to print them.
     """
 
     store: str = field(default="sqlite:///postroom.db", repr=False)
-    """Address of the database with the outbox."""
+    """URL of the database with the outbox."""
     broker: str = field(default=_ImplicitUrl("sqlite:///postroom-broker.db"), repr=False)
-    """Address of the broker."""
+    """URL of the broker."""
     brokers: Mapping[str, str] = field(default_factory=dict, repr=False, hash=False)
-    """Addresses of further brokers, by the names that routes and consumers use."""
+    """URLs of additional brokers, by the names that routes and consumers use."""
     relay: RelayOptions = field(default_factory=RelayOptions)
     routes: tuple[Route, ...] = ()
-    """In order; the first that matches a type takes it, a catch-all follows them."""
+    """In order; a type uses the first that matches, and a catch-all follows them."""
     retention: Retention = field(default_factory=Retention)
     limits: Limits = field(default_factory=Limits)
     log: LogOptions = field(default_factory=LogOptions)
     grace: timedelta | None = None
-    """How long running handlers may go on after a stop request; None waits for them."""
+    """How long running handlers may continue after a stop request; None means no limit."""
     origins: Mapping[str, str] = field(default_factory=dict, repr=False, compare=False)
-    """Where the addresses were read, for errors about them: `store` from `postroom.toml: store`."""
+    """The source of each URL, for error messages: `store` maps to `postroom.toml: store`."""
 
     def __post_init__(self) -> None:
-        """Refuse combinations that could not work."""
+        """Reject invalid values and combinations."""
         check_fields(self, SettingsError)
         try:
             check_span("grace", self.grace or timedelta(0))
@@ -132,20 +131,20 @@ class Settings:
 
     @property
     def by_broker(self) -> Mapping[str, str]:
-        """The addresses of all brokers by name, the default one first."""
+        """The URLs of all brokers by name, the default one first."""
         return {DEFAULT_BROKER: self.broker, **self.brokers}
 
     @classmethod
     def load(
         cls, path: Path | str | None = None, environ: Mapping[str, str] = os.environ
     ) -> "Settings":
-        """Read `postroom.toml` and the environment, which comes first where both speak.
+        """Read `postroom.toml` and the environment; the environment takes precedence.
 
-        The file is `path`, else what `POSTROOM_CONFIG` names (these must exist), else
-        `postroom.toml` in the working directory if there is one. SQLite's relative paths begin
-        in the folder of the file, those of the environment in the working directory. Raises
-        SettingsError with the file, the key and an example for whatever is unknown or of a wrong
-        kind.
+        The file is `path`, else the one that `POSTROOM_CONFIG` names (either must exist), else
+        `postroom.toml` in the working directory if there is one. Relative SQLite paths in the file
+        are resolved against its folder, and those in the environment against the working directory.
+        Raises SettingsError, with the file, the key and an example, for an unknown key or a value
+        of the wrong type.
         """
         file = _file(path, environ)
         table = _table()
@@ -162,9 +161,9 @@ class Settings:
 
 
 def require_broker(name: str, known: Collection[str], who: str) -> None:
-    """Raise SettingsError, which says what to write, where no broker has this name.
+    """Raise SettingsError, with the setting to add, if no broker has this name.
 
-    `who` is what wants it, as in `consumer 'billing' consumes from`.
+    `who` starts the error message, as in `consumer 'billing' consumes from`.
     """
     if name not in known:
         raise SettingsError(
@@ -174,7 +173,7 @@ def require_broker(name: str, known: Collection[str], who: str) -> None:
 
 
 def _check_name(broker: str) -> None:
-    """Refuse a name that no environment variable could give an address."""
+    """Reject a reserved broker name, or one that an environment variable could not express."""
     if broker == DEFAULT_BROKER:
         raise SettingsError(f"brokers: {broker!r} is the one whose address stands in `broker`")
     if not re.fullmatch(r"[a-z][a-z0-9_]*", broker):
@@ -184,7 +183,7 @@ def _check_name(broker: str) -> None:
 
 
 def anchored(address: str, folder: Path) -> str:
-    """Return the address, beginning in that folder if it is the relative path of a SQLite file."""
+    """Resolve a relative SQLite URL against the folder; return any other URL unchanged."""
     scheme, _, rest = address.partition(":///")
     path = unquote(rest.partition("?")[0])
     if scheme != "sqlite" or path in {"", ":memory:"} or path.startswith(("/", "~")):
@@ -193,11 +192,11 @@ def anchored(address: str, folder: Path) -> str:
 
 
 def _beside(file: Path, settings: Settings, variables: Collection[str]) -> Settings:
-    """Return the settings of a file, with its relative paths and the default ones made absolute.
+    """Resolve the file's relative SQLite paths, and the default ones, against its folder.
 
-    A command that cron runs with `--config` would else find, or make, another database.
+    Otherwise a command that cron runs with `--config` would open or create another database.
     """
-    # Not of what the file is a link to: Kubernetes mounts settings as links into other folders.
+    # Do not follow a symlinked file: Kubernetes mounts settings as links into other folders.
     folder = file.parent.resolve()
     if folder == Path.cwd():
         return settings
@@ -219,7 +218,7 @@ def _beside(file: Path, settings: Settings, variables: Collection[str]) -> Setti
 
 def _table() -> Table:
     relay = table_of(RelayOptions())
-    # The relay obeys `keep_sent`, but people look for it beside the other retentions.
+    # `keep_sent` is a relay option, but users look for it under [retention].
     timing = {key: kind for key, kind in relay.keys.items() if key != "keep_sent"}
     return Table(
         {
@@ -250,7 +249,7 @@ def _settings(values: dict[str, Any]) -> Settings:
 
 
 def _retry_table(default: RetryPolicy) -> Table:
-    """One flat table: nobody wants to write `routes.retry.backoff.initial`."""
+    """Return one flat table, to avoid keys such as `routes.retry.backoff.initial`."""
     backoff = table_of(default.backoff)
 
     def build(values: dict[str, Any]) -> RetryPolicy:
@@ -260,7 +259,7 @@ def _retry_table(default: RetryPolicy) -> Table:
     return Table({"max_attempts": COUNT, **backoff.keys}, build)
 
 
-# Where they come from
+# Sources of settings
 
 
 def _file(path: Path | str | None, environ: Mapping[str, str]) -> Path | None:
@@ -274,7 +273,7 @@ def _file(path: Path | str | None, environ: Mapping[str, str]) -> Path | None:
 
 def _document(file: Path) -> Mapping[str, Any]:
     try:
-        # utf-8-sig: some editors put a mark before the first line, which TOML refuses.
+        # utf-8-sig: some editors write a byte order mark, which TOML rejects.
         return parse(file.read_text("utf-8-sig"), str(file))
     except UnicodeDecodeError as error:
         raise SettingsError(f"{file}: not UTF-8: {error.reason}") from error
@@ -298,10 +297,10 @@ def _variables(table: Table, environ: Mapping[str, str]) -> dict[str, tuple[str,
 
 
 def _check_stranger(name: str, known: list[str]) -> None:
-    """Refuse a variable that was meant for us.
+    """Reject an unknown variable that looks like a misspelled setting.
 
-    Others share the prefix by no fault of the user: Kubernetes sets POSTROOM_PORT and more in
-    every pod beside a service called postroom.
+    Unrelated variables can share the prefix: Kubernetes sets POSTROOM_PORT and others in every pod
+    when a service is called postroom.
     """
     own = name.removeprefix(PREFIX)
     if _SERVICE_VARIABLE.search(own):

@@ -5,17 +5,17 @@ from dataclasses import dataclass
 
 Scalar = int | str | bytes | None
 Value = Scalar | Sequence[Scalar]
-"""What a parameter may be; a list is an array, for databases that have such."""
+"""A parameter value; a sequence is an array, on databases that support arrays."""
 Row = Mapping[str, Value]
 
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """SQL text with `:names`, and the rows to run it with (once per row, in order)."""
+    """SQL text with `:name` parameters, executed once for each of `rows`, in order."""
 
     sql: str
     rows: Sequence[Row]
     name: str = ""
-    """Which statement of the store this is (`insert`, `mark`); stores without SQL go by it."""
+    """The statement's name (`insert`, `mark`), which identifies it in stores without SQL."""
     place: str = ""
-    """Where the store's own database is, for errors of a connection that is to another one."""
+    """The location of the store's database, for errors on a connection to a different one."""

@@ -1,4 +1,4 @@
-"""What a database tells people of its outbox, its relays and its inboxes."""
+"""Status records that a store reports about its outbox, relays and inboxes."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from postroom.message import State
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayStatus:
-    """One relay as the database sees it."""
+    """The status of a relay, as recorded in the database."""
 
     name: str
     seen_at: datetime
@@ -28,9 +28,9 @@ class Stats:
     counts: Mapping[str, Mapping[State, int]]
     """Rows by route and state; states without rows may be missing."""
     oldest_unsent_at: Mapping[str, datetime]
-    """By route: when the oldest row was created that is ready, waiting or held."""
+    """By route: the creation time of the oldest row that is ready, waiting or held."""
     blocked_keys: int
-    """Keys with a row that keeps later ones back (waiting, or dead under park)."""
+    """Keys with a row that blocks later ones (waiting or parked)."""
     relays: Sequence[RelayStatus]
     inbox: Mapping[str, int]
     """Inbox rows by consumer."""
@@ -39,22 +39,22 @@ class Stats:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InboxStatus:
-    """What one consumer remembers of messages that took effect."""
+    """The status of one consumer's inbox."""
 
     consumer: str
     first_at: datetime
-    """When the oldest was handled."""
+    """When the oldest message in the inbox was handled."""
     last_at: datetime
-    """When the newest was handled."""
+    """When the newest message in the inbox was handled."""
     old_before: datetime | None
-    """What was handled before this moment is old; None where nothing is."""
+    """Rows handled before this time are old enough to prune; None if there are none."""
     alive: bool
-    """Whether a process works off now what the consumer has stored."""
+    """Whether a live process is serving the consumer's stored messages."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditRecord:
-    """One change that a person made, or tried with a dry run never: only real ones are kept."""
+    """One change made by an operator; dry runs are not recorded."""
 
     at: datetime
     actor: str

@@ -1,4 +1,4 @@
-"""The contract to a database: few methods, each in the words of the outbox."""
+"""The store contract: what a database driver implements for the outbox and the inbox."""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -35,18 +35,18 @@ NO_KEYS: Mapping[str, str] = MappingProxyType({})
 
 
 def inbox_route(consumer: str) -> str:
-    """Return the route under which the messages stand that this consumer has stored."""
+    """Return the route that holds this consumer's stored messages."""
     return _INBOX + consumer
 
 
 def consumer_of(route: str) -> str | None:
-    """Return whose stored messages the route has; None for a route of the outbox."""
+    """Return the consumer that an inbox route belongs to; None for an outbox route."""
     return route.removeprefix(_INBOX) if route.startswith(_INBOX) else None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoreFeatures:
-    """What differs between databases; the same object serves code, tests and documentation."""
+    """A database's capabilities, used by the code, the tests and the documentation."""
 
     wakes: bool
     """`wait` returns early when another connection commits."""
@@ -57,7 +57,7 @@ class StoreFeatures:
 
 
 class Addressed(NamedTuple):
-    """A message and the route that takes it, ready to be inserted."""
+    """A message and its route, ready to be inserted."""
 
     route: str
     message: Message
@@ -65,25 +65,25 @@ class Addressed(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Kept:
-    """A message that a consumer stores in its own database, and what became of it so far.
+    """A message that a consumer stores in its own database, with its outcome so far.
 
-    It has arrived in time, so its row does not expire, however long it waits there.
+    The message arrived before its expiry, so its row never expires.
 
-    Whoever stores it sees to it that it fits: no NUL in any text, an id of 1 to 255 octets in
-    UTF-8, a key of at most 1024, and a consumer whose route has at most 255.
+    The caller guarantees these limits: no NUL in any text, an id of 1 to 255 bytes in UTF-8, a key
+    of at most 1024 bytes, and an inbox route name of at most 255 bytes.
     """
 
     consumer: str
     message: Message
     outcome: Retry | Dead | None = None
-    """None if it was not tried yet: then it is ready, whatever stands before it."""
+    """None if it was not attempted yet; the row is then ready, even behind earlier rows."""
     attempts: int = 0
-    """How often it has failed, the last time included."""
+    """Failed attempts, including the latest."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """Which rows a person means; all given fields must match."""
+    """A filter for rows; all given fields must match."""
 
     states: Collection[State] = ()
     ids: Collection[str] = ()
@@ -96,16 +96,16 @@ class Query:
     created_before: datetime | None = None
     """Exclusive."""
     settled_from: datetime | None = None
-    """When a row was sent or given up; inclusive, and no row that is neither."""
+    """When a row became sent or dead; inclusive. Rows in other states never match."""
     settled_before: datetime | None = None
     """Exclusive."""
     due_before: datetime | None = None
     """When a waiting or scheduled row is due; exclusive."""
     after_seq: int = 0
-    """Only rows with a higher seq, to page on."""
+    """Only rows with a higher seq, for pagination."""
 
     def __post_init__(self) -> None:
-        """Refuse what would find nothing, such as a text in the place of several."""
+        """Reject values that could never match, such as a string in place of a collection."""
         check_fields(self)
 
 
@@ -114,9 +114,9 @@ class Swept:
     """What one sweep made ready."""
 
     due: int = 0
-    """Retries whose backoff is over; they keep their place in the order."""
+    """Retries whose backoff has elapsed; they keep their position in the order."""
     scheduled: int = 0
-    """Scheduled messages that are due; each takes a new place at the end."""
+    """Scheduled messages that are due; each takes a new position at the end."""
     freed: int = 0
     """Held rows with no blocking row before them."""
     next_due: datetime | None = None
@@ -125,9 +125,9 @@ class Swept:
 
 @runtime_checkable
 class Writer(Protocol):
-    """The part that joins a caller's transaction. No I/O: it only writes SQL.
+    """Builds the statements that run in a caller's transaction. Does no I/O.
 
-    A statement tells what happened by the number of rows that it affects, and by nothing else.
+    A statement reports its result only through its affected row count.
     """
 
     def insert(self, messages: Sequence[Addressed]) -> Statement:
@@ -135,93 +135,100 @@ class Writer(Protocol):
         ...
 
     def cancel(self, message_ids: Collection[str]) -> Statement:
-        """Return the statement that deletes scheduled messages; 1 row for each that still was."""
+        """Return the statement that deletes scheduled messages.
+
+        It affects 1 row for each message that was still scheduled.
+        """
         ...
 
     def move(self, message_ids: Collection[str], deliver_at: datetime) -> Statement:
-        """Return the statement that moves scheduled messages, past no expiry; 1 row for each."""
+        """Return the statement that reschedules scheduled messages; 1 row for each one moved.
+
+        A message that expires at or before `deliver_at` is not moved.
+        """
         ...
 
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:
-        """Return the statement that affects 1 row at the first sight of a message, else 0.
+        """Return the statement that marks a message in the inbox; 1 row if new, 0 if a duplicate.
 
-        With a key also 0, and nothing is marked, while a message of that key is stored for this
-        consumer that must go first: ready, waiting, held, or dead and blocking. Not one that
-        waits without blocking. For a stored message itself leave the key out.
+        With `key`, it also marks nothing and affects 0 rows while this consumer has a stored
+        message of that key that must go first: one that is ready, waiting, held, or dead and
+        blocking. A message that waits without blocking does not count. Omit `key` when marking a
+        stored message itself.
         """
         ...
 
     def unmark(self, mark: Statement) -> Statement:
-        """Return the statement that takes back what this `mark` committed, and no other; 1 row."""
+        """Return the statement that deletes only the inbox row this `mark` committed; 1 row."""
         ...
 
     def mark_many(
         self, consumer: str, message_ids: Collection[str], *, keys: Mapping[str, str] = NO_KEYS
     ) -> Statement:
-        """Return the statement that marks them all; 1 row for each that `mark` would count.
+        """Return the statement that marks many messages; 1 row for each that `mark` would count.
 
-        `keys` has the keys of those that may not overtake a stored message, by their ids. Where
-        fewer rows are affected than there are ids nobody can tell which: roll back, and mark
-        them one by one.
+        `keys` maps ids to keys, for the messages that must not overtake a stored message. If fewer
+        rows are affected than there are ids, the caller cannot know which were skipped: it must
+        roll back and mark them one by one.
         """
         ...
 
     def keep(self, kept: Sequence[Kept]) -> Statement:
-        """Return the statement that stores messages, in this order; 1 row for each stored now.
+        """Return the statement that stores messages in this order; 1 row for each newly stored.
 
-        No row, and nothing changes, for one that its consumer has marked or stored before. One
-        that has failed waits for a copy that is taking effect at this moment; one that was not
-        tried does not, and is dropped as a duplicate when its turn comes.
+        A message that its consumer has already marked or stored changes nothing and affects no row.
+        For a failed message, the statement waits for any transaction that is handling a duplicate.
+        For a message that was not attempted, it does not wait; if that message is a duplicate, it
+        is dropped when it is processed.
         """
         ...
 
     def start(self, consumer: str, message_id: str, attempt: int, *, most: int) -> Statement:
-        """Return the statement that counts a start; 0 rows if there were `most` already.
+        """Return the statement that counts a handler start; 0 rows if there were `most` already.
 
-        To be committed before the handler runs: whatever ends the process then leaves the count
-        behind. Each attempt has a count of its own, so that a failure that was written down
-        begins a new one.
+        Commit it before the handler runs, so that the count survives a crash. Each attempt has its
+        own count, so a recorded failure resets it.
         """
         ...
 
     def advance(
         self, consumer: str, key: str, version: int, *, gapless_from: int | None = None
     ) -> Statement:
-        """Return the statement that remembers how far a key has got; 0 rows if it does not rise.
+        """Return the statement that records a key's version; 0 rows unless the version is higher.
 
-        With `gapless_from` only the very next version affects a row; a key never seen begins
-        with that one. To be run in the transaction of the effect.
+        With `gapless_from`, only the next consecutive version affects a row, and a new key must
+        start at `gapless_from`. Run it in the handler's transaction.
         """
         ...
 
     def passed(self, consumer: str, key: str, version: int) -> Statement:
-        """Return the statement that affects 1 row if the key has got as far as this version.
+        """Return the statement that affects 1 row if the key has reached this version.
 
-        It tells the stale from the early where `advance` affected no row.
+        After `advance` affected no row, it distinguishes a stale message from an early one.
         """
         ...
 
     def hurry(self, consumer: str, key: str, *, up_to: int | None = None) -> Statement:
-        """Return the statement that makes rows due now that wait without blocking their key.
+        """Return the statement that makes a key's waiting, non-blocking rows due now.
 
-        1 row for each; with `up_to` only for versions up to that one. A message that is being
-        stored at the same moment is not seen, and waits for its own time.
+        It affects 1 row for each; `up_to` limits it to versions up to and including that one. A
+        message that is being stored concurrently is missed, and waits until its own due time.
         """
         ...
 
 
 @runtime_checkable
 class Store(Writer, Protocol):
-    """One implementation per database.
+    """A database driver.
 
-    Every method that changes rows is one short transaction of its own. While the database is
-    down, locked for longer than its time-out, or read-only they raise `StoreUnavailable`; then
-    nothing is changed, or (connection lost at commit) all of it is.
+    Every method that changes rows runs one short transaction of its own. These methods raise
+    `StoreUnavailable` while the database is down, read-only, or locked past its timeout. In that
+    case nothing was changed or, if the connection was lost during the commit, possibly everything.
     """
 
     @property
     def name(self) -> str:
-        """The driver's name, as in an address (`sqlite`)."""
+        """The driver's name, as in a URL scheme (`sqlite`)."""
         ...
 
     @property
@@ -245,10 +252,10 @@ class Store(Writer, Protocol):
         ...
 
     def schema(self) -> str:
-        """Return the SQL of all migrations, for a person who runs it by hand."""
+        """Return the SQL of all migrations, to be run manually."""
         ...
 
-    # The relay's side
+    # Methods for the relay
 
     async def lease(
         self,
@@ -259,25 +266,26 @@ class Store(Writer, Protocol):
         renewal: timedelta,
         busy: Collection[Lane] = (),
     ) -> Sequence[Lane]:
-        """Renew the relay's liveness, take and share lanes, and return all that it owns now.
+        """Renew the relay's lease, acquire and rebalance lanes, and return all lanes it now owns.
 
-        `routes` names the routes it serves, and whether it can reach their broker now. Fair
-        shares: with n live relays able to serve a route nobody keeps more than 64/n lanes,
-        rounded up; lanes over that, and lanes of a route that this relay cannot serve while
-        another can, are given back unless they are in `busy` (something is in flight).
+        `routes` maps each route that the relay serves to whether it can reach the route's broker
+        now. With n live relays able to serve a route, no relay keeps more than 64/n of its lanes,
+        rounded up. The relay gives up any lanes above that share, and the lanes of a route that it
+        cannot serve while another relay can. Lanes in `busy` have messages in flight and are kept.
 
-        The database's clock decides. A relay's lanes are free when its last renewal is older
-        than its lease, was seen so by some relay, and is still so one `renewal` later: a stall
-        of the database alone robs nobody. Every change of owner raises the lane's epoch.
+        Expiry uses the database's clock. A relay's lanes become free when its last renewal is older
+        than its lease, some relay has observed that, and it is still true one `renewal` later. A
+        stall of the database alone therefore costs no relay its lanes. Every change of owner
+        increases the lane's epoch.
         """
         ...
 
     async def give(self, lanes: Sequence[Lane]) -> None:
-        """Give these lanes back; those that are not ours any more are left alone."""
+        """Give up these lanes; any that the relay no longer owns are left unchanged."""
         ...
 
     async def leave(self, relay: str) -> None:
-        """Give back everything that the relay owns and forget it."""
+        """Give up all of the relay's lanes and deregister the relay."""
         ...
 
     async def read(
@@ -291,44 +299,47 @@ class Store(Writer, Protocol):
     ) -> Sequence[Entry]:
         """Return ready rows of these lanes, in `seq` order within each lane. Locks nothing.
 
-        At most `limit` rows, `per_lane` of each lane, and `max_bytes` of payloads (but at least
-        one row if there is any); never rows whose seq is in `skip` (they are in flight). A row
-        with an earlier blocking row of its route and key comes with `behind` set; one that
-        cannot be made a message again comes with `unreadable` set and stops no other.
+        Returns at most `limit` rows, `per_lane` rows per lane, and `max_bytes` of payloads, but at
+        least one row if there is any. Rows whose seq is in `skip` are in flight and are never
+        returned. A row with an earlier blocking row of the same route and key has `behind` set. A
+        row that cannot be converted to a message has `unreadable` set, and does not prevent other
+        rows from being read.
         """
         ...
 
     async def settle(
         self, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
     ) -> frozenset[int]:
-        """Write down what became of these entries; return the seqs that were still ours.
+        """Record the outcomes of these entries; return the seqs that the relay still owned.
 
-        One transaction, which first locks the lane rows with owner and epoch matched: entries
-        of lanes that changed owner are left alone. Rows are matched by seq and id and must be
-        ready. `Sent` rows are kept as sent (`keep`) or deleted at once. A `Retry` waits until
-        now plus its delay, or until the message expires if that is earlier. Where a key's head
-        was sent or given up without blocking and no blocking row remains before them, the
-        first chunk of its held rows becomes ready in the same transaction.
+        Runs in one transaction, which first locks the lane rows whose owner and epoch match.
+        Entries in lanes that changed owner are left unchanged. Rows are matched by seq and id, and
+        must be ready.
+
+        - A `Sent` row is kept as sent if `keep` is true, and otherwise deleted immediately.
+        - A `Retry` row waits until now plus its delay, or until its expiry if that is earlier.
+        - If a key's head is sent, or dead without blocking, the first chunk of its held rows
+          becomes ready in the same transaction, unless another blocking row precedes them.
         """
         ...
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
-        """Put these ready rows behind the head of their key; return how many were still ours."""
+        """Hold these ready rows behind their key's head; return how many the relay still owned."""
         ...
 
     async def now(self) -> datetime:
-        """Return the time by which this store's messages are due and expire.
+        """Return the store's current time, which decides when messages are due and expire.
 
-        A relay goes by it, so that the clocks of its machines need not agree.
+        Relays use it, so the clocks of their machines need not agree.
         """
         ...
 
     async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
-        """Make ready what is due in these lanes, at most `limit` rows of each kind.
+        """Make the due rows of these lanes ready, at most `limit` rows of each kind.
 
-        Due retries keep their seq; due scheduled rows take new ones. A dead row that blocks
-        and has expired stops blocking. With `orphans`, held rows whose first blocking row is
-        itself a held one are freed, in order and in chunks. Writes nothing when nothing is due.
+        Due retries keep their seq; due scheduled rows get new ones. A blocking dead row that has
+        expired stops blocking. With `orphans`, held rows whose key's first blocking row is itself
+        held are made ready, in order and in chunks. Writes nothing when nothing is due.
 
         With `orphans` a store should also delete dead inbox rows whose message the consumer has
         since marked; that may take several sweeps.
@@ -336,13 +347,14 @@ class Store(Writer, Protocol):
         ...
 
     async def wait(self, timeout: timedelta) -> None:
-        """Wait for the time-out; with `features.wakes`, only until somebody else commits.
+        """Wait for the timeout; with `features.wakes`, return when another connection commits.
 
-        A commit between two calls of `wait` ends the second at once.
+        A commit between two calls of `wait` makes the second return immediately.
         """
         ...
 
-    # The operator's side. Only rows at rest are changed; the relay frees what that unblocks.
+    # Methods for operators. They change only rows that are not in flight; the relay then frees any
+    # rows that the change unblocks.
 
     async def stats(self) -> Stats:
         """Return counts and ages."""
@@ -353,31 +365,32 @@ class Store(Writer, Protocol):
         ...
 
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Make matching dead (or, if the query names them, sent or waiting) rows ready.
+        """Make matching dead rows ready, and sent or waiting ones if the query names that state.
 
-        Returns how many. A dead row that blocks its key keeps its seq, and so does a waiting one;
-        every other takes a new one. Attempts start at 0 again; the id stays.
+        Returns the count. A blocking dead row and a waiting row keep their seq; every other row
+        gets a new one. Attempts are reset to 0, and the id is unchanged.
         """
         ...
 
     async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Delete matching rows that are dead, waiting, held or scheduled; return how many.
 
-        Ready ones too where the query names that state and the route of a consumer's inbox. What a
-        consumer had stored counts as seen by it, so that no other copy takes effect.
+        Ready rows are deleted too if the query names that state and a consumer's inbox route. A
+        discarded stored message is marked in its consumer's inbox, so that no duplicate takes
+        effect.
         """
         ...
 
     async def release(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Let keys go on past their dead heads: matching dead rows stop blocking."""
+        """Unblock keys: matching dead rows stop blocking the later messages of their key."""
         ...
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
-        """Return the consumers with inbox rows, by name; quick, however many rows there are.
+        """Return the consumers that have inbox rows, by name; must be fast for any table size.
 
-        Old is what lies further back than the window, where time does not count in which the
-        consumer handled nothing: a copy that waited while it was down can still come. Gaps of
-        less than a hundredth of the window may count.
+        A row is old if its age exceeds `window`. Time in which the consumer handled nothing does
+        not count, because a duplicate that was queued during its downtime can still arrive. Idle
+        periods shorter than 1% of the window may count.
         """
         ...
 
@@ -392,11 +405,11 @@ class Store(Writer, Protocol):
     ) -> tuple[int, int]:
         """Delete sent rows and inbox rows older than these; return how many of each.
 
-        Inbox rows go by one moment for all consumers, or by one for each that is named. Works in
-        short transactions of at most `limit` rows, until nothing older is left.
+        `inbox_before` is either one cutoff for all consumers, or a cutoff for each consumer that it
+        names. Deletes in short transactions of at most `limit` rows, until nothing older is left.
         """
         ...
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
-        """Return what people changed, the newest first."""
+        """Return the audit log, newest first."""
         ...

@@ -1,4 +1,4 @@
-"""Whether a transaction is in the database of a store; offered by stores that can tell."""
+"""Optional store protocols that check whether a transaction is in the store's database."""
 
 from typing import Protocol, runtime_checkable
 
@@ -6,9 +6,9 @@ from postroom.statement import Statement
 
 
 def driver_of(store: object) -> str:
-    """Return the name of the store's driver, which tells the kind of its database.
+    """Return the name of the store's driver, which identifies the kind of database.
 
-    Empty for one that only writes SQL and has no name.
+    Empty for a `Writer` that has no name.
     """
     name: str = getattr(store, "name", "")
     return name
@@ -16,11 +16,11 @@ def driver_of(store: object) -> str:
 
 @runtime_checkable
 class Local(Protocol):
-    """A store that knows where its database is without asking it."""
+    """A store that can identify its database without querying it."""
 
     @property
     def path(self) -> object:
-        """Where, for people."""
+        """The database's location, for display."""
         ...
 
     def here(self) -> Statement:
@@ -30,7 +30,7 @@ class Local(Protocol):
 
 @runtime_checkable
 class Located(Protocol):
-    """An open store that asks its database where that is."""
+    """An open store that identifies its database by querying it."""
 
     async def located(self) -> Statement:
         """Return the statement that affects 1 row in its database, 0 in others; changes nothing."""
