@@ -1,4 +1,4 @@
-"""The consumer: take, apply, acknowledge."""
+"""Consumers: receive messages, handle each in a transaction, and acknowledge it."""
 
 from postroom.consumer.consumer import Consumer
 from postroom.consumer.context import AsyncContext, Context

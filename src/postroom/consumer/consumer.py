@@ -1,4 +1,4 @@
-"""The consumer: take, apply, acknowledge."""
+"""`Consumer`: receive messages, handle each in a transaction, and acknowledge it."""
 
 import asyncio
 
@@ -17,29 +17,29 @@ class Consumer(Declaration):
         def invoice(order: OrderPlaced, context: Context[sqlite3.Connection]) -> None:
             context.connection.execute("insert into invoice values (?)", (order.order_id,))
 
-    The inbox row is written in the transaction in which the handler runs; then it is committed,
-    and only then the broker is told. A copy, also one in the same instant, has no second effect.
+    The inbox row is written in the handler's transaction, and the message is acknowledged only
+    after the commit. A duplicate has no second effect, even if it arrives concurrently.
     """
 
     _stepping: Running | None = None
 
     async def run(self, broker: Subscriber | None, stop: asyncio.Event) -> None:
-        """Consume until `stop` is set; what has begun is ended, the rest is given back.
+        """Consume until `stop` is set, then finish running handlers and requeue the rest.
 
-        Without a broker it works off what stands in its inbox. Broker and store have to be open.
-        While one of them cannot be used it pauses and tries again, without spending deliveries.
-        Cancelling it rolls back the handlers that are running.
+        Without a broker, it handles only its stored messages. The broker and the store must be
+        open. While either is unavailable, it pauses and retries without counting attempts.
+        Cancelling it rolls back the running handlers.
         """
         await Running(self, stop).run(broker)
 
     async def step(self, delivery: Delivery) -> Result:
-        """Handle one delivery to its end, and tell the broker."""
+        """Handle one delivery, then acknowledge, retry, release or reject it."""
         if self._stepping is None:
             self._stepping = Running(self, asyncio.Event())
         return await self._stepping.step(delivery)
 
     def close(self) -> None:
-        """End the threads in which plain functions run; needed only after `step`."""
+        """Stop the threads that run sync handlers; needed only after `step`."""
         if self._stepping is not None:
             self._stepping.close()
             self._stepping = None

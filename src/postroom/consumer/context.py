@@ -1,4 +1,4 @@
-"""What a handler is given beside the event."""
+"""The context that a handler receives with each event."""
 
 import hashlib
 from dataclasses import dataclass
@@ -20,15 +20,15 @@ class _Facts:
     consumer: str
     """The consumer that handles the message."""
     message: Message
-    """What arrived."""
+    """The received message."""
     attempt: int | None
-    """1 for the first try; None where the broker does not count."""
+    """1 for the first attempt; None if the broker does not count attempts."""
 
     def idempotency_key(self, step: str) -> str:
-        """Return a key for a call to the outside world, which no inbox can protect.
+        """Return an idempotency key for an external call, which the inbox cannot deduplicate.
 
-        The same for every delivery of this message to this consumer and every step of that
-        name, whatever crashes, is redelivered or replayed; another for another step.
+        The key depends only on the consumer, the message id and `step`, so it is stable across
+        crashes, redeliveries and replays, and differs between steps.
         """
         parts = (self.consumer, self.message.id, step)
         sized = b"".join(len(part.encode()).to_bytes(4) + part.encode() for part in parts)
@@ -40,13 +40,14 @@ class Context(_Facts, Generic[S]):
     """The open transaction and the message, for a handler that is a plain function."""
 
     connection: S
-    """In the transaction that commits the effect together with the inbox row."""
+    """The connection whose transaction commits the effect together with the inbox row."""
     outbox: SyncOutbox
 
     def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
-        """Put messages that this one caused into the same transaction.
+        """Put follow-up messages into the handler's transaction.
 
-        They carry its id as `causation-id`, and its correlation id and trace context.
+        They carry the handled message's id as `causation-id`, and its correlation id and trace
+        context.
         """
         with caused_by(self.message):
             return self.outbox.put(self.connection, *events, **options)
@@ -57,14 +58,15 @@ class AsyncContext(_Facts, Generic[A]):
     """The open transaction and the message, for a handler that is a coroutine function."""
 
     connection: A
-    """In the transaction that commits the effect together with the inbox row."""
+    """The connection whose transaction commits the effect together with the inbox row."""
     outbox: Outbox
 
     @must_await
     async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
-        """Put messages that this one caused into the same transaction.
+        """Put follow-up messages into the handler's transaction.
 
-        They carry its id as `causation-id`, and its correlation id and trace context.
+        They carry the handled message's id as `causation-id`, and its correlation id and trace
+        context.
         """
         with caused_by(self.message):
             return await self.outbox.put(self.connection, *events, **options)

@@ -1,4 +1,4 @@
-"""What a user says of a consumer."""
+"""A consumer's configuration and handler registration."""
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -27,73 +27,74 @@ Begin = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[A
 
 @dataclass(frozen=True, eq=False, repr=False, kw_only=True)
 class Declaration:
-    """A consumer's name, its options and its handlers; nothing of it changes while it runs."""
+    """A consumer's name, options and handlers, which do not change while it runs."""
 
     name: str = field(kw_only=False)
-    """Part of the inbox key, and the broker's group: keep it for ever."""
+    """Part of the inbox key, and the consumer group on the broker; never change it."""
     begin: Begin
-    """Returns a context manager that gives a connection or session in an open transaction, commits
-    at its end and rolls back on an error: `engine.begin`, `sessionmaker.begin`, their async forms,
+    """Returns a context manager that yields a connection or session in an open transaction, commits
+    on exit and rolls back on an error: `engine.begin`, `sessionmaker.begin`, their async forms, or
     `sqlite3_transactions(path)`."""
     store: Writer
-    """The same database, where the inbox is."""
+    """The store that holds the inbox; it must be the database that `begin` opens."""
     broker: str | None = DEFAULT_BROKER
-    """Names the one in the settings that it consumes from; None for a consumer that gets its
-    messages by routes that name it (`Route.consumers`), through the database alone."""
+    """The name in the settings of the broker to consume from. None for a consumer that receives
+    only through the database, from routes that name it in `Route.consumers`."""
     mode: Mode = "direct"
-    """With `direct` a message is handled when it arrives; one that fails is stored in the inbox,
-    with the later ones of its key behind it, and tried from there. `store-first` stores everything
-    at once and works it off in the order of arrival. `broker` leaves what failed to the broker,
-    which delivers it again and keeps the dead letters."""
+    """With `direct`, a message is handled on arrival; if it fails, it is stored in the inbox and
+    retried from there, with the later messages of its key behind it. `store-first` stores every
+    message immediately and handles them in arrival order. With `broker`, the broker redelivers
+    failed messages and keeps the dead letters."""
     routes: Routes | None = None
-    """Say where its types arrive and which way goes what its handlers put; without them those of
-    the `Postroom` that runs it."""
+    """Select the topics to subscribe to, and route the messages that handlers put; by default the
+    routes of the `Postroom` that runs it."""
     limits: Limits | None = None
-    """For what its handlers put and for decompressed payloads; by default those of the `Postroom`
-    that runs it."""
+    """Apply to the messages that handlers put and to decompressed payloads; by default the limits
+    of the `Postroom` that runs it."""
     timeout: timedelta | None = None
     """A handler that runs longer is rolled back and fails with `HandlerTimeout`."""
     ids: Ids = own
-    """By what a message is known, see `postroom.ids`: by default by its own id, and one without an
-    id is given up."""
+    """Returns the id to deduplicate on; see `postroom.ids`. The default is the message's own id,
+    and a message without one is dead-lettered."""
     retry: RetryPolicy = field(default_factory=RetryPolicy)
-    """How often a failed message is tried."""
+    """The number of attempts for a failing message, and the backoff between them."""
     errors: Mapping[type[BaseException], Action] = field(default_factory=dict)
-    """What follows by the class of what the handler raised."""
+    """The action to take for each class of exception that a handler raises."""
     on_dead: Literal["continue", "park"] = "continue"
-    """Whether the later messages of a key go on past one that was given up."""
+    """Whether the later messages of a key continue past a dead one."""
     versions: IgnoreStale | ParkGaps | None = None
-    """What follows from the version that a message has: nothing by default; with `IgnoreStale` it
-    must be newer than the last one of its key, and with `ParkGaps` the very next."""
+    """How message versions are checked; by default they are not. With `IgnoreStale`, a version must
+    be higher than its key's last one, and with `ParkGaps` it must be the next one."""
     concurrency: int = 8
-    """At most so many handlers run at once."""
+    """The maximum number of handlers that run at once."""
     batch: int = 1
-    """Up to so many messages take effect in one transaction: those that have arrived, for it never
-    waits for more."""
+    """The maximum number of messages per transaction. A batch takes the messages that have arrived
+    and never waits for more."""
     prefetch: int | None = None
-    """So many messages are taken ahead; by default eight for each handler, or two batches."""
+    """The number of messages fetched ahead; by default eight per handler, or two batches."""
     starts: int = 3
-    """A message during which the process ended so often is given up without running again."""
+    """After the process has died this many times while handling a message, the message is
+    dead-lettered without another run."""
     probe: Backoff = field(
         default_factory=lambda: Backoff(
             initial=timedelta(milliseconds=200), factor=1.5, maximum=timedelta(seconds=10)
         )
     )
-    """How often a broker or a database is tried that cannot be reached."""
+    """The backoff for an unreachable broker or database."""
     keep_handled: bool = False
-    """Keep what was stored and then handled until it is pruned, so that it can be handled again."""
+    """Keep stored messages after they are handled, until pruned, so that they can be replayed."""
     lease: timedelta = timedelta(seconds=15)
-    """After so long without a sign of life others may work off what this process had stored."""
+    """The time without a heartbeat after which other processes take over the stored messages."""
     poll: timedelta = timedelta(seconds=1)
-    """The longest time between two looks at what is stored; wake-ups come in between."""
+    """The longest interval between polls for stored messages; a wake-up triggers one earlier."""
     observers: Sequence[Observer] = ()
-    """Are told what happens."""
+    """Functions that receive the consumer's events."""
     clock: Clock = field(default_factory=SystemClock)
     handlers: Handlers = field(default_factory=Handlers)
-    """Filled by `on` and `on_batch`; or those of another consumer, to handle the same."""
+    """Filled by `on` and `on_batch`; pass another consumer's to share its handlers."""
 
     def __post_init__(self) -> None:
-        """Refuse what cannot work."""
+        """Reject invalid options and combinations."""
         if not callable(self.begin):
             raise SettingsError(f"consumer {self.name!r} cannot begin a transaction: {BEGIN}")
         check_fields(self, SettingsError)
@@ -133,7 +134,7 @@ class Declaration:
 
     @property
     def failures(self) -> Failures:
-        """The rules by which it takes failures."""
+        """Its failure handling policy."""
         return Failures(retry=self.retry, errors=self.errors, on_dead=self.on_dead)
 
     def on(
@@ -143,12 +144,12 @@ class Declaration:
         topic: str | None = None,
         timeout: timedelta | None = None,
     ) -> Callable[[H], H]:
-        """Register a handler for classes that bear `@message`, or for names.
+        """Register a handler for `@message` classes or for type names.
 
-        It takes the event and a `Context` (an `AsyncContext` if it is a coroutine function).
-        For a name the event is the `Message` itself, unless `into` says what to decode it to.
-        `topic` is where such messages arrive, if that is not a topic named like the type.
-        `timeout` overrides the consumer's for this handler.
+        The handler takes the event and a `Context` (an `AsyncContext` if it is a coroutine
+        function). For a name, the event is the raw `Message`, unless `into` is a class to decode it
+        to. `topic` is the topic to subscribe to; it defaults to the class's topic, then the
+        route's, then the type name. `timeout` overrides the consumer's for this handler.
         """
         require_types(types)
 
@@ -166,11 +167,11 @@ class Declaration:
         topic: str | None = None,
         timeout: timedelta | None = None,
     ) -> Callable[[H], H]:
-        """Register a handler that takes many events at once, in the order of their arrival.
+        """Register a handler that takes a batch of events, in arrival order.
 
-        It takes a list of them and a `BatchContext` (an `AsyncBatchContext` if it is a coroutine
-        function). How many there are depends on `batch` and on what has arrived; whatever was
-        tried before comes alone.
+        The handler takes a list of events and a `BatchContext` (an `AsyncBatchContext` if it is a
+        coroutine function). The size of a batch depends on `batch` and on how many messages have
+        arrived. A message that was attempted before is passed alone.
         """
         register_one = self.on(*types, into=into, topic=topic, timeout=timeout)
 
@@ -186,9 +187,9 @@ class Declaration:
         observers: Sequence[Observer] = (),
         limits: Limits | None = None,
     ) -> Self:
-        """Return the same consumer as a part of something that has routes and observers.
+        """Return a copy of the consumer with these observers added.
 
-        It keeps its own routes and limits, if it has any, and tells these observers too.
+        `routes` and `limits` apply only if the consumer has none of its own.
         """
         others = (one for one in observers if one not in self.observers)
         return replace(

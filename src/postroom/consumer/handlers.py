@@ -1,4 +1,4 @@
-"""Which handler takes which type: a small table, filled by a decorator."""
+"""The registry that maps message types to handlers."""
 
 import inspect
 import sys
@@ -40,30 +40,30 @@ class KeyedType(NamedTuple):
     key: str
     topic: str
     explicit: bool
-    """Whether somebody chose the topic."""
+    """Whether the topic was set explicitly."""
 
 
 class Handlers:
-    """Handlers by the name of the type."""
+    """Handlers by type name."""
 
     def __init__(self) -> None:
-        """Begin with none."""
+        """Start with no handlers."""
         self._table: dict[str, _Registration] = {}
         self._topics: list[tuple[str | None, tuple[str, ...]]] = []
         self._untyped: dict[str, _Registration | None] = {}
-        """What a message without a type is, by its topic; None where several types arrive."""
+        """By topic: the handler for untyped messages; None if the topic has several types."""
         self._keyed: list[tuple[str, str, str | None]] = []
         self.complete = False
-        """Whether a consumer runs with them, which asks for their topics and their kind once."""
+        """Whether a consumer has started; it reads topics and handler kinds only once."""
 
     def __iter__(self) -> Iterator[Handler]:
-        """Go through the handlers."""
+        """Iterate over the handlers."""
         return (registration.handler for registration in self._table.values())
 
     def topics(self, routes: Routes) -> tuple[str, ...]:
-        """Return the topics that carry what the handlers take, in the order of registration.
+        """Return the topics of the handled types, in registration order.
 
-        What was said at the registration comes first, then the topic of the type's route.
+        A topic given at registration takes precedence over the topic of the type's route.
         """
         found: dict[str, None] = {}
         for topic, names in self._topics:
@@ -89,7 +89,7 @@ class Handlers:
         topic: str | None,
         timeout: timedelta | None = None,
     ) -> None:
-        """Let the handler take a class, by its name and aliases, or a name."""
+        """Register the handler for a type name, or for a class's name and aliases."""
         if self.complete:
             raise SettingsError("the consumer runs already: register all its handlers before")
         check_arguments(
@@ -125,11 +125,11 @@ class Handlers:
         self._topics.append((topic, names))
 
     def of(self, message: Message, max_bytes: int = MAX_DECOMPRESSED) -> tuple[Handler, object]:
-        """Return the handler of a message and the event for it.
+        """Return the message's handler and the decoded event.
 
-        One without a type is what was registered for its topic, if that is one type alone.
-        Raises UnknownType for what a newer worker may know, a type or a revision of it, and
-        Undecodable for what no worker can read.
+        A message without a type goes to the handler registered for its topic, if there is only one.
+        Raises UnknownType for a type or revision that a newer deployment may handle, and
+        Undecodable for a payload that none can read.
         """
         registration = self._find(message)
         if registration is None:
@@ -161,19 +161,19 @@ def _no_type(message: Message) -> str:
 
 
 def require_types(types: Sequence[object]) -> None:
-    """Refuse `@consumer.on` without its parentheses, which would register nothing."""
+    """Reject `@consumer.on` without parentheses, which would register nothing."""
     if not types or any(inspect.isroutine(one) for one in types):
         raise SettingsError("say which events it takes: @consumer.on(OrderPlaced)")
 
 
 def require_context(handler: Handler) -> None:
-    """Refuse a function that cannot be given an event and its context, or that yields."""
+    """Reject a generator function, or one that cannot be called with an event and a context."""
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise SettingsError(f"{handler.__name__} yields, and would never run: leave `yield` out")
     try:
-        # A decorator may give more than it is given, so what it wraps is not asked.
+        # A decorator may supply extra arguments, so the wrapped function is not inspected.
         signature = inspect.signature(handler, follow_wrapped=False, **_UNEVALUATED)
-    except ValueError:  # some functions written in C do not tell
+    except ValueError:  # some C functions have no signature
         return
     try:
         signature.bind(object(), object())
@@ -186,7 +186,7 @@ def require_context(handler: Handler) -> None:
 
 
 def require_run(result: object) -> None:
-    """Raise TypeError if a handler gave back what has still to run: nobody would run it."""
+    """Raise TypeError if a handler returned an awaitable or generator that would never run."""
     check_run(
         result,
         "handler",
@@ -195,8 +195,8 @@ def require_run(result: object) -> None:
 
 
 def is_async(handler: Handler) -> bool:
-    """Say whether calling the handler gives something to await."""
+    """Return whether calling the handler returns an awaitable."""
     call = inspect.unwrap(handler)
     return inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(
-        getattr(call, "__call__", None)  # noqa: B004 - the method itself is looked at
+        getattr(call, "__call__", None)  # noqa: B004 - the method itself is inspected
     )

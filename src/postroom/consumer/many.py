@@ -1,4 +1,4 @@
-"""Handlers that take many events at once."""
+"""Batch handlers, which take many events at once."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -15,38 +15,38 @@ A = TypeVar("A", bound=AsyncConnection)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BatchContext(Generic[S]):
-    """The open transaction and the messages, for a plain function that takes many events."""
+    """The open transaction and the messages, for a sync batch handler."""
 
     connection: S
-    """In the transaction that commits all effects together with the inbox rows."""
+    """The connection whose transaction commits all effects together with the inbox rows."""
     each: Sequence[Context[S]]
-    """For each event, at the same place: its message, its idempotency keys, and what it causes."""
+    """One context per event, in the same order, with its message, `idempotency_key` and `put`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AsyncBatchContext(Generic[A]):
-    """The open transaction and the messages, for a coroutine function that takes many events."""
+    """The open transaction and the messages, for an async batch handler."""
 
     connection: A
-    """In the transaction that commits all effects together with the inbox rows."""
+    """The connection whose transaction commits all effects together with the inbox rows."""
     each: Sequence[AsyncContext[A]]
-    """For each event, at the same place: its message, its idempotency keys, and what it causes."""
+    """One context per event, in the same order, with its message, `idempotency_key` and `put`."""
 
 
 class ForMany:
-    """Calls a handler of many events, with one event too."""
+    """Wraps a batch handler so that it can also be called with a single event."""
 
     def __init__(self, handler: Callable[[Any, Any], Any]) -> None:
-        """Pass for the handler, whether it is a coroutine function or not."""
+        """Wrap a sync or async handler, and copy its metadata."""
         require_context(handler)
         update_wrapper(self, handler)
         self._handler = handler
 
     def __call__(self, event: object, context: Any) -> Any:
-        """Handle one."""
+        """Handle one event, as a batch of one."""
         return self.together([event], [context])
 
     def together(self, events: Sequence[object], contexts: Sequence[Any]) -> Any:
-        """Handle all of them."""
+        """Handle a batch of events."""
         kind = BatchContext if isinstance(contexts[0], Context) else AsyncBatchContext
         return self._handler(events, kind(connection=contexts[0].connection, each=contexts))

@@ -1,4 +1,4 @@
-"""What became of one delivery."""
+"""The result of handling one delivery."""
 
 from enum import StrEnum
 
@@ -9,14 +9,14 @@ class Result(StrEnum):
     DONE = "done"
     """Effect and inbox row are committed."""
     DUPLICATE = "duplicate"
-    """The effect was there already."""
+    """Skipped, because the message had already taken effect."""
     STALE = "stale"
-    """Without an effect: a message of its key that is as new or newer had one."""
+    """Skipped, because its key had already reached this version or higher."""
     STORED = "stored"
-    """In the inbox, and worked off from there: it failed, or stands behind one that did."""
+    """Stored in the inbox to be handled later: it failed, or must wait for an earlier message."""
     FAILED = "failed"
     """Rolled back; the broker delivers it again."""
     DEAD = "dead"
-    """Given up, with the reason: a dead letter of the broker, or a dead row of the inbox."""
+    """Dead-lettered with the reason, in the broker or as a dead row in the inbox."""
     RETURNED = "returned"
-    """Given back uncounted: the consumer's own database cannot be used."""
+    """Requeued without counting an attempt, because of a (suspected) database outage."""

@@ -1,4 +1,4 @@
-"""What the version of a message decides: it takes effect, comes too late, or too early."""
+"""Check a message's version against its key: apply it, skip it as stale, or make it wait."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ from postroom.outcome import Retry
 from postroom.store import Writer
 
 SOON = timedelta(milliseconds=250)
-"""When a message that waits for another looks for the first time whether it is there."""
+"""The delay before the first retry of a message that waits for the previous version."""
 
 _WAITS, _SINCE = "waits for version ", ", since "
 _LOWEST, _HIGHEST = -(2**63), 2**63 - 1
@@ -22,25 +22,25 @@ _LOWEST, _HIGHEST = -(2**63), 2**63 - 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IgnoreStale:
-    """A message has no effect once one of its key with the same or a higher version had one."""
+    """Skip a message if its key has already applied the same or a higher version."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParkGaps:
-    """A message waits until the version before it has taken effect, for a while.
+    """Make a message wait, for a limited time, until the previous version has taken effect.
 
-    One that comes too late for its place has no effect, as with `IgnoreStale`.
+    A stale message is skipped, as with `IgnoreStale`.
     """
 
     first: int | None = 1
-    """The version with which every key begins; None where it begins with whatever comes first."""
+    """The first version of every key; None to start at whichever version arrives first."""
     patience: timedelta = timedelta(minutes=5)
-    """So long a message waits; then its key goes on without what is missing."""
+    """How long a message waits before its key continues without the missing versions."""
     most: int = 1000
-    """So many versions of a key may be waited for at once; where more are missing it goes on."""
+    """The largest gap to wait for, in versions; if more are missing, the key continues."""
 
     def __post_init__(self) -> None:
-        """Refuse what would never wait."""
+        """Reject values with which a message would never wait."""
         check_fields(self)
         check_span("patience", self.patience, least=timedelta(milliseconds=1))
         if self.most < 1:
@@ -48,25 +48,25 @@ class ParkGaps:
 
 
 class EarlyError(Exception):
-    """The version before this one has not taken effect; everything was rolled back."""
+    """The previous version has not taken effect; the transaction was rolled back."""
 
     def __init__(self, key: str, version: int, *, far: bool) -> None:
-        """Say what is missing; `far` if it is too much to wait for."""
+        """Describe the missing version; `far` is true if the gap is too large to wait for."""
         self.reason = printable(f"{_WAITS}{version - 1} of {key}")
         super().__init__(self.reason)
         self.far = far
 
     def waiting(self, delay: timedelta = SOON, since: datetime | None = None) -> Retry:
-        """Return the outcome that lets the message wait; its row then tells what for."""
+        """Return the outcome that makes the message wait; its error names the missing version."""
         when = "" if since is None else _SINCE + since.isoformat(timespec="milliseconds")
         return Retry(delay=delay, error=self.reason + when, blocks=False, attempted=False)
 
     def is_told_by(self, error: str | None) -> bool:
-        """Return whether a row with that error waits for the same already."""
+        """Return whether a row with this error already waits for the same version."""
         return error is not None and error.startswith(self.reason)
 
     def since(self, error: str | None) -> datetime | None:
-        """Return since when, where the row says so."""
+        """Return when the wait began, if the row's error records it."""
         if error is None or not self.is_told_by(error):
             return None
         try:
@@ -76,40 +76,40 @@ class EarlyError(Exception):
 
 
 def waits(error: str) -> bool:
-    """Return whether this reason of a row says that it waits for another version."""
+    """Return whether a row with this error waits for another version."""
     return error.startswith(_WAITS)
 
 
 class Versions:
-    """Keeps, in the transactions of the effects, how far each key has come."""
+    """Tracks the version of each key, in the handlers' transactions."""
 
     def __init__(
         self, store: Writer, consumer: str, rule: IgnoreStale | ParkGaps | None = None
     ) -> None:
-        """Go by that rule; without one every message may take effect."""
+        """Apply `rule`; without one, every message may take effect."""
         self._store = store
         self._consumer = consumer
         self._rule = rule
         self._followed = Remembered[str, bool]()
         self._taken_back = Remembered[str, None]()
         self.wake: Callable[[], None] = lambda: None
-        """Called after a commit for which a stored message has waited."""
+        """Called after a commit that a stored message was waiting for."""
         self.stored: Callable[[Message], None] = lambda _: None
-        """To be called when a message is stored that waits for the version before it."""
+        """To be called when a message is stored to wait for the previous version."""
 
     @property
     def patience(self) -> timedelta:
-        """How long a message waits for the version before it."""
+        """How long a message waits for the previous version."""
         return self._rule.patience if isinstance(self._rule, ParkGaps) else timedelta(0)
 
     def minds(self, message: Message) -> bool:
-        """Return whether the version of this message matters."""
+        """Return whether this message's version is checked."""
         return None not in (self._rule, message.key, message.version)
 
     async def enter(self, transaction: Joined, message: Message) -> bool:
-        """Return whether the message may take effect now, or comes too late.
+        """Record the version and return True if the message may take effect; False if stale.
 
-        Raises EarlyError where it has to wait.
+        Raises EarlyError if it must wait for an earlier version.
         """
         key, version, rule = message.key, message.version, self._rule
         if rule is None or key is None or version is None:
@@ -120,7 +120,7 @@ class Versions:
             return not (newer and await run(passed(self._consumer, key, version + 1)))
         if isinstance(rule, IgnoreStale):
             return await run(advance(self._consumer, key, version)) == 1
-        # Whoever counts from 0 where 1 was expected shall not lose the beginning of every key.
+        # Accept a lower first version, so a producer that counts from 0 loses no messages.
         first = version if rule.first is None else min(version, rule.first)
         if await run(advance(self._consumer, key, version, gapless_from=first)):
             return True
@@ -133,7 +133,7 @@ class Versions:
         raise EarlyError(key, version, far=far)
 
     async def leave(self, transaction: Joined, message: Message) -> None:
-        """Call the next version, if it waits; to be done when the effect is written."""
+        """Make the next version due if it is waiting; call this after the effect is written."""
         key, version = message.key, message.version
         if not isinstance(self._rule, ParkGaps) or key is None or version is None:
             return
@@ -142,12 +142,12 @@ class Versions:
             self._followed[message.id] = True
 
     def taken_back(self, message: Message) -> None:
-        """Note that its handler committed the version and then failed: its own is not too late."""
+        """Record that the handler committed the version and then failed: the retry is not stale."""
         if self.minds(message):
             self._taken_back[message.id] = None
 
     def committed(self, message: Message) -> None:
-        """Note that the transaction has ended well."""
+        """Record that the transaction committed, and wake the next version if it was waiting."""
         self._taken_back.pop(message.id, None)
         if self._followed.pop(message.id, False):
             self.wake()
