@@ -1,1 +1,1 @@
-"""Observers that show what happens: logs."""
+"""Built-in observers: logs and health checks."""

@@ -1,4 +1,4 @@
-"""Health as an observer: whether all that runs in this process does its work, and if not, why."""
+"""An observer that reports whether this process's relays and consumers are healthy."""
 
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -13,7 +13,7 @@ from postroom._redact import redacted
 from postroom.observe.pages import Page, served
 
 _LOST = 3
-"""A loop that takes so many times longer than it should will not come back by itself."""
+"""A loop that takes this many times its expected interval counts as permanently hung."""
 
 _SLOW = 3.0
 """Seconds after which a running handler is listed as a warning."""
@@ -35,17 +35,17 @@ class Report:
     """The health of a process at one moment."""
 
     parts: Mapping[str, tuple[str, ...]]
-    """What is wrong with each relay, route and consumer; empty where it is well."""
+    """The problems of each relay, route and consumer; empty for a healthy one."""
     stopping: bool
-    """Whether the process was told to end."""
+    """Whether the process received a stop request."""
     live: bool
-    """False where only a new start can help: a part has failed, or hangs."""
+    """False if only a restart can help, because a component has failed or hangs."""
     warnings: tuple[str, ...] = ()
-    """What holds up some messages while the process stays ready, such as a slow handler."""
+    """Problems that delay some messages while the process stays ready, such as a slow handler."""
 
     @property
     def reasons(self) -> tuple[str, ...]:
-        """Everything that is wrong, as sentences."""
+        """The reasons why the process is not ready, as sentences."""
         found = [f"{name} {reason}" for name, reasons in self.parts.items() for reason in reasons]
         if self.stopping:
             return ("the process was told to stop", *found)
@@ -57,7 +57,7 @@ class Report:
         return not self.reasons
 
     def document(self) -> dict[str, object]:
-        """Return the report as JSON holds it."""
+        """Return the report as a JSON-serializable dict."""
         return {
             "ready": self.ready,
             "live": self.live,
@@ -69,22 +69,22 @@ class Report:
 
 @dataclass(slots=True)
 class _Part:
-    """What is known of a relay, a route or a consumer."""
+    """The state of a relay, a route or a consumer."""
 
     trouble: dict[str, str] = field(default_factory=dict)
-    """What is wrong, by what it is about."""
+    """Current problems, by subject."""
     routes: tuple[str, ...] = ()
     lease: tuple[float, float] | None = None
-    """When it was renewed, and until when it holds."""
+    """When the lease was renewed, and when it expires."""
     loops: dict[str, tuple[float, float]] = field(default_factory=dict)
-    """When each went round, and within what time it should again."""
+    """By loop: when it last ran, and the time within which it should run again."""
     handlers: dict[str, tuple[float, events.Handling]] = field(default_factory=dict)
-    """When each began that has not ended, by the message's id."""
+    """By message id: the start time and event of each running handler."""
     failed: bool = False
     warnings: tuple[str, ...] = ()
 
     def reasons(self, now: float, longest_handler: float) -> Iterator[str]:
-        """Go through what is wrong."""
+        """Yield the current problems."""
         yield from self.trouble.values()
         if self.lease is not None and now > self.lease[1]:
             ago = f"{now - self.lease[0]:.0f} s"
@@ -96,7 +96,7 @@ class _Part:
             yield f"has a handler that does not end: {running}"
 
     def slow_handlers(self, now: float, seconds: float) -> Iterator[str]:
-        """Describe the oldest call of each handler that has been running for longer."""
+        """Describe the oldest call of each handler that has run for more than `seconds`."""
         seen: set[str] = set()
         for began, event in self.handlers.values():
             if now - began > seconds and event.handler not in seen:
@@ -107,25 +107,30 @@ class _Part:
                 )
 
     def notes(self, now: float) -> Iterator[str]:
-        """Go through the warnings."""
+        """Yield the warnings."""
         yield from self.warnings
         for running in self.slow_handlers(now, _SLOW):
             yield f"a handler is still running: {running}"
 
     def is_lost(self, now: float) -> bool:
-        """Whether it will not work again by itself."""
+        """Return whether it cannot recover without a restart."""
         return self.failed or any(
             now - since > _LOST * within for since, within in self.loops.values()
         )
 
 
 class Health:
-    """Knows from events whether relays and consumers work; give it to whatever takes observers.
+    """An observer that derives the health of relays and consumers from their events.
 
-    `Postroom` has one as `postroom.health`. It is red from the start until the first signs of
-    life; while a broker, a subscription or a database is away; while a lease cannot be renewed, a
-    handler does not come to its end, or a loop takes longer than it should; and from the moment
-    when the process is told to stop.
+    `Postroom` has one as `postroom.health`. The process is not ready:
+
+    - at startup, until each relay has its lease and has reached its brokers, and each consumer has
+      subscribed;
+    - while a broker, a subscription or a database is unavailable;
+    - while a lease cannot be renewed, a handler does not finish, or a loop is overdue;
+    - after a stop request.
+
+    To serve probes over HTTP:
 
         async with postroom.health.served("127.0.0.1:8080"):
             await postroom.serve(billing)
@@ -137,7 +142,7 @@ class Health:
         longest_handler: timedelta = timedelta(minutes=10),
         elapsed: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Worry about handlers that run for longer than `longest_handler`."""
+        """Report not ready while a handler has run for longer than `longest_handler`."""
         self.longest_handler = longest_handler
         self._elapsed = elapsed
         self._lock = Lock()
@@ -152,21 +157,21 @@ class Health:
         }
 
     def __call__(self, event: events.Event) -> None:
-        """Take note of the event."""
+        """Update the state from the event."""
         note = self._notes.get(type(event))
         if note is not None:
             with self._lock:
                 note(event)
 
     def waits(self, reason: str | None) -> None:
-        """Say why nothing runs here yet, or with None that it can begin."""
+        """Record why startup is waiting for the database; None clears it."""
         with self._lock:
             self._parts.pop("start", None)
             if reason is not None:
                 self._parts["start"] = _Part({"store": f"waits for a database: {reason}"})
 
     def report(self) -> Report:
-        """Return what is well and what is not, now."""
+        """Return the current health."""
         longest = self.longest_handler.total_seconds()
         with self._lock:
             now = self._elapsed()
@@ -185,10 +190,10 @@ class Health:
             )
 
     def served(self, address: str) -> AbstractAsyncContextManager[str]:
-        """Answer probes over HTTP at `HOST:PORT` within the block; gives the URL.
+        """Serve HTTP probes at `HOST:PORT` during the block; yields the URL.
 
-        `/ready` is 200 while all is well, `/live` is 200 unless only a new start can help; else
-        they are 503. Both have the whole report as JSON.
+        `/ready` returns 200 while everything is healthy, and `/live` returns 200 unless a restart
+        is needed; otherwise they return 503. Both return the full report as JSON.
         """
         return served(address, {"/ready": self._ready, "/live": self._live})
 
@@ -201,13 +206,13 @@ class Health:
         return report.live, report.document()
 
     def _part(self, name: str) -> _Part:
-        """Return what is known of it; of what was not started here nothing is kept."""
+        """Return the component's state, or a throwaway one if it was not started here."""
         return self._parts.get(name) or _Part()
 
     def _note_relay(self, event: events.Event) -> None:
         match event:
             case events.RelayStarted(relay=name, routes=routes):
-                # A new relay has a new name: it stands for the one that has failed.
+                # A new relay has a new name, and replaces the one that failed.
                 self._parts = {key: one for key, one in self._parts.items() if not one.failed}
                 self._parts[f"relay {name}"] = _Part({"lease": "has no lease yet"}, routes)
                 for route in routes:

@@ -1,4 +1,4 @@
-"""Structured logs as an observer: one line per event, and one per window for a flood of them."""
+"""An observer that writes structured logs: one line per event, or a summary per window."""
 
 import json
 import logging
@@ -50,7 +50,7 @@ _LEVELS: Mapping[type[events.Event], int] = {
     events.ConsumerResumed: _INFO,
     events.DeskActed: _INFO,
 }
-"""Events that are missing here happen for every message: they are for debugging."""
+"""Log levels by event. The events not listed here are frequent, and are logged at DEBUG."""
 
 _SUMMED: Mapping[type[events.Event], str] = {
     events.Sent: "sent",
@@ -60,7 +60,7 @@ _SUMMED: Mapping[type[events.Event], str] = {
     events.Stored: "stored",
     events.BatchDivided: "batches divided",
 }
-"""Events that are counted, and told once per window."""
+"""Events that are counted, and logged as one summary per window."""
 
 _LAST = (events.RelayStopped, events.ConsumerStopped)
 
@@ -83,7 +83,7 @@ class Line:
 
 @dataclass(slots=True)
 class _Window:
-    """What was told of one kind of event since the window began, and what was not."""
+    """The logged and suppressed counts of one kind of event in the current window."""
 
     began: float
     told: int = 0
@@ -98,13 +98,13 @@ class _Sums:
 
 
 class LogObserver:
-    """Writes events to a logger of the standard library; give it to whatever takes observers.
+    """An observer that writes events to a standard library logger.
 
-    Lifecycle is INFO, trouble WARNING, a message given up ERROR. What happens to every message
-    (sent, committed, held, duplicate) is DEBUG, and one INFO line per window says how many.
-    Of everything else at most `burst` lines of a kind are written per window, then one that
-    says how many more there were. Payloads, headers and passwords are never written, nor
-    the rows that a database's error shows.
+    Lifecycle events are INFO, problems WARNING, and dead letters ERROR. Per-message events (sent,
+    committed, held, duplicate) are DEBUG, with one INFO line per window that gives their count.
+    Other events are limited to `burst` lines of a kind per window, followed by a line with the
+    number suppressed. Payloads, headers, passwords and the row data in database errors are never
+    logged.
 
         postroom = Postroom(settings, observers=[LogObserver()])
     """
@@ -126,7 +126,7 @@ class LogObserver:
         self._windows: dict[type[events.Event], _Window] = {}
         self._sums: dict[type[events.Event], _Sums] = {}
         self._due_at = math.inf
-        """When the first window is over; this is asked at every message."""
+        """When the earliest window ends; cached, because it is checked for every message."""
 
     def __call__(self, event: events.Event) -> None:
         """Write the event, or count it."""
@@ -144,12 +144,12 @@ class LogObserver:
                 self._tell_due(everything=True)
 
     def tick(self) -> None:
-        """Write the sums of windows that are over; for loops that run when nothing happens."""
+        """Log the summaries of the windows that have ended; call it periodically while idle."""
         with self._lock:
             self._tell_due()
 
     def flush(self) -> None:
-        """Write all sums now, as before the end of the process."""
+        """Log all pending summaries now, for example before the process exits."""
         with self._lock:
             self._tell_due(everything=True)
 
@@ -173,7 +173,7 @@ class LogObserver:
         return False
 
     def _begin(self) -> float:
-        """Return now, when another window begins."""
+        """Schedule the end of a new window, and return its start time."""
         now = self._elapsed()
         self._due_at = min(self._due_at, now + self._window)
         return now
@@ -207,7 +207,7 @@ def handler(
 ) -> logging.Handler:
     """Return a handler that writes each record as one line of `key=value`, or of JSON.
 
-    It takes records of other loggers too, so that a process has one format.
+    It also formats the records of other loggers, so that a process has one log format.
     """
     made = logging.StreamHandler(stream)
     made.setFormatter(_Formatter(json_lines=style == "json"))
@@ -301,18 +301,18 @@ def _group_of(event: events.Event) -> tuple[tuple[tuple[str, Field], ...], int]:
 
 
 def _shown(text: str) -> str:
-    """Hide secrets, and leave out the middle of what is very long: errors quote whole files."""
+    """Redact secrets, and cut the middle of very long text: errors may quote whole files."""
     if len(text) <= 2 * _END:
         return redacted(text)
-    # Somewhat more is read than shown, so that no cut goes through a secret.
+    # Redact before cutting, with a margin, so that a cut never splits a secret.
     first, last = redacted(text[: _END + _SECRET]), redacted(text[-_END - _SECRET :])
     return f"{first[:_END]}\n… ({len(text)} characters) …\n{last[-_END:]}"
 
 
 _END = 10_000
-"""Characters that are shown of either end."""
+"""Characters kept at each end."""
 _SECRET = 1_000
-"""Characters of the longest secret."""
+"""The assumed maximum length of a secret."""
 
 
 def _quoted(value: Field) -> str:

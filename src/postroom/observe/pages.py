@@ -1,4 +1,4 @@
-"""A few pages of JSON over HTTP, for probes: small enough to need no framework."""
+"""A minimal HTTP server that returns JSON for health probes."""
 
 import asyncio
 import json
@@ -9,21 +9,21 @@ from http import HTTPStatus
 from postroom.errors import SettingsError
 
 Page = tuple[bool, Mapping[str, object]]
-"""Whether all is well, and what there is to read."""
+"""Whether the probe succeeds, and the JSON body."""
 
 _PATIENCE = 5.0
-"""Seconds within which a client has asked and read."""
+"""Seconds for a client to send its request and read the response."""
 _LONGEST = 16_384
-"""Bytes of a request that are read."""
+"""The maximum size of a request, in bytes."""
 _LAST_PORT = 65_535
-"""Some systems take a higher one for another port."""
+"""Checked explicitly, because some systems wrap a higher number to another port."""
 
 
 @asynccontextmanager
 async def served(address: str, pages: Mapping[str, Callable[[], Page]]) -> AsyncIterator[str]:
-    """Answer at `HOST:PORT` within the block, by path: 200 where all is well, else 503.
+    """Serve `pages` by path at `HOST:PORT` during the block: 200 if healthy, else 503.
 
-    Gives the URL; port 0 takes a free one. Raises SettingsError where nobody can listen there.
+    Yields the URL; port 0 picks a free port. Raises SettingsError if it cannot listen there.
     """
     host, port = _place(address)
     answering: set[asyncio.Task[None]] = set()
