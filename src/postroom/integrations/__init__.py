@@ -1,1 +1,1 @@
-"""Other people's frameworks: a thin hook each, never a second API."""
+"""Thin integrations with third-party frameworks."""

@@ -1,4 +1,4 @@
-"""SQLAlchemy's sessions: messages are written at the commit, after the business data."""
+"""SQLAlchemy session integration: messages are written at commit, after the business data."""
 
 from postroom.integrations.sqlalchemy.outbox import SessionOutbox
 

@@ -1,4 +1,4 @@
-"""What one session has to write at its commit, and what becomes of it on a rollback."""
+"""Track the messages that a session writes at commit, across savepoints and rollbacks."""
 
 from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass
@@ -17,9 +17,9 @@ class Kept:
 
     message: Message
     owner: SessionTransaction
-    """The transaction or savepoint whose rollback takes the message along."""
+    """The transaction or savepoint whose rollback drops the message."""
     source: object | None
-    """The object that recorded the event; None where it was put by hand."""
+    """The object that recorded the event; None if it was passed to `put`."""
     written: bool = False
 
 
@@ -27,7 +27,7 @@ class Ledger:
     """The messages and objects of one session's transaction."""
 
     def __init__(self, key: Hashable) -> None:
-        """Begin empty; `key` tells the ledgers of several outboxes apart."""
+        """Start empty; `key` distinguishes the ledgers of several outboxes."""
         self._key = key
         self._kept: list[Kept] = []
         self._undone: list[Kept] = []
@@ -35,41 +35,41 @@ class Ledger:
         self.refusal: PutRefused | None = None
         """Why nothing can be put on the session's connection."""
         self.committing = 0
-        """How many commits have been announced and not done yet; a savepoint's counts too."""
+        """Commits that have started but not finished, including those of savepoints."""
         self.restoring = False
-        """Whether a rollback has happened whose effect on the objects is not there yet."""
+        """Whether a rollback has happened and the objects are not yet restored."""
         self.writing = False
-        """Whether the messages are written; those that come now are written at once."""
+        """Whether writing has begun; messages put from now on are written immediately."""
 
     # Messages
 
     def keep(
         self, messages: Iterable[Message], owner: SessionTransaction, source: object | None = None
     ) -> None:
-        """Keep messages for the commit, after those kept before."""
+        """Queue messages for the commit, after the earlier ones."""
         self._kept.extend(Kept(message, owner, source) for message in messages)
 
     def unwritten(self) -> list[Kept]:
-        """Return what is still to be written, in order."""
+        """Return the unwritten messages, in order."""
         return [kept for kept in self._kept if not kept.written]
 
     def promote(self, savepoint: SessionTransaction) -> None:
-        """Pass what a released savepoint held on to the transaction around it."""
+        """Move a released savepoint's messages to the enclosing transaction."""
         outer = boundary(savepoint.parent)
         for kept in self._of(savepoint):
             kept.owner = outer
 
     def undo(self, transaction: SessionTransaction) -> None:
-        """Take back what was kept in a transaction, or savepoint, that is rolled back."""
+        """Withdraw the messages of a transaction or savepoint that is rolled back."""
         undone = self._of(transaction)
         self._undone += undone
         self._kept = [kept for kept in self._kept if kept.owner is not transaction]
 
     def resolve(self) -> None:
-        """Forget what was taken back, once the session's objects are what they were before.
+        """Drop the withdrawn messages, once the session's objects are restored.
 
-        An object that is new again may be added again, and is then written as it is: so its
-        events stay with it.
+        An object that is transient again may be added again with its current state, so it keeps its
+        events.
         """
         for kept in self._undone:
             if kept.source is not None and (state := _state(kept.source)).transient:
@@ -77,7 +77,7 @@ class Ledger:
         self._undone.clear()
 
     def clear(self) -> None:
-        """Forget everything that was committed."""
+        """Drop all messages after a commit."""
         self._kept.clear()
         self._undone.clear()
 
@@ -87,14 +87,14 @@ class Ledger:
     # Objects
 
     def track(self, instance: object, owner: SessionTransaction) -> None:
-        """Watch an object that may record events, and keep it alive until the transaction ends."""
+        """Track an object that may record events, and keep it alive until the transaction ends."""
         state = _state(instance)
         self._tracked[state] = instance
         if messages := _stash(state).pop(self._key, None):
             self.keep(messages, owner, instance)
 
     def tracked(self, session: Session) -> Iterator[object]:
-        """Go through the watched objects that are in the session, in the order they came."""
+        """Yield the tracked objects that are still in the session, in the order of tracking."""
         for state, instance in list(self._tracked.items()):
             if state.session is session:
                 yield instance
@@ -102,13 +102,13 @@ class Ledger:
                 del self._tracked[state]
 
     def retrack(self, instances: Iterable[object]) -> None:
-        """Watch these and no others."""
+        """Replace the tracked objects with these."""
         self._tracked = {_state(instance): instance for instance in instances}
 
 
 def boundary(transaction: SessionTransaction | None) -> SessionTransaction:
     """Return the transaction or savepoint that the session's inner transaction belongs to."""
-    assert transaction is not None  # noqa: S101 - a savepoint always stands in a transaction
+    assert transaction is not None  # noqa: S101 - a savepoint always has a parent
     while transaction.parent is not None and not transaction.nested:
         transaction = transaction.parent
     return transaction
@@ -125,6 +125,6 @@ def _state(instance: object) -> InstanceState[Any]:
 
 
 def _stash(state: InstanceState[Any]) -> dict[Hashable, list[Message]]:
-    """Return the messages that an object has in its pocket while it is in no session."""
+    """Return the messages stored on an object while it is not in a session."""
     stash: dict[Hashable, list[Message]] = state.info.setdefault("postroom", {})
     return stash

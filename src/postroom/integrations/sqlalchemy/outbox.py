@@ -1,4 +1,4 @@
-"""The outbox of a session: what is put early is written last."""
+"""An outbox for SQLAlchemy sessions that defers writing messages until the commit."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar, Unpack
@@ -34,9 +34,8 @@ class SessionOutbox:
             outbox.put(session, OrderPlaced(order_id=7))
             session.add(Order(id=7))
 
-    The rows are written after everything that the session flushes. Of two sessions that change
-    the same object the one that commits first has the lower places in the outbox, wherever in
-    the code the messages are put: their order is the order of the commits.
+    The rows are written after everything that the session flushes. If two sessions change the same
+    object, their messages are therefore in commit order, wherever the code calls `put`.
     """
 
     def __init__(
@@ -47,10 +46,10 @@ class SessionOutbox:
         limits: Limits | None = None,
         bind_arguments: Mapping[str, Any] | None = None,
     ) -> None:
-        """Write the rows of this store; the store need not be open.
+        """Write to this store's outbox; the store need not be open.
 
-        Where sessions have several engines, `bind_arguments` say which of them holds the outbox,
-        as they do for `Session.connection`.
+        If sessions have several engines, `bind_arguments` selects the one that holds the outbox, as
+        for `Session.connection`.
         """
         self._outbox = SyncOutbox(store, routes=routes, limits=limits)
         self._driver = driver_of(store)
@@ -59,10 +58,10 @@ class SessionOutbox:
         self._collectors: list[tuple[type[Any], Callable[[Any], Iterable[object]]]] = []
 
     def bind(self, sessions: Bound) -> Bound:
-        """Serve these sessions, present and future ones; return them.
+        """Attach the outbox to these sessions, existing and future; return the argument.
 
-        Takes a `sessionmaker` or `async_sessionmaker`, a scoped one, a class, or one session. A
-        listener of your own to `before_commit` that changes objects has to be registered before.
+        Takes a `sessionmaker` or `async_sessionmaker`, a scoped session, a session class, or one
+        session. Register any `before_commit` listener of your own that changes objects first.
         """
         target = target_of(sessions)
         for name, listener in self._listeners():
@@ -73,24 +72,24 @@ class SessionOutbox:
         return sessions
 
     def collect(self, of: type[T], pull: Callable[[T], Iterable[object]]) -> None:
-        """Put the events that objects of the class, or of a subclass, record by themselves.
+        """Put the events that instances of this class or its subclasses record.
 
             outbox.collect(Order, lambda order: order.pull_events())
 
-        `pull` returns the events that the object has recorded, in order, and forgets them. It is
-        called when the session has flushed, and where a savepoint begins or ends; it must not
-        load anything. Events recorded inside a savepoint that is rolled back are dropped with
-        it. Objects of the class stay in memory until the transaction ends.
+        `pull` returns the object's recorded events in order, and clears them. It is called after
+        the flush at commit, and when a savepoint begins or ends; it must not load anything from the
+        database. Events recorded inside a savepoint are dropped if it is rolled back. Instances of
+        the class stay in memory until the transaction ends.
         """
         self._collectors.append((of, pull))
 
     def put(
         self, session: AnySession, *events: object, **options: Unpack[PutOptions]
     ) -> tuple[Message, ...]:
-        """Keep the events for the session's commit, in this order; return them as messages.
+        """Queue the events for the session's commit, in this order; return them as messages.
 
-        There is nothing to await, in an asynchronous session either. The same checks and options
-        as `SyncOutbox.put`. Rolling back, also to a savepoint, drops what was put since.
+        Do not await it, even with an async session. The checks and options are those of
+        `SyncOutbox.put`. A rollback drops the messages put in that transaction or savepoint.
         """
         inner = sync_session(session)
         if not events:
@@ -121,7 +120,7 @@ class SessionOutbox:
             raise type(ledger.refusal)(*ledger.refusal.args)
         return ledger, owner
 
-    # What the session tells
+    # Session events
 
     def _listeners(self) -> Iterator[tuple[str, Callable[..., None]]]:
         yield "after_transaction_create", self._created
@@ -138,7 +137,7 @@ class SessionOutbox:
         if transaction.parent is None:
             self._begin(session)
         elif transaction.nested:
-            # What was recorded before the savepoint survives its rollback.
+            # Events recorded before the savepoint survive its rollback.
             self._pull(session, self._ledger(session), boundary(transaction.parent))
 
     def _connected(
@@ -150,7 +149,7 @@ class SessionOutbox:
         try:
             require_transaction(connection, self._driver)
         except PutRefused as refusal:
-            # Asked only now: a router may send all later reads to the writer once it was asked.
+            # Checked late: after a write bind lookup, a router may send all reads to the primary.
             if not self._is_ours(session, connection):
                 return
             ledger.refusal = refusal
@@ -203,7 +202,7 @@ class SessionOutbox:
         ledger.undo(transaction)
         if transaction.nested:
             if ledger.committing and session.get_nested_transaction() is None:
-                # The commit of the transaction was announced while the savepoint was open.
+                # The outer commit started while the savepoint was still open.
                 self._write(session, ledger)
         elif not ledger.restoring:
             ledger.resolve()
@@ -214,10 +213,10 @@ class SessionOutbox:
         if owner is not None and next(self._collectors_of(instance), None) is not None:
             self._ledger(session).track(instance, owner)
 
-    # What is done about it
+    # Collecting and writing messages
 
     def _begin(self, session: Session) -> None:
-        """Begin a ledger, with the objects that are in the session from before."""
+        """Start a ledger that tracks the objects already in the session."""
         ledger = session.info[self] = Ledger(self)
         if self._collectors:
             known = [*session.identity_map.values(), *session.new]
@@ -228,14 +227,14 @@ class SessionOutbox:
         return ledger
 
     def _pull(self, session: Session, ledger: Ledger, owner: SessionTransaction) -> None:
-        """Take what the session's objects have recorded."""
+        """Collect the events that the session's objects have recorded."""
         for instance in ledger.tracked(session):
             for _, pull in self._collectors_of(instance):
                 if events := tuple(pull(instance)):
                     ledger.keep(self._outbox.prepare(*events), owner, instance)
 
     def _write(self, session: Session, ledger: Ledger) -> None:
-        """Write what is kept, after what the session has flushed."""
+        """Write the queued messages, after the session's flushed changes."""
         root = session.get_transaction()
         if root is not None:
             self._pull(session, ledger, root)
@@ -245,7 +244,7 @@ class SessionOutbox:
             return
         connection = self._connection(session)
         if session.twophase and connection.dialect.name == "postgresql":
-            # What has notified cannot be prepared; a relay that sleeps finds it at its next look.
+            # A transaction that sent NOTIFY cannot be prepared; the relay's next poll finds it.
             connection.exec_driver_sql("set local postroom.quiet = 'on'")
         for part in _parts(unwritten, self._limits):
             self._outbox.put(connection, *(kept.message for kept in part))
@@ -259,7 +258,7 @@ class SessionOutbox:
             raise PutRefused(UNBOUND) from error
 
     def _is_ours(self, session: Session, connection: Connection) -> bool:
-        """Say whether the outbox is behind this connection, where the session has several."""
+        """Return whether this connection is to the outbox's engine; a session may have several."""
         try:
             bind = write_bind(session, self._bind_arguments)
         except UnboundExecutionError:
@@ -273,7 +272,7 @@ class SessionOutbox:
 
 
 def _parts(kept: Sequence[Kept], limits: Limits) -> Iterator[list[Kept]]:
-    """Split what one transaction has put into calls that keep the limits."""
+    """Split a transaction's messages into calls that stay within the limits."""
     part: list[Kept] = []
     size = 0
     for one in kept:

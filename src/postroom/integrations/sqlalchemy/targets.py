@@ -1,4 +1,4 @@
-"""Where the hooks of a session are hung up."""
+"""Find the object on which to register a session's event listeners."""
 
 from typing import Any
 from weakref import WeakSet
@@ -17,18 +17,18 @@ Sessions = (
     | async_sessionmaker[Any]
     | async_scoped_session[Any]
 )
-"""What can be bound: factories of sessions, and single sessions."""
+"""The types that `bind` accepts: session factories and single sessions."""
 
 AnySession = Session | scoped_session[Any] | AsyncSession | async_scoped_session[Any]
-"""What a message can be put into."""
+"""The session types that `put` accepts."""
 
 _made: WeakSet[type[Session]] = WeakSet()
 
 
 def sync_session(session: AnySession) -> Session:
-    """Return the session that does the work: an asynchronous one is a shell around it.
+    """Return the underlying `Session` of a scoped or async session.
 
-    Raises PutRefused for what is no session, such as an event in its place.
+    Raises PutRefused for anything else, such as an event passed in place of the session.
     """
     match session:
         case scoped_session() | async_scoped_session():
@@ -41,7 +41,7 @@ def sync_session(session: AnySession) -> Session:
 
 
 def target_of(sessions: Sessions) -> Any:
-    """Return what SQLAlchemy listens on for these sessions, and no others."""
+    """Return the SQLAlchemy event target that covers these sessions and no others."""
     if isinstance(sessions, async_scoped_session):
         sessions = sessions.session_factory
     if isinstance(sessions, AsyncSession):
@@ -51,7 +51,7 @@ def target_of(sessions: Sessions) -> Any:
     inner: Any = sessions.kw.get("sync_session_class") or sessions.class_.sync_session_class
     if isinstance(inner, sessionmaker) or inner in _made:
         return inner
-    # The class is shared with other factories: these sessions get one of their own.
+    # Other factories share the class, so give this one its own subclass.
     own = type(inner.__name__, (inner,), {})
     _made.add(own)
     sessions.configure(sync_session_class=own)
