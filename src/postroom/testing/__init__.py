@@ -1,1 +1,1 @@
-"""For the tests of those who use Postroom: a clock to turn by hand, doubles, conformance suites."""
+"""Test utilities: a manual clock, test doubles and driver conformance suites."""

@@ -1,4 +1,4 @@
-"""A clock that stands still until a test moves it."""
+"""A clock that moves only when a test advances it."""
 
 import asyncio
 from datetime import UTC, datetime, timedelta
@@ -16,7 +16,7 @@ class ManualClock:
     """
 
     def __init__(self, start: datetime = _START) -> None:
-        """Begin at `start`, which must be aware."""
+        """Start at `start`, which must be timezone-aware."""
         if start.tzinfo is None:
             raise ValueError("start needs a time zone, such as datetime.now(UTC)")
         self._now = start.astimezone(UTC)
@@ -37,7 +37,7 @@ class ManualClock:
         return self._passed.total_seconds()
 
     def advance(self, by: float | timedelta) -> None:
-        """Move on by seconds or a timedelta, and wake every sleeper whose time has come.
+        """Advance by seconds or a timedelta, and wake every sleeper that is due.
 
         They run when the caller next awaits something.
         """
@@ -52,11 +52,11 @@ class ManualClock:
                 future.get_loop().call_soon_threadsafe(_wake, future)
 
     def set_back(self, by: float | timedelta) -> None:
-        """Step the wall clock back, as a wrong time server does; `elapsed` goes on."""
+        """Step the wall clock back, as a faulty time server can; `elapsed` is unaffected."""
         self._now -= by if isinstance(by, timedelta) else timedelta(seconds=by)
 
     async def sleep(self, seconds: float) -> None:
-        """Wait until the clock was advanced by that many seconds; none or less only yields."""
+        """Wait until the clock is advanced by that many seconds; zero or less only yields."""
         if seconds <= 0:
             await asyncio.sleep(0)
             return

@@ -1,4 +1,4 @@
-"""Give events to a consumer, for tests of its handlers."""
+"""Deliver events to a consumer, to test its handlers."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -10,10 +10,10 @@ from postroom.message import Message
 
 
 async def deliver(consumer: Consumer, *events: object) -> list[Result]:
-    """Have the consumer handle each event, in this order; return what became of them.
+    """Have the consumer handle each event, in this order; return the results.
 
-    They arrive as from a broker: encoded, each in a transaction of the consumer's own `begin`. An
-    event may also be a `Message`; the same one twice is a copy.
+    Events are encoded as if they came from a broker, and each is handled in a transaction from the
+    consumer's `begin`. An event may also be a `Message`; passing it twice makes a duplicate.
 
         assert await deliver(billing, OrderPlaced("42", 990)) == [Result.DONE]
     """

@@ -1,4 +1,4 @@
-"""A broker double that goes wrong exactly as a test asks."""
+"""A broker test double that fails according to rules that a test sets."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -21,7 +21,7 @@ from postroom.errors import (
 from postroom.message import Message
 
 Match = str | Callable[[Message], bool]
-"""Which messages a rule means: those of this id, key or type, or those it returns True for."""
+"""Selects a rule's messages: an id, key or type, or a predicate."""
 
 
 class _Fault(Enum):
@@ -43,7 +43,7 @@ class _Rule:
     unanswered_before: bool = False
 
     def takes(self, message: Message) -> bool:
-        """Whether it applies to this message; spends one of its times if so."""
+        """Return whether the rule applies to this message, and use up one of its times if so."""
         if self.left == 0 or not _matches(self.match, message):
             return False
         if self.left is not None:
@@ -53,17 +53,17 @@ class _Rule:
 
 @dataclass(slots=True, eq=False)
 class PublishCall:
-    """One call of `publish`: what came in, and what was answered (so far)."""
+    """One call of `publish`: its arguments and results."""
 
     messages: tuple[Message, ...]
     timeout: timedelta
     results: tuple[BrokerError | None, ...] | None = None
-    """None while the call runs, and for ever if it was cancelled."""
+    """None while the call runs, or if it was cancelled."""
 
 
 @dataclass(slots=True)
 class _Round:
-    """How far one call has come."""
+    """The progress of one `publish` call."""
 
     results: list[BrokerError | None] = field(default_factory=list)
     stopped: set[str] = field(default_factory=set)
@@ -71,11 +71,11 @@ class _Round:
 
 
 class ScriptedBroker:
-    """A broker that keeps what arrives and fails by rules, one for each way of failing.
+    """A broker that records the messages it receives, and fails according to rules.
 
-    Rules are asked in the order in which they were made, for every message that is sent; the
-    first that matches decides. `times` is how often a rule applies, None for always. What
-    arrives can be received as from a `MemoryBroker`. Time-outs follow the clock.
+    For each message, rules are checked in the order in which they were added, and the first match
+    applies. `times` is how often a rule applies; None means always. Messages that arrive can be
+    consumed as from a `MemoryBroker`. Timeouts use the given clock.
 
     Example:
         broker = ScriptedBroker(clock=clock)
@@ -100,14 +100,14 @@ class ScriptedBroker:
     ) -> None:
         """Start without rules: everything is confirmed."""
         self.arrived: list[Message] = []
-        """Every message that reached the broker, in order, copies included."""
+        """Every message that reached the broker, in order, including duplicates."""
         self.calls: list[PublishCall] = []
         """Every call of `publish`."""
         self.pings = 0
-        """How often it was asked whether it is there."""
+        """The number of `ping` calls."""
         self._clock = clock or SystemClock()
         self.memory = MemoryBroker(clock=self._clock)
-        """Holds what arrived for consumers, and shows queues and dead letters."""
+        """The underlying broker, which holds the queues and dead letters."""
         self._features = replace(
             self.memory.features,
             refusal_stops_key=refusal_stops_key,
@@ -122,7 +122,7 @@ class ScriptedBroker:
 
     @property
     def features(self) -> BrokerFeatures:
-        """What this broker pretends to be able to do."""
+        """The simulated capabilities."""
         return self._features
 
     # Rules
@@ -130,17 +130,17 @@ class ScriptedBroker:
     def refuse(
         self, match: Match, *, times: int | None = 1, reason: str = "negative confirm"
     ) -> None:
-        """Refuse for now, as with a negative confirm."""
+        """Refuse temporarily, as with a negative confirm."""
         self._rules.append(_Rule(_Fault.REFUSE, match, times, reason))
 
     def refuse_for_good(
         self, match: Match, *, times: int | None = None, reason: str = "never acceptable"
     ) -> None:
-        """Refuse for good."""
+        """Refuse permanently."""
         self._rules.append(_Rule(_Fault.REFUSE_FOR_GOOD, match, times, reason))
 
     def unroutable(self, match: Match, *, times: int | None = None) -> None:
-        """Return it as unroutable: refused for now until the rule is spent."""
+        """Refuse temporarily as unroutable, until the rule is used up."""
         self._rules.append(_Rule(_Fault.UNROUTABLE, match, times, "unroutable: no queue takes it"))
 
     def lose_connection_after(
@@ -168,7 +168,7 @@ class ScriptedBroker:
         )
 
     def hang(self, match: Match, *, times: int | None = 1, delivered: bool = False) -> None:
-        """Stop answering at this message, until the time-out of the call."""
+        """Stop responding at this message, until the call times out."""
         self._rules.append(
             _Rule(_Fault.HANG, match, times, "no answer in time", delivered=delivered)
         )
@@ -183,36 +183,36 @@ class ScriptedBroker:
     ) -> None:
         """Close the channel with an error reply to this message, which does not arrive.
 
-        The reply is seen by everything that is not answered yet in the call, and later messages
-        of the call do not arrive. With `unanswered_before` the confirms of the earlier ones,
-        which did arrive, are lost as well.
+        Every message of the call that is still unconfirmed gets this reply, and later messages do
+        not arrive. With `unanswered_before`, the confirms of the earlier ones, which did arrive,
+        are lost as well.
         """
         self._rules.append(
             _Rule(_Fault.CLOSE_CHANNEL, match, times, reason, unanswered_before=unanswered_before)
         )
 
     def down(self, *, times: int | None = None) -> None:
-        """Be unreachable: for that many publishes and pings together, or until `up()`."""
+        """Become unreachable for `times` calls of `publish` or `ping`, or until `up()`."""
         self._down = times
 
     def up(self) -> None:
-        """Be reachable again, and stop flapping; rules about messages stay."""
+        """Become reachable again and stop flapping; message rules remain."""
         self._down = 0
         self._flaps = 0
 
     def block(self) -> None:
-        """Take no publish until `unblock()`, as RabbitMQ short of memory: calls wait, pings fail.
+        """Block publishing until `unblock()`, like RabbitMQ when it is low on memory.
 
-        A call that is still waiting at its time-out has sent nothing.
+        Publishes wait and pings fail. A call that is still waiting at its timeout has sent nothing.
         """
         self._open.clear()
 
     def unblock(self) -> None:
-        """Let waiting calls go on."""
+        """Resume the waiting calls."""
         self._open.set()
 
     def flap(self, times: int, *, delivered: bool = False) -> None:
-        """Lose the connection in each of the next publishes, while pings in between succeed.
+        """Lose the connection in each of the next `times` publishes; pings still succeed.
 
         Every outcome is unknown; all messages of the call arrive if `delivered`, else none.
         """
@@ -220,17 +220,17 @@ class ScriptedBroker:
         self._flap_delivers = delivered
 
     def clear(self) -> None:
-        """Forget all rules about messages."""
+        """Remove all message rules."""
         self._rules.clear()
 
     # The broker contract
 
     async def open(self) -> None:
-        """Get ready; idempotent."""
+        """Prepare for use; idempotent."""
         await self.memory.open()
 
     async def close(self) -> None:
-        """Disconnect; idempotent. What arrived stays."""
+        """Disconnect; idempotent. Received messages are kept."""
         await self.memory.close()
 
     async def ping(self) -> None:
@@ -245,7 +245,7 @@ class ScriptedBroker:
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Send the messages, and fail by the rules."""
+        """Send the messages, applying the rules."""
         call = PublishCall(tuple(messages), timeout)
         self.calls.append(call)
         results = await self._publish(call)
@@ -255,11 +255,11 @@ class ScriptedBroker:
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Receive what arrives."""
+        """Receive the messages that arrive."""
         return self.memory.subscribe(topics, group=group, prefetch=prefetch)
 
     def lose_consumers(self) -> None:
-        """Act as if every consumer had lost its connection with messages in its hands."""
+        """Simulate every consumer losing its connection with unacknowledged deliveries."""
         self.memory.lose_consumers()
 
     async def _publish(self, call: PublishCall) -> list[BrokerError | None]:
