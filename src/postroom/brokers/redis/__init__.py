@@ -1,4 +1,4 @@
-"""Redis and Valkey: topics are streams, groups are consumer groups."""
+"""The Redis and Valkey driver: topics are streams, and groups are consumer groups."""
 
 from postroom.brokers.redis.broker import RedisBroker
 

@@ -1,4 +1,4 @@
-"""Acknowledgements of the same moment travel together."""
+"""Send concurrent acknowledgements in batches."""
 
 import asyncio
 
@@ -9,16 +9,19 @@ _Waiting = dict[str, list[tuple[bytes, "asyncio.Future[bool]"]]]
 
 
 class Acks:
-    """Collects what is done while the last ones are under way."""
+    """Collects acknowledgements while the previous batch is in flight."""
 
     def __init__(self, member: Member) -> None:
-        """Tell for that consumer."""
+        """Acknowledge on behalf of `member`."""
         self._member = member
         self._waiting: _Waiting = {}
         self._task: asyncio.Task[None] | None = None
 
     async def ack(self, topic: str, entry: bytes) -> bool:
-        """Let go of an entry; say whether it was ours. Raises BrokerUnavailable or GroupGone."""
+        """Acknowledge an entry; return whether we owned it.
+
+        Raises BrokerUnavailable or GroupGone.
+        """
         answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(topic, []).append((entry, answer))
         if self._task is None or self._task.done():
@@ -26,7 +29,7 @@ class Acks:
         return await answer
 
     async def end(self, patience: float) -> None:
-        """Wait until everything is told."""
+        """Wait up to `patience` seconds for the pending acknowledgements."""
         if self._task is not None and not self._task.done():
             await asyncio.wait((self._task,), timeout=patience)
 

@@ -1,4 +1,4 @@
-"""Where a Redis is, who we are there, and how the wire is protected."""
+"""Parse a Redis URL into its host, credentials and TLS settings."""
 
 import os
 from collections.abc import Mapping
@@ -11,7 +11,7 @@ USERNAME = "POSTROOM_REDIS_USERNAME"
 PASSWORD = "POSTROOM_REDIS_PASSWORD"  # noqa: S105 - the name of a variable
 _PORT = 6379
 _SCHEMES = {"redis": False, "valkey": False, "rediss": True, "valkeys": True}
-"""Whether each one uses TLS."""
+"""The supported schemes, and whether each uses TLS."""
 _FLAGS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 _VERIFY = {"required": True, "optional": True, "none": False}
 _FILES = {"ssl_ca_certs": "cacertfile", "ssl_certfile": "certfile", "ssl_keyfile": "keyfile"}
@@ -30,7 +30,7 @@ _SHAPE = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Address:
-    """The parts of a `redis://` address."""
+    """The parts of a `redis://` URL."""
 
     host: str
     port: int
@@ -44,7 +44,7 @@ class Address:
 
     @property
     def place(self) -> str:
-        """What may be printed."""
+        """The host, port and database, without credentials; safe to print."""
         host = f"[{self.host}]" if ":" in self.host else self.host
         return f"{host}:{self.port}/{self.database}"
 
@@ -52,7 +52,7 @@ class Address:
 def parse(url: str, environ: Mapping[str, str] = os.environ) -> Address:
     """Parse a URL with redis-py's query options; the environment fills in missing credentials.
 
-    Raises ValueError, which never repeats what could be a password.
+    Raises ValueError, whose message never includes anything that could be a password.
     """
     if "," in url.partition("?")[0].rpartition("@")[2]:
         raise ValueError(
@@ -63,7 +63,7 @@ def parse(url: str, environ: Mapping[str, str] = os.environ) -> Address:
         parts = urlsplit(url)
         port = parts.port
     except ValueError:
-        # Python's own words may hold a piece of the password.
+        # Python's error message may include part of the password.
         raise ValueError(_SHAPE) from None
     query = dict(parse_qsl(parts.query))
     database = query.pop("db", parts.path[1:] or "0")

@@ -1,4 +1,4 @@
-"""The Redis driver: both sides of the contract, and the groups for people."""
+"""The Redis driver's API: publish, subscribe, and manage groups and dead letters."""
 
 import asyncio
 import os
@@ -28,14 +28,14 @@ from postroom.errors import BrokerError, BrokerUnavailable
 from postroom.message import Message
 
 _ANSWER_EARLY = 0.98
-"""The part of a time-out after which a call answers: the caller's own clock runs too."""
+"""The fraction of the timeout after which `publish` returns, ahead of the caller's deadline."""
 
 
 class RedisBroker:
-    """Topics are streams, groups are consumer groups of them; for Redis and Valkey.
+    """A broker on Redis or Valkey: topics are streams, and groups are consumer groups.
 
-    Nothing is made unless asked: `postroom topology --apply`, `apply_topology`, or the option
-    `declare`. Publishing, telling and each subscription have a connection of their own.
+    Streams and groups are created on request: by `postroom topology --apply`, `apply_topology`, or
+    the option `declare`. Publishing, acknowledging and each subscription use separate connections.
 
     Example:
         broker = RedisBroker("redis://user:password@host/0")
@@ -43,7 +43,7 @@ class RedisBroker:
 
     name = "redis"
 
-    def __init__(  # noqa: PLR0913 - the options of an address
+    def __init__(  # noqa: PLR0913 - one argument per URL option
         self,
         url: str = "redis://localhost:6379/0",
         *,
@@ -64,14 +64,17 @@ class RedisBroker:
         keyfile: str | None = None,
         verify: bool = True,
     ) -> None:
-        """Use the server at that address; nothing connects before it is needed.
+        """Use the server at `url`; connections are opened on demand.
 
-        A message is sent when `replicas` replicas have it, and with `fsync` when it is on disk.
-        `maxlen` trims streams to about so many entries, whether they were read or not.
-        `delete_acked` deletes an entry when it is done, where its stream has one group only.
-        With `single_active_consumer` one consumer of a group receives at a time, and keys keep
-        their order. A consumer that was silent for the `lease` is dead.
-        Raises ValueError for what could not work.
+        - A message counts as sent once `replicas` replicas have it and, with `fsync`, it is on
+          disk.
+        - `maxlen` trims streams to about that many entries, whether or not they were read.
+        - `delete_acked` deletes a finished entry if its stream has only one group.
+        - With `single_active_consumer`, one consumer per group receives at a time, which keeps keys
+          in order.
+        - A consumer that sends no heartbeat for `lease` counts as dead.
+
+        Raises ValueError for an invalid URL or option.
         """
         address = parse(url)
         connect_timeout = address.connect_timeout or connect_timeout
@@ -112,11 +115,11 @@ class RedisBroker:
         self._publishing: Publishing | None = None
         self._subscriptions: dict[Subscription, str] = {}
         self._joined: set[tuple[str, str]] = set()
-        """Groups, with a topic, that we have received from: if one is missing it was deleted."""
+        """The (group, topic) pairs subscribed so far; if one is missing later, it was deleted."""
         self._roster = Roster()
 
     def __repr__(self) -> str:
-        """Return where it is, without any secret."""
+        """Return the server and key prefix, without credentials."""
         return f"{type(self).__name__}({self.place!r}, prefix={self._names.prefix!r})"
 
     @property
@@ -137,14 +140,14 @@ class RedisBroker:
         )
 
     async def open(self) -> None:
-        """Get ready; the connections are made when they are needed."""
+        """Open the broker; connections are opened on demand."""
         if self._in is None:
             self._in = Link(self._options, "postroom-consumer")
             self._out = Link(self._options, "postroom-publisher", fsync=self._sending.fsync)
             self._publishing = Publishing(self._out, self._names, self._sending)
 
     async def close(self) -> None:
-        """Disconnect; what is out is given back."""
+        """Requeue the deliveries in flight, and disconnect."""
         for subscription in list(self._subscriptions):
             subscription.fail("the broker was closed")
             await subscription.leave()
@@ -154,7 +157,7 @@ class RedisBroker:
                 await link.close()
 
     async def ping(self) -> None:
-        """Return once a publish has a chance: the server would take a message from us now."""
+        """Raise BrokerUnavailable unless the server would accept a message now."""
         if self._publishing is None:
             raise _closed()
         await self._publishing.probe()
@@ -162,9 +165,9 @@ class RedisBroker:
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Send the messages in order, and return what the server answered to each.
+        """Publish the messages in order, and return the result of each.
 
-        Of two messages of a key the second is not sent where the first was refused.
+        After a refusal, the later messages of the same key are not sent.
         """
         if not messages:
             return []
@@ -176,7 +179,7 @@ class RedisBroker:
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Receive what is sent to these topics; a new group begins with the oldest."""
+        """Receive the messages of these topics; a new group starts at the oldest entry."""
         if prefetch < 1:
             raise ValueError("prefetch must be at least 1")
         return self._subscribe(tuple(topics), group, prefetch)
@@ -184,7 +187,7 @@ class RedisBroker:
     async def check_subscription(
         self, group: str, topics: Sequence[str], *, repair: bool
     ) -> Sequence[Problem]:
-        """Report topics that a group lacks while it has others of them; `repair` adds them."""
+        """Report topics missing from a group that has some of the others; `repair` adds them."""
         member = self._member(self._telling(), group, "")
         missing = []
         for topic in topics:
@@ -201,7 +204,7 @@ class RedisBroker:
                 if (group, topic) in self._joined:
                     continue  # lost, not new: `subscribe` restores all groups of the stream
                 try:
-                    # Alone on a new stream, `delete_acked` would delete what other groups need.
+                    # As a new stream's only group, `delete_acked` would delete what others need.
                     await member.create(topic, stream=not self._delete)
                     await member.register(topic)
                     continue
@@ -211,11 +214,11 @@ class RedisBroker:
         return problems
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
-        """Return what these groups need, with the topics of each."""
+        """Return the streams and consumer groups needed for these groups and their topics."""
         return topology.parts(self._names, groups)
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
-        """Make what is missing of it."""
+        """Create the missing streams and consumer groups."""
         link = self._telling()
         for group, topics in groups.items():
             member = self._member(link, group, "")
@@ -227,13 +230,13 @@ class RedisBroker:
                 await member.register(topic)
 
     async def queues(self) -> Sequence[QueueStatus]:
-        """Return what every group still has to do of each topic; dead letters of all topics."""
+        """Return each group's backlog per topic, and its dead letter count across all topics."""
         return await self._keeping().status()
 
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
-        """Return what was given up, the oldest first."""
+        """Return the dead letters, oldest first."""
         keeping = self._keeping()
         groups = [group] if group is not None else sorted(await keeping.groups())
         found = [letter for each in groups for letter in await keeping.letters(each, limit)]
@@ -242,19 +245,19 @@ class RedisBroker:
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Put dead letters at the end of their stream, for this group alone; return how many."""
+        """Append dead letters to their streams, for this group only; return how many."""
         return await self._keeping().replay(group, _chosen(positions), limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
-        """Delete dead letters for good; return how many."""
+        """Delete dead letters permanently; return how many."""
         return await self._keeping().discard(group, _chosen(positions), limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
-        """End a group's subscription, of all topics or of these; its consumers must have ended.
+        """Unsubscribe a group from all or these topics; stop its consumers first.
 
-        Returns how many messages it had not done, dead letters included.
+        Returns the number of its unfinished messages, including dead letters.
         """
         for each in {pair for pair in self._joined if pair[0] == group}:
             if topics is None or each[1] in topics:
@@ -297,7 +300,7 @@ class RedisBroker:
             await subscription.leave()
 
     async def _ready(self, member: Member, topic: str) -> None:
-        """See that the group is there. Raises BrokerUnavailable."""
+        """Ensure that the group exists. Raises BrokerUnavailable."""
         mine = (member.group, topic)
         try:
             await member.check(topic)

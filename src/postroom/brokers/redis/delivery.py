@@ -1,4 +1,4 @@
-"""One message in a consumer's hands, and the four ways to end it."""
+"""A Redis delivery, with its ack, retry, release and reject operations."""
 
 from collections.abc import Awaitable, Callable, Coroutine
 from datetime import UTC, datetime, timedelta
@@ -14,63 +14,63 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 
 class Holder(Protocol):
-    """What a delivery needs of its subscription. The calls say whether the entry was ours."""
+    """The subscription, as a delivery uses it. Async methods return whether we owned the entry."""
 
     @property
     def over(self) -> bool:
-        """Whether what was handed out is in other hands now."""
+        """Whether the subscription has ended, so that it no longer owns its deliveries."""
         ...
 
     def handed_out(self, delivery: "RedisDelivery") -> None:
-        """Count it."""
+        """Count the delivery as in flight."""
         ...
 
     def ended(self, delivery: "RedisDelivery") -> None:
-        """Count it no more."""
+        """Stop counting the delivery as in flight."""
         ...
 
     async def give_back(self, delivery: "RedisDelivery") -> bool:
-        """Hand it out again."""
+        """Requeue the delivery locally."""
         ...
 
     async def ack(self, entry: Entry) -> bool:
-        """Let go of it."""
+        """Acknowledge the entry."""
         ...
 
     async def delay(self, entry: Entry, attempt: int, milliseconds: int) -> bool:
-        """Let it wait. Raises Trimmed."""
+        """Schedule the entry for a retry. Raises Trimmed."""
         ...
 
     async def bury(self, entry: Entry, reason: str, attempts: int) -> bool:
-        """Move it to the dead letters."""
+        """Move the entry to the dead letters."""
         ...
 
 
 class RedisDelivery:
-    """One message in a consumer's hands.
+    """One message delivered to a consumer.
 
-    Where an answer raises BrokerUnavailable the delivery has not ended: try again, or leave the
-    subscription, which gives it back.
+    If `ack`, `retry`, `release` or `reject` raises BrokerUnavailable, the delivery is still open.
+    Call it again, or leave the subscription, which requeues the message.
     """
 
     def __init__(self, holder: Holder, entry: Entry) -> None:
-        """Read what arrived."""
+        """Convert the entry to a message."""
         self.entry = entry
         self.message: Message = mapping.message_of(entry.topic, entry.fields)
         self.redelivered = entry.again
         self.lost = False
-        """Whether another consumer has it, as far as we know."""
+        """Whether another consumer is known to have claimed the entry."""
         self._holder = holder
         self._open = False
 
     @property
     def attempt(self) -> int | None:
-        """1 for the first; one more for every `retry` before."""
+        """The attempt number: 1 plus the number of earlier `retry` calls."""
         return self.entry.attempt
 
     @property
     def native_id(self) -> str | None:
-        """Topic and entry id, which begins with the time."""
+        """The topic and the entry id, which starts with a timestamp."""
         return f"{self.entry.topic}/{self.entry.id.decode()}"
 
     @property
@@ -79,18 +79,18 @@ class RedisDelivery:
         return f"topic {self.entry.topic}, entry {self.entry.id.decode()}"
 
     def hand_out(self) -> Self:
-        """Let it be answered."""
+        """Mark the delivery as open and in flight, and return it."""
         self._reopen()
         return self
 
     def again(self) -> "RedisDelivery":
-        """Return another delivery of the same."""
+        """Return a redelivery of the same entry."""
         other = RedisDelivery(self._holder, self.entry)
         other.redelivered = True
         return other
 
     def expired(self) -> Coroutine[Any, Any, None] | None:
-        """Return what has to be done with it instead of handing it out, if its time is over."""
+        """Return a coroutine that dead-letters the message if it has expired, otherwise None."""
         moment = self.message.expires_at
         if moment is None or moment > datetime.now(UTC):
             return None
@@ -98,11 +98,11 @@ class RedisDelivery:
         return self._bury("expired", self.entry.attempt - 1)
 
     async def ack(self) -> None:
-        """Tell the broker that the message is done."""
+        """Acknowledge the message."""
         await self._answer(lambda: self._holder.ack(self.entry))
 
     async def retry(self, delay: timedelta, reason: str) -> None:
-        """Have it delivered again after the delay, counted as a failed attempt."""
+        """Redeliver the message after the delay, and count a failed attempt."""
         milliseconds = -(-max(min(delay, LONGEST_SPAN), timedelta(0)) // _MILLISECOND)
 
         async def wait() -> bool:
@@ -116,11 +116,11 @@ class RedisDelivery:
         await self._answer(wait)
 
     async def release(self) -> None:
-        """Give it back at once, uncounted; it stays with this consumer."""
+        """Requeue the message within this consumer immediately, without counting an attempt."""
         await self._answer(lambda: self._holder.give_back(self))
 
     async def reject(self, reason: str) -> None:
-        """Move it to the dead letters of its group, with the reason."""
+        """Move the message to its group's dead letters, with the reason."""
         await self._bury(printable(reason), self.entry.attempt)
 
     async def _bury(self, reason: str, attempts: int) -> None:

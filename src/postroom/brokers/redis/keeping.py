@@ -1,4 +1,4 @@
-"""What people see of the groups, and what they do with dead letters."""
+"""Inspect the queues, manage dead letters and drop groups."""
 
 from collections.abc import AsyncIterator, Collection, Sequence
 from datetime import datetime
@@ -16,25 +16,25 @@ from postroom.brokers.redis.wire import command
 
 _PAGE = 200
 _SEQUENCES = 2**20
-"""A dead letter is known by its time in milliseconds and a number below this."""
+"""A dead letter's position is its time in milliseconds times this, plus its sequence number."""
 _UNPACKED = 7000
 
 
 class Keeping:
-    """Looks and acts through one link. Every call raises BrokerUnavailable."""
+    """Runs administrative commands over one link. Every method can raise BrokerUnavailable."""
 
     def __init__(self, link: Link, names: Names) -> None:
-        """Look at what has these names."""
+        """Operate on the keys given by `names`."""
         self._link = link
         self._names = names
 
     async def topics(self) -> list[str]:
-        """Return the topics that groups were made for."""
+        """Return the topics for which groups were created."""
         found = await self._link.call("SMEMBERS", self._names.topics)
         return sorted(map(mapping.readable, found))
 
     async def groups(self) -> dict[str, list[str]]:
-        """Return the groups that there are, with their topics."""
+        """Return the existing groups, with their topics."""
         found: dict[str, list[str]] = {}
         for topic in await self.topics():
             for one in await self._groups_of(topic):
@@ -42,7 +42,7 @@ class Keeping:
         return found
 
     async def status(self) -> list[QueueStatus]:
-        """Count what each group still has to do of each topic, and its dead letters."""
+        """Return each group's backlog per topic, and its dead letter count."""
         found = []
         groups: set[str] = set()
         for topic in await self.topics():
@@ -64,7 +64,7 @@ class Keeping:
         return found
 
     async def replay(self, group: str, positions: Collection[int] | None, limit: int) -> int:
-        """Put dead letters at the end of their topic's stream, for their group alone."""
+        """Append dead letters to their topics' streams, for this group only; return how many."""
         done = 0
         async for entry, fields in self._buried(group):
             if done >= limit:
@@ -75,7 +75,7 @@ class Keeping:
             again = mapping.replayed_fields(fields, group)
             stream, dead = self._names.stream(mapping.readable(topic)), self._names.dead(group)
             if mapping.PAYLOAD not in again[::2] and not again[2:]:
-                continue  # it was trimmed: nothing of it is left but when and where
+                continue  # the original entry was trimmed, so there is no message to replay
             done += await self._again(dead, stream, entry, again)
         return done
 
@@ -86,7 +86,7 @@ class Keeping:
         limit: int,
         topics: Collection[str] | None = None,
     ) -> int:
-        """Delete dead letters for good."""
+        """Delete dead letters permanently; return how many."""
         done, dead = 0, self._names.dead(group)
         async for entry, fields in self._buried(group):
             if done >= limit:
@@ -97,7 +97,7 @@ class Keeping:
         return done
 
     async def drop(self, group: str, topics: Sequence[str] | None) -> int:
-        """End a group, of all topics or of these; return how many messages that forgot."""
+        """Remove a group from all or these topics; return the number of dropped messages."""
         done = 0
         for topic in (await self.groups()).get(group, []):
             if topics is not None and topic not in topics:
@@ -138,7 +138,7 @@ class Keeping:
         given_back = int(holders.pop(GIVEN_BACK, 0))
         later = int(holders.pop(LATER, 0))
         unread_count = one.get(b"lag")
-        if unread_count is None:  # Redis does not know after entries were deleted
+        if unread_count is None:  # Redis cannot report the lag after entries were deleted
             unread_count = length if unread else 0
         firsts = [entry[0] for entry in unread[:1]] + ([pending[1]] if pending[0] else [])
         return QueueStatus(

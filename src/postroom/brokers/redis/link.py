@@ -1,8 +1,8 @@
-"""A connection that is there when it is needed: made on demand, and again after it was lost.
+"""Open a Redis connection on demand, and reopen it after it is lost.
 
-redis-py connects, logs in and reads replies. Its pools and clients are not used, because they
-send a command again by themselves when the connection is lost: a message would be there twice,
-and behind its successors.
+redis-py connects, authenticates and parses replies. Its pools and clients are not used, because
+they resend commands after a lost connection, which would duplicate a message and put it behind its
+successors.
 """
 
 import asyncio
@@ -37,12 +37,12 @@ _MINIMUM_FSYNC = (7, 2)
 _VERSION = re.compile(rb"redis_version:(\S+)")
 _LIMITS = ("proto-max-bulk-len", "client-query-buffer-limit")
 _REFUSALS = (AuthenticationError, BusyLoadingError)
-"""Replies that redis-py takes for a lost connection."""
+"""Error replies that redis-py raises as connection errors."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """How to connect."""
+    """The connection settings."""
 
     address: Address
     tls: Tls | None
@@ -50,42 +50,42 @@ class Options:
 
     @property
     def patience(self) -> float:
-        """Seconds to wait for a connection, and for an answer."""
+        """The timeout in seconds for connecting, and for a reply."""
         return self.connect_timeout.total_seconds()
 
 
 class Wire(Protocol):
-    """What is used of redis-py's connection."""
+    """The part of redis-py's connection interface that the driver uses."""
 
     @property
     def is_connected(self) -> bool:
-        """Whether it was made and not ended by us."""
+        """Whether it was connected and not closed locally."""
         ...
 
     async def connect(self) -> None:
-        """Connect and log in."""
+        """Connect and authenticate."""
         ...
 
     async def send_packed_command(self, command: bytes, *, check_health: bool = ...) -> None:
-        """Write."""
+        """Write encoded commands."""
         ...
 
     async def read_response(self, *, disable_decoding: bool = ...) -> Reply:
-        """Return the next reply; raises what is an error."""
+        """Return the next reply; an error reply is raised."""
         ...
 
     async def disconnect(self, *, nowait: bool = ...) -> None:
-        """Close it."""
+        """Close the connection."""
         ...
 
 
 class Broken(Exception):
-    """The connection ended before every reply was there."""
+    """The connection ended before all replies arrived."""
 
     def __init__(
         self, reason: str, replies: list[Reply], *, timed_out: bool = False, refused: bool = False
     ) -> None:
-        """Keep what came before. `refused`: the server said no to the next command."""
+        """Keep the replies so far; `refused` means that the server rejected the next command."""
         super().__init__(reason)
         self.reason = reason
         self.replies = replies
@@ -94,10 +94,10 @@ class Broken(Exception):
 
 
 class Link:
-    """One connection at a time; whoever needs it while there is none makes it."""
+    """Holds at most one connection; the first caller that needs one opens it."""
 
     def __init__(self, options: Options, name: str, *, fsync: bool = False) -> None:
-        """Connect by these options, under a name that operators see."""
+        """Connect with `options`; operators see `name` as the client name."""
         self._options = options
         self._name = name
         self._fsync = fsync
@@ -106,29 +106,29 @@ class Link:
         self._abort: Callable[[], None] = lambda: None
         self._closed = False
         self.largest: int | None = None
-        """The longest part of a command that the server takes, if it told."""
+        """The server's size limit for one command argument, in bytes, if known."""
 
     @property
     def place(self) -> str:
-        """Where it leads, for people."""
+        """The host, port and database, for error messages."""
         return self._options.address.place
 
     async def exchange(self, data: bytes, count: int, *, until: float) -> list[Reply]:
-        """Send commands in one write, and return their replies; errors are among them.
+        """Send commands in one write and return their replies, with errors as values.
 
-        Raises BrokerUnavailable where nothing was sent, and Broken where it was.
+        Raises BrokerUnavailable if nothing was sent, and Broken if the failure came later.
         """
         async with self._connection_until(until) as connection:
             return await self._exchange(connection, data, count, until)
 
     async def ready(self, until: float) -> None:
-        """See that there is a connection. Raises BrokerUnavailable."""
+        """Ensure that a connection is open. Raises BrokerUnavailable."""
         async with self._connection_until(until):
             pass
 
     @asynccontextmanager
     async def _connection_until(self, until: float) -> AsyncIterator[Wire]:
-        """Give the connection, to nobody else meanwhile. Raises BrokerUnavailable."""
+        """Yield the connection for exclusive use. Raises BrokerUnavailable."""
         late = BrokerUnavailable(f"{self.place} did not answer in time: nothing was sent")
         try:
             async with asyncio.timeout_at(until):
@@ -148,9 +148,9 @@ class Link:
             self._turn.release()
 
     async def run(self, *commands: bytes, timeout: float | None = None) -> list[Reply]:
-        """Send commands, and return their replies; errors are among them.
+        """Send commands and return their replies, with errors as values.
 
-        Raises BrokerUnavailable where a reply is missing.
+        Raises BrokerUnavailable if a reply is missing.
         """
         now = asyncio.get_running_loop().time()
         until = now + (self._options.patience if timeout is None else timeout)
@@ -160,21 +160,21 @@ class Link:
             raise BrokerUnavailable(f"{self.place}: {broken.reason}") from broken
 
     async def call(self, *parts: str | bytes | int) -> Reply:
-        """Run one command. Raises BrokerUnavailable, also for an error of the server."""
+        """Run one command. Raises BrokerUnavailable, including for an error reply."""
         [reply] = await self.run(command(*parts))
         return self.checked(reply)
 
     async def script(
         self, script: Script, keys: list[bytes], *arguments: str | bytes | int
     ) -> Reply:
-        """Run a script; an error of the server is returned. Raises BrokerUnavailable."""
+        """Run a script; an error reply is returned as a value. Raises BrokerUnavailable."""
         [reply] = await self.run(script.by_name(keys, arguments))
         if isinstance(reply, NoScriptError):
             [reply] = await self.run(script.in_full(keys, arguments))
         return reply
 
     def checked(self, reply: Reply) -> Reply:
-        """Return a reply that is no error. Raises BrokerUnavailable for one that is."""
+        """Return the reply, or raise BrokerUnavailable if it is an error."""
         if isinstance(reply, RedisError):
             raise BrokerUnavailable(f"{self.place}: {told(reply)}") from reply
         return reply
@@ -183,10 +183,10 @@ class Link:
         """Disconnect."""
         self._closed = True
         await self.drop()
-        await asyncio.sleep(0)  # the turn of the loop in which the socket is closed
+        await asyncio.sleep(0)  # let the event loop close the socket
 
     async def drop(self) -> None:
-        """End the connection at once; the next command makes another."""
+        """Abort the connection; the next command opens a new one."""
         connection, self._connection = self._connection, None
         if connection is not None:
             await self._abandon(connection)
@@ -286,7 +286,7 @@ def _connection(options: Options) -> Wire:
         "username": address.username,
         "password": address.password,
         "protocol": 2,
-        # Every wait has its own end, said by whoever waits.
+        # Callers apply their own deadlines.
         "socket_timeout": None,
         "socket_connect_timeout": options.patience,
         "socket_keepalive": True,
@@ -304,12 +304,12 @@ async def _read(connection: Wire) -> Reply:
 
 
 async def _is_over(connection: Wire) -> bool:
-    """Whether the server has closed it, or said what nobody asked."""
-    # The second name is that of redis-py before 8. It consumes what it finds, which is harmless:
-    # the connection is dropped then.
+    """Return whether the server has closed the connection or sent unsolicited data."""
+    # `can_read_destructive` is the name before redis-py 8. It consumes the data, which is harmless
+    # because the connection is then dropped.
     client: Any = connection
     look = getattr(client, "can_read", None) or client.can_read_destructive
-    for _ in range(2):  # let the loop see what has arrived, and hand it on
+    for _ in range(2):  # let the event loop poll the socket and deliver the data
         await asyncio.sleep(0)
     try:
         return not connection.is_connected or bool(await look())
@@ -318,15 +318,15 @@ async def _is_over(connection: Wire) -> bool:
 
 
 def _abort_of(connection: Any) -> Callable[[], None]:
-    """Return what ends the connection at once, also after redis-py has let go of it.
+    """Return a function that aborts the connection, even after redis-py has released it.
 
-    redis-py only closes: what was not written yet goes out later, and TLS waits for an answer.
+    redis-py only closes gracefully: buffered data is still sent, and TLS waits for a reply.
     """
     transport = connection._writer.transport  # noqa: SLF001 - it offers no other way
     socket = transport.get_extra_info("socket")
 
     def abort() -> None:
-        # Python 3.11 fails to abort a transport that has ended.
+        # Python 3.11 raises when aborting a transport that is already closed.
         if socket is not None and socket.fileno() >= 0:
             transport.abort()
 
@@ -334,7 +334,7 @@ def _abort_of(connection: Any) -> Callable[[], None]:
 
 
 def _protected(tls: Tls) -> dict[str, Any]:
-    """Return how the wire is protected, as redis-py takes it."""
+    """Return the TLS settings as redis-py arguments."""
     return {
         "ssl_ca_certs": tls.cacertfile,
         "ssl_certfile": tls.certfile,

@@ -1,4 +1,4 @@
-"""Messages as entries of a stream, and back."""
+"""Convert between messages and stream entries."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
@@ -15,31 +15,31 @@ ID, TYPE, CONTENT_TYPE, PAYLOAD = b"id", b"type", b"content_type", b"payload"
 KEY, VERSION = b"key", b"version"
 DELIVER_AT, EXPIRES_AT = b"deliver_at", b"expires_at"
 HEADER = b"header:"
-"""Before the name of a header; a field of another name is a header too, of somebody else."""
+"""The prefix of header fields. Unknown fields from other programs are also read as headers."""
 
 _EVENTS = Binding("ce-", "ce_")
-"""CloudEvents have no binding for Redis: we write as they do for NATS, and read Kafka's way too."""
+"""CloudEvents has no Redis binding: write the NATS prefix, and also read the Kafka one."""
 _EVENT_TYPE = b"ce-datacontenttype"
 
-# What a dead letter, or one that is replayed, carries besides.
+# Extra fields of dead letters and replayed entries.
 TOPIC, ENTRY = b"postroom-topic", b"postroom-entry"
 REASON, ATTEMPTS, DIED_AT = b"postroom-reason", b"postroom-attempts", b"postroom-died-at"
 ONLY = b"postroom-only"
-"""The one group that is meant by an entry that was replayed; the others pass it over."""
+"""The group that a replayed entry is for; other groups skip it."""
 
 _ABOUT_DEATH = frozenset({TOPIC, ENTRY, REASON, ATTEMPTS, DIED_AT})
 _OURS = frozenset({ID, TYPE, CONTENT_TYPE, PAYLOAD, KEY, VERSION, DELIVER_AT, EXPIRES_AT})
 _MOST = 1_000_000_000
-"""Bytes of an entry; Redis keeps no larger ones."""
+"""Redis's size limit for an entry, in bytes."""
 
 Fields = Sequence[bytes]
-"""Names and values in turn, as they are in a stream."""
+"""Alternating field names and values, as in a stream entry."""
 
 
 def packed(message: Message, largest: int | None) -> tuple[int, bytes]:
-    """Return how many parts the fields are in a command, and these parts.
+    """Return the message's fields as XADD arguments: their number and their encoded bytes.
 
-    `largest` is the longest part that the server takes. Raises RefusedForGood, which says why.
+    `largest` is the server's size limit for one argument. Raises RefusedForGood with the reason.
     """
     try:
         parts = [_ID, bulk(message.id.encode()), *_kinds(message.type, message.content_type)]
@@ -89,10 +89,10 @@ _DELIVER_AT, _EXPIRES_AT = bulk(DELIVER_AT), bulk(EXPIRES_AT)
 
 
 def message_of(topic: str, fields: Fields) -> Message:
-    """Return an entry as a message, whoever wrote it; never fails.
+    """Convert an entry from any producer to a message; never raises.
 
-    One without `type` has its topic for a type; one without an id has the empty id, which a
-    consumer never takes for one. A CloudEvent has what it says of itself.
+    Without a `type` field, the topic is the type. Without an `id` field, the id is empty, which a
+    consumer never treats as an id. A CloudEvent's attributes become message fields.
     """
     found = named(fields)
     theirs = found.pop(_EVENT_TYPE, None)
@@ -114,7 +114,7 @@ def message_of(topic: str, fields: Fields) -> Message:
 
 
 def named(fields: Fields) -> dict[bytes, bytes]:
-    """Return the fields by name; of two of one name the last."""
+    """Return the fields by name; for a repeated name, the last value wins."""
     pairs = iter(fields)
     return dict(zip(pairs, pairs, strict=False))
 
@@ -122,7 +122,7 @@ def named(fields: Fields) -> dict[bytes, bytes]:
 def dead_fields(
     fields: Fields, *, topic: str, entry: bytes, reason: str, attempts: int, at: datetime
 ) -> list[bytes]:
-    """Return the entry as it came, for a stream of dead letters, with what became of it."""
+    """Return the fields of a dead letter: the original fields plus the failure details."""
     return [
         *_without(fields, _ABOUT_DEATH | {ONLY}),
         *(TOPIC, _bytes(topic)),
@@ -134,7 +134,7 @@ def dead_fields(
 
 
 def replayed_fields(fields: Fields, group: str) -> list[bytes]:
-    """Return a dead letter as it was, meant for that group alone."""
+    """Return a dead letter's original fields, marked as for `group` only."""
     return [*_without(fields, _ABOUT_DEATH | {ONLY}), ONLY, _bytes(group)]
 
 
@@ -159,18 +159,18 @@ def _headers(found: Mapping[bytes, bytes]) -> Mapping[str, str]:
 
 @lru_cache(maxsize=4096)
 def _header_of(name: bytes) -> str:
-    """Return by which name we know a header."""
+    """Return the header name for a field name."""
     text = readable(name)
     return _EVENTS.received(text) or text.removeprefix(HEADER.decode())
 
 
 def readable(data: bytes) -> str:
-    """Return bytes as text; what is not UTF-8 becomes backslash escapes."""
+    """Return bytes as text, with backslash escapes for invalid UTF-8."""
     return data.decode("utf-8", "backslashreplace")
 
 
 def number(data: bytes | None) -> int | None:
-    """Return a number, None where there is none or it is something else."""
+    """Parse an integer; return None if it is missing or invalid."""
     try:
         return None if data is None or len(data) > _DIGITS else int(data)
     except ValueError:
@@ -181,7 +181,7 @@ _DIGITS = 40
 
 
 def moment(data: bytes | None) -> datetime | None:
-    """Return microseconds since 1970 as a moment, None where there are none."""
+    """Parse microseconds since 1970 as a datetime; return None if missing or invalid."""
     micros = number(data)
     return None if micros is None else nearest_moment(micros)
 

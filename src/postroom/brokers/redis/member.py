@@ -1,4 +1,4 @@
-"""One consumer of a group, as Redis knows it: what it may do with the group's entries."""
+"""Run the Redis commands of one consumer in a consumer group."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -17,35 +17,35 @@ from postroom.brokers.redis.wire import GONE, Reply, command, is_demoted, says, 
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
 _UNPACKED = 7000
-"""Parts of a command that a script can make."""
+"""The most arguments that a Lua script can safely unpack into one command."""
 
 
 class GroupGone(Exception):
-    """The stream or the group does not exist any more."""
+    """The stream or the group no longer exists."""
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One entry of a stream, in our hands."""
+    """One stream entry that was delivered to this consumer."""
 
     topic: str
     id: bytes
     fields: Fields
     attempt: int = 1
     again: bool = False
-    """Whether it was handed out before."""
+    """Whether it was delivered before."""
     place: tuple[int, int] = field(init=False, default=(0, 0))
-    """Its place in the order of all streams of a server."""
+    """The parsed id, as a sort key across all streams of a server."""
 
     def __post_init__(self) -> None:
-        """Read the id: a time in milliseconds, and a number."""
+        """Parse the id into a time in milliseconds and a sequence number."""
         at, _, number = self.id.partition(b"-")
         object.__setattr__(self, "place", (int(at), int(number or 0)))
 
 
 @dataclass(frozen=True, slots=True)
 class Taken:
-    """What was taken over, and when to look again."""
+    """The claimed entries, and when to check again."""
 
     entries: list[Entry]
     due_in: float | None
@@ -53,7 +53,7 @@ class Taken:
 
 
 class Member:
-    """Speaks for one consumer. Every call raises BrokerUnavailable or GroupGone."""
+    """Runs commands as one consumer. Its calls can raise BrokerUnavailable or GroupGone."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class Member:
         lease: float,
         delete: bool,
     ) -> None:
-        """Be the consumer of that name; after `lease` seconds of silence others take over."""
+        """Act as consumer `name`; others claim entries that are idle for `lease` seconds."""
         self.group = group
         self.name = name
         self._link = link
@@ -76,12 +76,12 @@ class Member:
         self._delete = "1" if delete else "0"
 
     async def check(self, topic: str) -> None:
-        """Raise GroupGone where stream or group are missing."""
+        """Raise GroupGone if the stream or the group is missing."""
         [reply] = await self._link.run(command("XPENDING", self._names.stream(topic), self.group))
         self._checked(reply)
 
     async def create(self, topic: str, *, stream: bool = True) -> None:
-        """Make the group, and the stream, where they are missing; it begins with the oldest."""
+        """Create the group, at the oldest entry, if missing; with `stream`, the stream too."""
         made = command(
             *("XGROUP", "CREATE", self._names.stream(topic), self.group, "0"),
             *(["MKSTREAM"] if stream else []),
@@ -91,17 +91,17 @@ class Member:
             self._checked(reply)
 
     async def look_around(self, topic: str) -> None:
-        """Remember which groups the topic has."""
+        """Record the topic's current groups in the roster."""
         [reply] = await self._link.run(command("XINFO", "GROUPS", self._names.stream(topic)))
         if isinstance(reply, ResponseError):
             return
         groups = [mapping.named(one)[b"name"] for one in reply]
-        # Where ours is missing the server has lost its data, and what we remember is all there is.
+        # If our group is missing, the server may have lost its data: keep the old roster.
         if self.group in map(mapping.readable, groups):
             self._roster.note(topic, groups)
 
     async def restore(self, topic: str) -> None:
-        """Make the group again, and with it all that the topic had when we last looked."""
+        """Recreate the group, and all other groups that the roster lists for the topic."""
         stream = self._names.stream(topic)
         reply = await self._link.script(
             scripts.RESTORE, [stream], self.group, *self._roster.of(topic)
@@ -109,11 +109,11 @@ class Member:
         self._checked(reply)
 
     async def register(self, topic: str) -> None:
-        """Let people find the topic."""
+        """Add the topic to the set that administrative commands read."""
         await self._link.run(command("SADD", self._names.topics, topic))
 
     async def lead(self, *, end: bool = False) -> bool:
-        """Become or stay the one consumer of the group that receives; say whether we are."""
+        """Acquire, renew or (`end`) release the active-consumer lease; return whether held."""
         key = self._names.active(self.group)
         reply = await self._link.script(scripts.LEAD, [key], self.name, 0 if end else self._lease)
         return bool(self._checked(reply))
@@ -121,9 +121,9 @@ class Member:
     async def take(
         self, topic: str, limit: int, *, takeover: bool, everything: bool = False
     ) -> Taken:
-        """Take what is due, was given back, or is held by consumers that are dead.
+        """Claim entries that are due, were requeued, or (with `takeover`) have a dead owner.
 
-        With `everything` every other consumer is taken for dead.
+        With `everything`, all other consumers count as dead.
         """
         keys = [
             self._names.stream(topic),
@@ -145,18 +145,18 @@ class Member:
         return Taken(entries, None if due < 0 else due / 1000)
 
     async def hold(self, topic: str, entries: Sequence[bytes]) -> set[bytes]:
-        """Show that we live; return what is not ours any more."""
+        """Reset the idle time of these entries; return those that we no longer own."""
         stream = self._names.stream(topic)
         return set(await self._script(scripts.HOLD, [stream], *entries))
 
     async def ack(self, topic: str, entries: Sequence[bytes]) -> list[bool]:
-        """Let go of what is done; say of each whether it was ours."""
+        """Acknowledge the entries; return for each whether we owned it."""
         stream = self._names.stream(topic)
         answers = await self._script(scripts.ACK, [stream], self._delete, *entries)
         return [answer == 1 for answer in answers]
 
     async def delay(self, entry: Entry, attempt: int, milliseconds: int) -> bool:
-        """Let it wait; say whether it was ours. Raises Trimmed."""
+        """Schedule the entry for a retry; return whether we owned it. Raises Trimmed."""
         keys = [
             self._names.stream(entry.topic),
             self._names.delayed(self.group, entry.topic),
@@ -167,7 +167,7 @@ class Member:
         return bool(answer)
 
     async def bury(self, entry: Entry, reason: str, attempts: int) -> bool:
-        """Move it to the dead letters of the group; say whether it was ours."""
+        """Move the entry to the group's dead letters; return whether we owned it."""
         stream, dead = self._names.stream(entry.topic), self._names.dead(self.group)
         fields = mapping.dead_fields(
             entry.fields,
@@ -185,11 +185,11 @@ class Member:
         )
 
     async def give_back(self, topic: str) -> None:
-        """Give everything back, and forget our name."""
+        """Requeue all our pending entries, and delete our consumer name."""
         await self._script(scripts.GIVE_BACK, [self._names.stream(topic)])
 
     async def tidy(self, topic: str, silent: float) -> None:
-        """Forget the names of consumers that hold nothing and were silent for so long."""
+        """Delete consumers that have no pending entries and were idle for `silent` seconds."""
         stream = self._names.stream(topic)
         reply = await self._link.script(scripts.TIDY, [stream], self.group, int(silent * 1000))
         self._checked(reply)
@@ -205,7 +205,7 @@ class Member:
         )
 
     def arrived(self, topics: Sequence[str], reply: Reply) -> list[Entry]:
-        """Return what the answer to `read` brings, in order."""
+        """Return the entries in the reply to `read`, in id order."""
         by_stream = {self._names.stream(topic): topic for topic in topics}
         found = [
             Entry(by_stream[stream], place, fields or ())
@@ -216,7 +216,7 @@ class Member:
         return found
 
     def gone(self, topic: str) -> BrokerUnavailable:
-        """Return what is said where nothing may be made."""
+        """Return the error for a missing group that the driver may not create."""
         stream = self._names.stream(topic).decode()
         return TopologyMissing(f"the stream {stream!r} has no group {self.group!r}; {APPLY}")
 
@@ -235,4 +235,4 @@ class Member:
 
 
 class Trimmed(Exception):
-    """The stream has the entry no more; only we do."""
+    """The entry was trimmed or deleted from the stream; only our copy remains."""

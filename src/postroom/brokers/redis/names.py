@@ -1,14 +1,14 @@
-"""What everything is called in Redis."""
+"""Build the names of the driver's Redis keys and pseudo-consumers."""
 
 from dataclasses import dataclass
 
 GIVEN_BACK, LATER = b"postroom:given-back", b"postroom:later"
-"""Who holds the entries of a group that nobody has in hand: to be taken at once, or when due."""
+"""The pseudo-consumers that hold requeued entries, and entries that wait for a retry."""
 
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """The names of keys, and of what is in them; all begin with one prefix."""
+    """The names of the driver's keys, which all start with one prefix."""
 
     prefix: str
 
@@ -21,19 +21,19 @@ class Names:
         return f"{self.prefix}.dead:{group}".encode()
 
     def delayed(self, group: str, topic: str) -> bytes:
-        """Return the sorted set of the entries that wait for a retry, by when they are due."""
+        """Return the sorted set of the entries that wait for a retry, scored by due time."""
         return f"{self.prefix}.delayed:{_escaped(group)}:{topic}".encode()
 
     def active(self, group: str) -> bytes:
-        """Return the key that names a group's one consumer that receives."""
+        """Return the key that names a group's single active consumer."""
         return f"{self.prefix}.active:{group}".encode()
 
     @property
     def topics(self) -> bytes:
-        """The set of the topics that groups were made for."""
+        """The set of the topics for which groups were created."""
         return f"{self.prefix}.topics".encode()
 
 
 def _escaped(group: str) -> str:
-    """Return the group without colons, so that no two pairs have one name."""
+    """Escape colons in a group name, so that each (group, topic) pair has a unique key."""
     return group.replace("%", "%25").replace(":", "%3A")

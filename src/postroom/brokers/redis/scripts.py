@@ -1,4 +1,4 @@
-"""The scripts that run within Redis, each as a whole: what they check stays true until they act."""
+"""Load the Lua scripts, which Redis runs atomically so that checks and changes cannot race."""
 
 from collections.abc import Sequence
 from functools import cached_property
@@ -9,26 +9,26 @@ from postroom.brokers.redis.wire import command
 
 
 class Script:
-    """A file of the folder `scripts`, behind what all of them share."""
+    """A Lua file from the `scripts` folder, with `shared.lua` prepended."""
 
     def __init__(self, name: str) -> None:
-        """Take the one of that name."""
+        """Use the file `<name>.lua`."""
         self._name = name
 
     @cached_property
     def text(self) -> bytes:
-        """What Redis is given."""
+        """The source that is sent to Redis."""
         folder = files(__package__).joinpath("scripts")
         parts = (folder.joinpath(f"{name}.lua") for name in ("shared", self._name))
         return b"\n".join(part.read_bytes() for part in parts)
 
     def by_name(self, keys: Sequence[bytes], arguments: Sequence[str | bytes | int]) -> bytes:
-        """Return the command that runs it, where Redis knows it."""
+        """Return the EVALSHA command, which works if Redis has cached the script."""
         digest = sha1(self.text, usedforsecurity=False).hexdigest()
         return command("EVALSHA", digest, len(keys), *keys, *arguments)
 
     def in_full(self, keys: Sequence[bytes], arguments: Sequence[str | bytes | int]) -> bytes:
-        """Return the command that runs it, and makes it known."""
+        """Return the EVAL command, which also caches the script."""
         return command("EVAL", self.text, len(keys), *keys, *arguments)
 
 

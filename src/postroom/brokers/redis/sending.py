@@ -1,10 +1,9 @@
-"""Publishing: batches as transactions, so that no message of a key overtakes a refused one.
+"""Publish batches as transactions, so that no message overtakes a refused one of its key.
 
-In a plain pipeline every command runs: where one is refused (memory runs out, a replica becomes
-the primary) the next may pass. Between MULTI and EXEC the server checks its own state once for
-all of them, before it runs any. What is left are refusals by a stream (none is there, the key is
-something else), which say the same to each message of it; so a transaction has of each key
-messages for one stream only.
+In a plain pipeline every command runs, so after one is refused (out of memory, a role change) the
+next may succeed. With MULTI and EXEC, the server checks its own state once, before it runs any
+command. The remaining errors belong to a stream (missing, or a key of the wrong type) and affect
+all its messages alike. So within a transaction, each message key writes to only one stream.
 """
 
 import asyncio
@@ -41,33 +40,33 @@ from postroom.errors import (
 from postroom.message import Message
 
 _CONFIRMING = 0.9
-"""The part of what is left of the time in which replicas and disk have to confirm."""
+"""The fraction of the remaining time that is allowed for replica and fsync confirmation."""
 _TOPICS = 10_000
 _LARGEST = 512 * 1024 * 1024
-"""What Redis takes as one value, unless told otherwise."""
+"""Redis's default size limit for one value, in bytes."""
 _PROBING = 1000
-"""Milliseconds in which replicas and disk have to answer a probe."""
+"""The timeout for replica and fsync confirmation in a probe, in milliseconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sending:
-    """How messages are published."""
+    """The publishing options."""
 
     window: int
-    """Messages of a transaction."""
+    """Maximum messages per transaction."""
     limit: int
-    """Bytes of a payload."""
+    """Maximum payload size in bytes."""
     create: bool
-    """Whether a stream that is missing is made."""
+    """Whether a publish creates a missing stream."""
     maxlen: int | None
-    """About how many entries a stream keeps."""
+    """The approximate length to which streams are trimmed."""
     replicas: int
     """How many replicas must have a message."""
     fsync: bool
     """Whether a message must be on disk."""
 
     def check(self) -> None:
-        """Raise ValueError for what could not work."""
+        """Raise ValueError for invalid options."""
         if not 1 <= self.limit <= _LARGEST:
             raise ValueError(f"max_message_bytes must be from 1 to {_LARGEST}")
         if self.window < 1 or (self.maxlen is not None and self.maxlen < 1):
@@ -77,17 +76,17 @@ class Sending:
 
     @property
     def confirmed(self) -> bool:
-        """Whether more is needed than the answer of the primary."""
+        """Whether a publish needs replica or fsync confirmation beyond the primary's reply."""
         return self.fsync or self.replicas > 0
 
     def confirm(self, milliseconds: int) -> bytes:
-        """Return the command that waits for it."""
+        """Return the WAIT or WAITAOF command that waits for the confirmation."""
         if self.fsync:
             return command("WAITAOF", 1, self.replicas, milliseconds)
         return command("WAIT", self.replicas, milliseconds)
 
     def missing(self, reply: Reply) -> str:
-        """Return what is not confirmed; empty where everything is."""
+        """Describe the missing confirmation; return an empty string if there is none."""
         if isinstance(reply, ResponseError):
             return told(reply)
         disk, replicas = reply if isinstance(reply, list) else (1, reply)
@@ -99,7 +98,7 @@ class Sending:
 
 
 class Outgoing(NamedTuple):
-    """A message as a command, and its place in the batch."""
+    """A message encoded as a command, with its index in the batch."""
 
     place: int
     topic: str
@@ -111,7 +110,7 @@ class Publishing:
     """Publishes over one link."""
 
     def __init__(self, link: Link, names: Names, sending: Sending) -> None:
-        """Send by these rules to the streams of these names."""
+        """Publish to the streams given by `names`, with the options in `sending`."""
         self._link = link
         self._names = names
         self._sending = sending
@@ -119,7 +118,7 @@ class Publishing:
         self._last = ""
 
     async def publish(self, messages: Sequence[Message], until: float) -> list[BrokerError | None]:
-        """Send the messages and return one answer for each; none is sent after that time."""
+        """Send the messages and return one result for each; nothing is sent after `until`."""
         batch = Batch(len(messages))
         try:
             await self._link.ready(until)
@@ -136,16 +135,16 @@ class Publishing:
         return batch.answers()
 
     async def probe(self) -> None:
-        """Return once a publish has a chance. Raises BrokerUnavailable.
+        """Raise BrokerUnavailable unless the server would accept a message now.
 
-        Queues a message and takes it back: the server judges it as it would judge a real one.
+        Queues a message in a transaction and discards it, which runs the server's usual checks.
         """
         count, head = self._head(self._last)
         entry = b"*%d\r\n%b" % (count + 2, head) + bulk(b"") * 2
         confirm = self._sending.confirm(_PROBING) if self._sending.confirmed else b""
         replies = await self._link.run(*(MULTI, entry, DISCARD), *((confirm,) if confirm else ()))
         for reply in replies[:3]:
-            # Rights may be given for some streams only, and this is perhaps none of them.
+            # Permissions may cover only some streams, and perhaps not this one.
             if isinstance(reply, ResponseError) and not is_about_message(reply):
                 self._link.checked(reply)
         if confirm and (missing := self._sending.missing(replies[3])):
@@ -174,7 +173,7 @@ class Publishing:
         )
 
     def _head(self, topic: str) -> tuple[int, bytes]:
-        """Return how many parts come before the fields, and these parts."""
+        """Return the XADD arguments before the fields: their number and their encoded bytes."""
         try:
             parts: list[bytes] = [b"XADD", self._names.stream(topic)]
         except UnicodeEncodeError as error:
@@ -192,7 +191,7 @@ class Publishing:
         return found
 
     async def _send(self, part: list[Outgoing], batch: "Batch", until: float) -> list[Outgoing]:
-        """Send a transaction and note its answers; return what may be tried again."""
+        """Send one transaction and record its results; return the messages to send again."""
         left = until - asyncio.get_running_loop().time()
         data, count = [MULTI, *(one.data for one in part), EXEC], len(part) + 2
         if self._sending.confirmed:
@@ -211,14 +210,14 @@ class Publishing:
         replies = broken.replies
         done = len(part) + 2
         if len(replies) >= done:
-            # It is there; only replicas or disk have not confirmed it.
+            # The transaction ran; only the replica or fsync confirmation is missing.
             return self._judge(part, [*replies[:done], ResponseError(broken.reason)], batch)
         if broken.refused:
             batch.fail(BrokerUnavailable(f"{self._link.place}: {broken.reason}"))
             return []
         for one, reply in zip(part, replies[1:], strict=False):
             if isinstance(reply, ResponseError) and "Protocol error" in str(reply):
-                # The server has read no further, and EXEC comes last.
+                # The server stopped reading here, so it never reached EXEC.
                 batch.refuse(one.place, one.key, RefusedForGood(f"the server said: {told(reply)}"))
                 return [other for other in part if other is not one]
         batch.fail(
@@ -262,7 +261,7 @@ class Publishing:
     def _discarded(
         self, part: list[Outgoing], queued: Iterable[Reply], executed: Reply, batch: "Batch"
     ) -> list[Outgoing]:
-        """Judge a transaction that was not carried out: nothing of it is there."""
+        """Record the results of a transaction that did not run; return the messages to resend."""
         again: list[Outgoing] = []
         for one, reply in zip(part, queued, strict=True):
             if reply == QUEUED:
@@ -288,24 +287,24 @@ _BEHIND = NotAttempted("an earlier message of its key was not sent")
 
 
 class Batch:
-    """The answers of one call, as far as they are known."""
+    """The results of one publish call, as far as they are known."""
 
     def __init__(self, size: int) -> None:
-        """Begin with none."""
+        """Start a batch of `size` messages with no results."""
         self._size = size
         self._answers: dict[int, BrokerError | None] = {}
         self._stopped: dict[str, int] = {}
-        """Keys, with the place of the first message that was refused."""
+        """For each stopped key, the index of its first refused message."""
         self._failure: BrokerError | None = None
 
     def stops(self, place: int, key: str | None) -> bool:
-        """Say whether an earlier message of this key was refused."""
+        """Return whether an earlier message of this key was refused."""
         return key is not None and self._stopped.get(key, place) < place
 
     def divide(
         self, todo: Iterable[Outgoing], window: int
     ) -> tuple[list[Outgoing], list[Outgoing]]:
-        """Return what can go into one transaction, and the rest; nothing after a failure."""
+        """Return the messages for one transaction, and the rest; both empty after a failure."""
         part: list[Outgoing] = []
         rest: list[Outgoing] = []
         topics: dict[str, str] = {}
@@ -327,13 +326,13 @@ class Batch:
         return part, rest
 
     def sent(self, one: Outgoing, missing: str) -> None:
-        """Note a message that is there; `missing` says which confirmation is not."""
+        """Record a stored message; `missing` describes any missing confirmation."""
         self._answers[one.place] = (
             OutcomeUnknown(f"it is stored, but {missing}", timed_out=True) if missing else None
         )
 
     def refuse(self, place: int, key: str | None, error: BrokerError) -> None:
-        """Note a message that is not there, and will not be; its key stops."""
+        """Record a refused message, and stop its key."""
         self._answers[place] = _BEHIND if self.stops(place, key) else error
         if key is not None:
             self._stopped[key] = min(place, self._stopped.get(key, place))
@@ -345,11 +344,11 @@ class Batch:
         unknown: Iterable[Outgoing] = (),
         why: BrokerError | None = None,
     ) -> None:
-        """Give this answer to all that have none, and another to some."""
+        """Set `why` as the result of `unknown`, and `error` for all others without a result."""
         self._failure = error
         for one in unknown:
             self._answers[one.place] = why
 
     def answers(self) -> list[BrokerError | None]:
-        """Return one answer for each message."""
+        """Return one result for each message."""
         return [self._answers.get(place, self._failure) for place in range(self._size)]

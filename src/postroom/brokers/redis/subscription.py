@@ -1,4 +1,4 @@
-"""A consumer's side: reading, showing that we live, taking over, giving back."""
+"""Run a Redis subscription: read entries, send heartbeats, claim and requeue entries."""
 
 import asyncio
 from bisect import insort
@@ -14,16 +14,16 @@ from postroom.brokers.redis.member import Entry, GroupGone, Member
 from postroom.errors import BrokerUnavailable
 
 _BLOCK = 1.0
-"""Seconds for which one read waits."""
+"""Seconds for which one read blocks."""
 _LOOK = 1.0
-"""Seconds between two looks for what was given back."""
+"""Seconds between checks for requeued entries."""
 _FORGOTTEN = 20
-"""Leases after which the name of a silent consumer that holds nothing is forgotten."""
+"""Lease periods after which an idle consumer without pending entries is deleted."""
 _LEAST_FORGOTTEN = 300.0
 
 
 class Subscription:
-    """Iterates over deliveries; ends when it is left, raises when the broker is lost."""
+    """Iterates over deliveries; stops after `leave`, and raises if the broker is lost."""
 
     def __init__(
         self,
@@ -36,9 +36,9 @@ class Subscription:
         patience: float,
         single: bool = False,
     ) -> None:
-        """Receive as that member, over a link that is nobody else's.
+        """Receive as `member`, over the dedicated link `reading`.
 
-        With `single` only while no other consumer of the group does.
+        With `single`, receive only while this is the group's active consumer.
         """
         self._member = member
         self._reading = reading
@@ -49,7 +49,7 @@ class Subscription:
         self._single = single
         self._leading = False
         self._to_sweep: set[str] = set()
-        """Topics of which others may hold something, though we lead now."""
+        """Topics whose pending entries must be claimed after becoming the active consumer."""
         self._patience = patience
         self._acks = Acks(member)
         self._ready: list[RedisDelivery] = []
@@ -58,9 +58,9 @@ class Subscription:
         self._room = asyncio.Event()
         self._wake = asyncio.Event()
         self._hurry = False
-        """Whether to look for older entries at once."""
+        """Whether to check for claimable entries immediately."""
         self._behind = True
-        """Whether older entries may wait to be taken; then nothing new is read."""
+        """Whether older entries may be claimable; no new entries are read until they are taken."""
         self._failure: str | None = None
         self._left = False
         self._tasks: list[asyncio.Task[None]] = []
@@ -71,18 +71,18 @@ class Subscription:
 
     @property
     def out(self) -> int:
-        """How many are here: in the consumer's hands, or waiting for it."""
+        """The number of local deliveries: in flight or buffered."""
         return len(self._out) + len(self._ready)
 
     @property
     def over(self) -> bool:
-        """Whether what was handed out is in other hands now."""
+        """Whether the subscription has ended, so that it no longer owns its deliveries."""
         return self._left
 
     async def join(self) -> None:
-        """Take over what waits, and begin to read. Raises BrokerUnavailable or GroupGone."""
+        """Claim available entries and start reading. Raises BrokerUnavailable or GroupGone."""
         for topic in self._topics:
-            # What a subscription of this name held whose connection was lost.
+            # Requeue entries left by an earlier subscription of this name that was disconnected.
             await self._member.give_back(topic)
         await self._take(takeover=True)
         self._tasks = [
@@ -93,7 +93,7 @@ class Subscription:
             task.add_done_callback(self._stopped)
 
     async def leave(self) -> None:
-        """End; what is out is given back at once. Idempotent."""
+        """Stop, and requeue the pending entries immediately. Idempotent."""
         if self._left:
             return
         if self._moving:
@@ -109,10 +109,10 @@ class Subscription:
             if self._leading:
                 await self._member.lead(end=True)
         except (BrokerUnavailable, GroupGone):
-            return  # others take it over when we were silent for long enough
+            return  # other consumers claim the entries when the lease expires
 
     async def freeze(self) -> None:
-        """Stop to read and to show that we live, as a process does that hangs."""
+        """Stop reading and sending heartbeats, as a hung process would."""
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
@@ -120,7 +120,7 @@ class Subscription:
             await asyncio.wait(tasks)
 
     def fail(self, reason: str) -> None:
-        """Raise this from now on."""
+        """Make the iterator raise BrokerUnavailable with this reason from now on."""
         self._failure = self._failure or reason
         self._changed.set()
 
@@ -143,7 +143,7 @@ class Subscription:
     def _next(self) -> RedisDelivery | None:
         while self._ready and len(self._out) < self._prefetch:
             if self._is_stale():
-                # We were frozen: first see what is still ours.
+                # No heartbeat for a whole lease: first check which entries we still own.
                 self._look_now()
                 return None
             delivery = self._ready.pop(0)
@@ -152,19 +152,19 @@ class Subscription:
             self._move(burying)
         return None
 
-    # What a delivery calls
+    # Methods called by deliveries
 
     def handed_out(self, delivery: RedisDelivery) -> None:
-        """Count it."""
+        """Count the delivery as in flight."""
         self._out.add(delivery)
 
     def ended(self, delivery: RedisDelivery) -> None:
-        """Count it no more."""
+        """Stop counting the delivery as in flight."""
         self._out.discard(delivery)
         self._freed()
 
     async def give_back(self, delivery: RedisDelivery) -> bool:
-        """Hand it out again, before everything that came after it; say whether it is ours."""
+        """Requeue the delivery locally, ahead of later entries; return whether we own it."""
         entry = delivery.entry
         if self._is_stale() and await self._member.hold(entry.topic, [entry.id]):
             return False
@@ -172,17 +172,17 @@ class Subscription:
         return True
 
     async def ack(self, entry: Entry) -> bool:
-        """Let go of it; say whether it was ours."""
+        """Acknowledge the entry; return whether we owned it."""
         return await self._acks.ack(entry.topic, entry.id)
 
     async def delay(self, entry: Entry, attempt: int, milliseconds: int) -> bool:
-        """Let it wait; say whether it was ours."""
+        """Schedule the entry for a retry; return whether we owned it."""
         ours = await self._member.delay(entry, attempt, milliseconds)
         self._look_within(milliseconds / 1000)
         return ours
 
     async def bury(self, entry: Entry, reason: str, attempts: int) -> bool:
-        """Move it to the dead letters; say whether it was ours."""
+        """Move the entry to the dead letters; return whether we owned it."""
         return await self._member.bury(entry, reason, attempts)
 
     # Reading
@@ -198,7 +198,7 @@ class Subscription:
             await self._receive(self._member.arrived(self._topics, reply))
 
     async def _receive(self, entries: Iterable[Entry]) -> None:
-        """Take entries in hand; those that were replayed for another group are not ours."""
+        """Buffer entries for delivery; acknowledge those that were replayed for another group."""
         mine, others = [], []
         for entry in entries:
             only = mapping.named(entry.fields).get(mapping.ONLY) if entry.fields else None
@@ -215,7 +215,7 @@ class Subscription:
             insort(self._ready, delivery, key=lambda one: one.entry.place)
         self._changed.set()
 
-    # Living
+    # Heartbeats and claims
 
     async def _keep(self) -> None:
         loop = asyncio.get_running_loop()
@@ -235,7 +235,7 @@ class Subscription:
             await self._take(takeover=takeover)
 
     async def _live(self) -> None:
-        """Show that we hold what we hold, and let go of what others have taken."""
+        """Send a heartbeat for our entries, and drop those that other consumers have claimed."""
         at = self._clock.elapsed()
         here: dict[str, dict[bytes, RedisDelivery]] = {topic: {} for topic in self._topics}
         for delivery in (*self._ready, *self._out):
@@ -295,7 +295,7 @@ class Subscription:
         return self._leading and self._clock.elapsed() - self._led_at < self._lease
 
     def _freed(self) -> None:
-        """Note that there may be room: for what waits to be taken, else for something new."""
+        """If the prefetch has room, trigger a claim of older entries, or else a new read."""
         if self.out < self._prefetch:
             if self._behind:
                 if self._leading or not self._single:
@@ -330,7 +330,7 @@ class Subscription:
             self.fail(f"receiving failed: {error!r}")
 
     async def _restore(self) -> None:
-        """Make the group again, and the others of its streams; tell: what was in it is gone."""
+        """Recreate the groups of our streams, then fail the subscription to report the loss."""
         try:
             for topic in self._topics:
                 await self._member.restore(topic)

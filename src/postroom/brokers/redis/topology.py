@@ -1,4 +1,4 @@
-"""What has to exist in Redis: a stream for each topic, with the groups that receive it."""
+"""List the required Redis topology: a stream per topic, with its consumer groups."""
 
 from collections.abc import Mapping, Sequence
 
@@ -7,9 +7,9 @@ from postroom.brokers.redis.names import Names
 
 
 def parts(names: Names, groups: Mapping[str, Sequence[str]]) -> list[TopologyPart]:
-    """Return what these groups need, with the topics of each, in the order of making.
+    """Return the streams and groups needed for these groups and topics, in creation order.
 
-    Raises ValueError for names that Redis cannot be told.
+    Raises ValueError for names that cannot be encoded as UTF-8.
     """
     found: dict[tuple[str, str], TopologyPart] = {}
     for group, topics in groups.items():

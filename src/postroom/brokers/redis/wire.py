@@ -1,4 +1,4 @@
-"""Commands as bytes, and what a server's errors mean."""
+"""Encode Redis commands and classify error replies."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -17,7 +17,7 @@ from redis.exceptions import (
 )
 
 Reply = Any
-"""What a server answered: bytes, a number, a list, None, or an error as a value."""
+"""A server reply: bytes, a number, a list, None, or an error as a value."""
 
 QUEUED = b"QUEUED"
 MULTI, EXEC, DISCARD = b"*1\r\n$5\r\nMULTI\r\n", b"*1\r\n$4\r\nEXEC\r\n", b"*1\r\n$7\r\nDISCARD\r\n"
@@ -39,16 +39,16 @@ _KEY_RIGHTS = ("one of the keys", "access a key")
 _DEMOTED = ("READONLY ", "MASTERDOWN ", "instance state changed")
 """Scripts, EXEC and blocked reads report a demotion inside an error with another code."""
 GONE = ("NOGROUP", "UNBLOCKED")
-"""How errors begin that say that a stream or a group is not there any more."""
+"""The prefixes of errors that mean that a stream or group no longer exists."""
 
 
 def bulk(data: bytes) -> bytes:
-    """Return one part of a command."""
+    """Encode one command argument as a RESP bulk string."""
     return b"$%d\r\n%b\r\n" % (len(data), data)
 
 
 def command(*parts: str | bytes | int) -> bytes:
-    """Return a command as it goes on the wire."""
+    """Encode a command in RESP."""
     return b"*%d\r\n%b" % (len(parts), b"".join(map(_part, parts)))
 
 
@@ -63,7 +63,7 @@ def _part(part: str | bytes | int) -> bytes:
 
 
 def told(error: RedisError) -> str:
-    """Return what an error says, with what it means where that is not plain."""
+    """Return the error's text, with an explanation for known error codes."""
     said = str(error)
     for kind, cure in _CURES.items():
         if isinstance(error, kind):
@@ -72,12 +72,12 @@ def told(error: RedisError) -> str:
 
 
 def says(error: object, beginnings: Iterable[str]) -> bool:
-    """Say whether it is an error that begins like that."""
+    """Return whether this is an error reply that starts with one of these prefixes."""
     return isinstance(error, ResponseError) and str(error).startswith(tuple(beginnings))
 
 
 def is_demoted(reply: Reply) -> bool:
-    """Say whether the reply is an error of a server that is not the primary any more."""
+    """Return whether the reply is an error from a server that is no longer the primary."""
     return isinstance(reply, ResponseError) and (
         isinstance(reply, ReadOnlyError | MasterDownError)
         or any(words in str(reply) for words in _DEMOTED)
@@ -85,7 +85,7 @@ def is_demoted(reply: Reply) -> bool:
 
 
 def is_about_message(error: ResponseError) -> bool:
-    """Say whether the server said no to this one command, or to everything just now."""
+    """Return whether the error is specific to this command, rather than affecting all."""
     if isinstance(error, NoPermissionError):
         return any(words in str(error) for words in _KEY_RIGHTS)
     if isinstance(error, (ExecAbortError, *_CURES)):

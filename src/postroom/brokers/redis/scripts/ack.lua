@@ -1,5 +1,5 @@
--- KEYS: the stream. ARGV: group, consumer, whether to delete, entries.
--- Returns 1 for each that was ours and is done, 0 for the others.
+-- KEYS: the stream. ARGV: group, consumer, whether to delete, entry ids.
+-- Returns 1 for each entry that the consumer owned and is now acknowledged, 0 for the others.
 local answers = {}
 for at = 4, #ARGV do
   local ours = mine(KEYS[1], ARGV[1], ARGV[2], ARGV[at])

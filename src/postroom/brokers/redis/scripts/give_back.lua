@@ -1,5 +1,5 @@
--- KEYS: the stream. ARGV: group, consumer. Gives everything back that the consumer holds, and
--- forgets its name, where nothing is left under it. Returns how many were given back.
+-- KEYS: the stream. ARGV: group, consumer. Requeues the consumer's pending entries, and deletes the
+-- consumer if none remain. Returns the number of requeued entries.
 local count, after = 0, '-'
 while true do
   local rows = redis.call('XPENDING', KEYS[1], ARGV[1], after, '+', 100, ARGV[2])

@@ -1,5 +1,5 @@
--- KEYS: the stream. ARGV: group, consumer, entries. Shows that their holder lives: the time since
--- they were taken begins anew. Returns those that are not ours any more.
+-- KEYS: the stream. ARGV: group, consumer, entry ids. A heartbeat: resets the entries' idle time.
+-- Returns the ids that the consumer no longer owns.
 local lost = {}
 for at = 3, #ARGV do
   if not mine(KEYS[1], ARGV[1], ARGV[2], ARGV[at]) then

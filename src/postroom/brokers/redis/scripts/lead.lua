@@ -1,12 +1,12 @@
--- KEYS: who leads the group. ARGV: consumer, milliseconds. Leads, or goes on leading, for so long;
--- with 0 milliseconds it ends. Returns 1 where it leads, else 0.
+-- KEYS: the group's active consumer. ARGV: consumer, milliseconds. Acquires or renews the lease for
+-- that long; 0 milliseconds releases it. Returns 1 if the consumer holds the lease, else 0.
 local holder = redis.call('GET', KEYS[1])
 if holder and holder ~= ARGV[1] then return 0 end
 if ARGV[2] == '0' then
   redis.call('DEL', KEYS[1])
   return 0
 end
--- Going on takes no memory: who leads goes on to receive where the server takes nothing more.
+-- PEXPIRE needs no memory, so the holder keeps consuming while the server is out of memory.
 if holder then
   redis.call('PEXPIRE', KEYS[1], ARGV[2])
 else

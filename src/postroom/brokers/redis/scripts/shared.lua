@@ -1,4 +1,4 @@
--- What all scripts share. Only who holds an entry may say what becomes of it.
+-- Prepended to every script. Only the owner of a pending entry may acknowledge or move it.
 
 local GIVEN_BACK, LATER = 'postroom:given-back', 'postroom:later'
 
@@ -16,7 +16,7 @@ local function entry(stream, id)
   return found and found[2]
 end
 
--- XCLAIM forgets an entry that was trimmed, so ask first whether it is there.
+-- XCLAIM drops a trimmed entry from the pending list, so check first that the entry exists.
 local function hand(stream, group, id, to)
   redis.call('XCLAIM', stream, group, to, 0, id, 'JUSTID')
 end

@@ -1,8 +1,8 @@
--- KEYS: the stream, the sorted set of what waits, the stream of dead letters. ARGV: group,
--- consumer, milliseconds after which a silent consumer is dead, how many, topic, whether to look
--- for dead consumers. Takes what is due, what was given back, and what dead consumers hold.
--- Returns the entries, each with its number of attempts and its fields, and the milliseconds until
--- the next one is due, or -1.
+-- KEYS: the stream, the sorted set of retries, the dead letter stream. ARGV: group, consumer, idle
+-- milliseconds after which a consumer counts as dead, limit, topic, whether to check for dead
+-- consumers. Claims due retries, requeued entries and the entries of dead consumers.
+-- Returns the entries, each with its attempt count and fields, and the milliseconds until the next
+-- retry is due, or -1.
 local stream, waiting, graves = KEYS[1], KEYS[2], KEYS[3]
 local group, me, lease, limit = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
 local now, found = milliseconds(), {}
@@ -27,11 +27,11 @@ local function give_back(row)
   if entry(stream, row[1]) then hand(stream, group, row[1], GIVEN_BACK) else mourn(row) end
 end
 
--- First everything that nobody has goes to one place, so that the oldest is taken first.
+-- First move all abandoned entries to GIVEN_BACK, so that the oldest is claimed first.
 if ARGV[6] == '1' then
   for _, one in ipairs(consumers(stream, group)) do
     if one.name == LATER then
-      -- Without a time when they are due (the sorted set was deleted) they are due now.
+      -- Entries without a due time (the sorted set was deleted) are due now.
       if one.pending > redis.call('ZCARD', waiting) then
         for _, row in ipairs(redis.call('XPENDING', stream, group, '-', '+', one.pending, LATER)) do
           if not redis.call('ZSCORE', waiting, row[1]) then give_back(row) end

@@ -1,5 +1,5 @@
--- KEYS: the stream. ARGV: group, milliseconds. Forgets the names of consumers that hold nothing
--- and were silent for so long. Returns how many.
+-- KEYS: the stream. ARGV: group, milliseconds. Deletes consumers that have no pending entries and
+-- were idle for that long. Returns their number.
 local count = 0
 for _, one in ipairs(consumers(KEYS[1], ARGV[1])) do
   if one.pending == 0 and one.idle > tonumber(ARGV[2])
