@@ -1,6 +1,6 @@
--- The schema of the embedded broker. Times are microseconds since 1970, in UTC.
+-- The file of an embedded broker. Times are microseconds since 1970, in UTC.
 
--- Published messages, kept until all their groups have finished them and the retention has passed.
+-- What was published, kept until its groups are done with it and the retention is over.
 CREATE TABLE message (
     position     INTEGER PRIMARY KEY AUTOINCREMENT,
     topic        TEXT    NOT NULL,
@@ -26,8 +26,8 @@ CREATE TABLE group_topic (
 
 CREATE INDEX group_topic_by_topic ON group_topic (topic, grp);
 
--- A group's unfinished messages; finishing one deletes its row. All messages of a key except the
--- first are 'behind', so taking a message never scans a long queue or a key's backlog.
+-- What a group has not finished; what is done leaves no row. Of each key only the first is
+-- anywhere but behind, so that neither a long queue nor a long key is ever searched.
 CREATE TABLE delivery (
     grp        TEXT    NOT NULL,
     position   INTEGER NOT NULL,
