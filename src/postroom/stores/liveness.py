@@ -1,4 +1,4 @@
-"""Which relays are alive: a pure decision, the same for every store."""
+"""Decide which relays are alive. Pure functions, shared by all stores."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -9,34 +9,34 @@ from postroom.store import RelayStatus
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sighting:
-    """When a relay was last seen, for how long that counts, and what it can reach.
+    """A relay's last heartbeat: its time, the lease's length, and the routes it can reach.
 
-    Times and lengths are microseconds.
+    Times and durations are in microseconds.
     """
 
     name: str
     seen_at: int
     lease: int
     suspected_at: int | None
-    """When another relay first saw it expired; a renewal clears it."""
+    """When another relay first found the lease expired; a renewal clears it."""
     routes: Mapping[str, bool]
 
     def expired(self, now: int) -> bool:
-        """Whether its lease is over; a time in the future means that the clock was set back."""
+        """Whether the lease has expired, or the clock was set back to before the heartbeat."""
         return not self.seen_at <= now <= self.seen_at + self.lease
 
     def gone(self, now: int, renewal: int) -> bool:
-        """Whether it was seen expired a whole renewal ago and is so still."""
+        """Whether the lease was found expired at least one renewal ago, and is still expired."""
         seen = self.suspected_at
         return self.expired(now) and seen is not None and seen + renewal <= now
 
     def newly_expired(self, now: int) -> bool:
-        """Whether it is to be written down that it was seen expired."""
+        """Whether the lease has expired and `suspected_at` has yet to record that."""
         seen = self.suspected_at
         return self.expired(now) and (seen is None or seen > now)
 
     def status(self, now: int, lanes: int) -> RelayStatus:
-        """Return the relay as people see it, with how many lanes it owns."""
+        """Return the relay's status, given the number of lanes it owns."""
         return RelayStatus(
             name=self.name,
             seen_at=nearest_moment(self.seen_at),
@@ -50,10 +50,10 @@ class Sighting:
 def judged(
     sightings: Iterable[Sighting], now: int, renewal: int
 ) -> tuple[frozenset[str], frozenset[str]]:
-    """Return the relays whose lanes are free, and those that are seen expired just now.
+    """Return the relays whose lanes are free, and those whose lease is newly found expired.
 
-    One look is not enough: after a stall of the database all leases look expired at once, and
-    every healthy owner needs one renewal to show that it is alive.
+    One check is not enough: after a database stall all leases appear expired at once, and each
+    healthy owner needs one renewal interval to send its heartbeat.
     """
     found = list(sightings)
     gone = frozenset(each.name for each in found if each.gone(now, renewal))

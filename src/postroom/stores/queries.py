@@ -1,4 +1,4 @@
-"""Named queries and numbered migrations, kept as `.sql` files beside each store."""
+"""Load named queries and numbered migrations from each store's `.sql` files."""
 
 import re
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ _NAME = re.compile(r"^-- name: (\S+)$", re.MULTILINE)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Migration:
-    """One numbered step of the schema."""
+    """One numbered schema migration."""
 
     version: int
     name: str
@@ -21,17 +21,16 @@ class Migration:
 
 
 def check_prefix(prefix: str) -> str:
-    """Return the table prefix, or raise ValueError if it could not stand in SQL as it is."""
+    """Return the table prefix; raise ValueError unless it is safe to use unquoted in SQL."""
     if not _PREFIX.fullmatch(prefix):
         raise ValueError(f"table prefix {prefix!r} must match {_PREFIX.pattern}")
     return prefix
 
 
 def load_queries(package: str, prefix: str) -> Mapping[str, str]:
-    """Return the queries of a store by name, for tables of this prefix.
+    """Return a store's queries by name, for tables with this prefix.
 
-    They stand in the `queries.sql` of its package, and those that all stores share beside this
-    module.
+    They come from the package's `queries.sql` and from the shared one next to this module.
     """
     return {**_queries("postroom.stores", prefix), **_queries(package, prefix)}
 
@@ -48,7 +47,7 @@ def _queries(package: str, prefix: str) -> Mapping[str, str]:
 
 @lru_cache(maxsize=32)
 def load_migrations(package: str, prefix: str) -> tuple[Migration, ...]:
-    """Return the migrations of a package in order, for tables of this prefix."""
+    """Return a package's migrations in order, for tables with this prefix."""
     found = sorted(
         (entry.name, entry.read_text("utf-8"))
         for entry in files(package).joinpath("migrations").iterdir()

@@ -1,4 +1,4 @@
-"""Rows of the outbox and the values they stand for."""
+"""Convert between table rows and Python objects."""
 
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -16,7 +16,7 @@ from postroom.store import Addressed, AuditRecord, InboxStatus, RelayStatus, inb
 
 _SHOWN = 255
 _ATTEMPTS, _VERSION, _HEADERS, _PAYLOAD = 6, 7, 18, 19
-"""Where the columns stand that are looked at before the rest."""
+"""Indexes of the columns that are validated or handled specially."""
 _WHOLE = {int, type(None)}
 _STATES = {str(state): state for state in State}
 _decode = json.JSONDecoder().decode
@@ -25,9 +25,10 @@ _decode = json.JSONDecoder().decode
 def inbox_status(
     consumer: str, times: tuple[int, int, int | None], relays: Iterable[RelayStatus]
 ) -> InboxStatus:
-    """Return what a consumer remembers.
+    """Return the status of a consumer's inbox.
 
-    The times say when the oldest row was handled, the newest, and the newest that is old.
+    `times` holds when the oldest row, the newest row, and the newest row past the retention window
+    were handled.
     """
     first, last, old = times
     return InboxStatus(
@@ -40,20 +41,20 @@ def inbox_status(
 
 
 def is_served(route: str, relays: Iterable[RelayStatus]) -> bool:
-    """Tell whether a relay that is alive serves the route."""
+    """Return whether a live relay serves the route."""
     return any(relay.alive and route in relay.routes for relay in relays)
 
 
 def micros(moment: datetime | None) -> int | None:
-    """Return the moment as the tables keep it."""
+    """Return the time in microseconds since 1970, as the tables store it."""
     return None if moment is None else to_micros(moment)
 
 
 def new_row(addressed: Addressed, now: int) -> Mapping[str, Scalar]:
-    """Return the values of the row that a message begins as."""
+    """Return the column values of a new message's row."""
     message = addressed.message
     headers, deliver_at, expires_at = message.headers, message.deliver_at, message.expires_at
-    # Without a call where there is nothing to translate: calls are what a put spends its time on.
+    # Skip conversion calls for absent values: function calls dominate the cost of a put.
     due = None if deliver_at is None else to_micros(deliver_at)
     later = due is not None and due > now
     return {
@@ -76,7 +77,7 @@ def new_row(addressed: Addressed, now: int) -> Mapping[str, Scalar]:
 
 
 def message_mark(consumer: str, message_id: str) -> dict[str, Scalar]:
-    """Return what tells a message among those that a consumer has seen, and its id for people."""
+    """Return the columns that identify a message in a consumer's inbox, and its readable id."""
     return {
         "consumer": consumer,
         "message_key": digest(message_id),
@@ -85,25 +86,25 @@ def message_mark(consumer: str, message_id: str) -> dict[str, Scalar]:
 
 
 def seen_key(consumer: str, key: str) -> dict[str, Scalar]:
-    """Return what tells a key among those that a consumer has seen, and itself for people."""
+    """Return the columns that identify a consumer's ordering key, and the readable key."""
     return {"consumer": consumer, "key_hash": digest(key), "key": storable(key[:_SHOWN])}
 
 
 def storable(text: str) -> str:
-    """Return the text as every database can keep it: without NUL, and as UTF-8."""
+    """Escape NUL and lone surrogates, so that every database can store the text."""
     return text.replace("\0", "\\x00").encode("utf-8", "backslashreplace").decode()
 
 
 def digest(text: str) -> bytes:
-    """Return a name of fixed size that is as exact as the text itself."""
+    """Return the text's SHA-256 hash, a fixed-size key for exact comparison."""
     return sha256(text.encode("utf-8", "surrogatepass")).digest()
 
 
 def entry_of(row: Sequence[Any], *, typed: bool = False) -> Entry:
-    """Return the entry of a row; `typed` where the database lets nothing into a wrong column.
+    """Convert a row to an entry; set `typed` if the database enforces column types.
 
-    A row that another writer filled with something else than the schema means still becomes an
-    entry: with what can be read, without headers, and with the reason in `unreadable`.
+    A row in which another writer stored invalid values still becomes an entry. It has the readable
+    fields, no headers, and the reason in `unreadable`.
     """
     try:
         if not typed:
@@ -115,7 +116,7 @@ def entry_of(row: Sequence[Any], *, typed: bool = False) -> Entry:
 
 
 def _entry(row: Sequence[Any], moment: Callable[[Any], datetime | None]) -> Entry:
-    # A slice is a tuple: a record of asyncpg takes twice as long over each column.
+    # Slicing makes a tuple; indexing an asyncpg record takes twice as long.
     row = row[:21]
     message = _message_draft()
     message.type = row[14]
@@ -151,7 +152,7 @@ _message_draft, _entry_draft = draft_of(Message), draft_of(Entry)
 
 
 def record_of(row: Sequence[Any]) -> AuditRecord:
-    """Return what the audit says of one change."""
+    """Convert a row of the audit log to a record."""
     at, actor, action, detail, count = row
     return AuditRecord(
         at=nearest_moment(at), actor=actor, action=action, detail=detail, count=count
@@ -159,18 +160,18 @@ def record_of(row: Sequence[Any]) -> AuditRecord:
 
 
 def used_lanes(lanes: Iterable[Lane], entries: Iterable[Entry]) -> list[Lane]:
-    """Return those of the lanes that these entries stand in."""
+    """Return the lanes that contain any of these entries."""
     places = {(entry.route, entry.lane) for entry in entries}
     return [lane for lane in lanes if (lane.route, lane.number) in places]
 
 
 def text_of(value: Any) -> Any:
-    """Return bytes that stand for a text as one, with a backslash where they are no UTF-8."""
+    """Decode bytes as UTF-8, escaping invalid ones; return any other value unchanged."""
     return value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else value
 
 
 def _check(row: Sequence[Any]) -> None:
-    """Raise TypeError where SQLite let a value of another type into a column."""
+    """Raise TypeError if a column holds a value of the wrong type, which SQLite allows."""
     if type(row[_PAYLOAD]) is not bytes:
         raise TypeError(f"the payload is {type(row[_PAYLOAD]).__name__}, not bytes")
     if bytes in map(type, row[:_PAYLOAD]):
@@ -180,7 +181,7 @@ def _check(row: Sequence[Any]) -> None:
 
 
 def _cleaned(row: Sequence[Any]) -> Sequence[Any]:
-    """Return the row with every value as near to its type as can be."""
+    """Return the row with values coerced to their column types where possible, and no headers."""
     values = [text_of(value) for value in row[:_PAYLOAD]]
     for place in (_VERSION, _ATTEMPTS):
         if not isinstance(values[place], int):

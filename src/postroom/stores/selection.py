@@ -1,4 +1,4 @@
-"""Which rows a person means, and how the audit tells it; the same for every store."""
+"""Select the rows for an operator's action and describe it for the audit log, in all stores."""
 
 import json
 from collections.abc import Collection, Iterable, Mapping
@@ -13,18 +13,18 @@ from postroom.stores.rows import micros
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Action:
-    """One kind of change that a person makes, and which rows it may touch."""
+    """An operator's action, and the rows it may change."""
 
     name: str
     states: tuple[State, ...]
     blocking: bool = False
     """Only rows that block their key."""
     called: str = ""
-    """How people call it, and so the audit, where that is not its name."""
+    """The name shown to users and in the audit log, if it differs from `name`."""
 
     @property
     def audited(self) -> str:
-        """Its name in the audit."""
+        """The action's name in the audit log."""
         return self.called or self.name
 
 
@@ -33,9 +33,10 @@ RELEASE = Action(name="release", states=(State.DEAD,), blocking=True)
 
 
 def discard_of(query: Query) -> Action:
-    """Return the action that discards: of the ready rows only those that a consumer has stored.
+    """Return the discard action; it covers ready rows only if they are stored messages.
 
-    Both must be named. A row of the outbox is sent in a moment, but a consumer may be gone.
+    The query must name both the ready state and the inbox route. A ready outbox row is about to be
+    sent, but a stored message's consumer may no longer exist.
     """
     at_rest = (State.DEAD, State.WAITING, State.HELD, State.SCHEDULED)
     stored = State.READY in query.states and consumer_of(query.route or "") is not None
@@ -43,18 +44,18 @@ def discard_of(query: Query) -> Action:
 
 
 def replay_of(query: Query) -> Action:
-    """Return the action that replays: sent and waiting rows only where the query names them."""
+    """Return the replay action; it covers sent and waiting rows only if the query names them."""
     named = [state for state in (State.SENT, State.WAITING) if state in query.states]
     retried = set(query.states) == {State.WAITING}
     return Action(name="replay", states=(State.DEAD, *named), called="retry" if retried else "")
 
 
 def set_back(last: int, replayed: Collection[int], *, gapless: bool) -> int | None:
-    """Return the version that a key goes on from, so that what is replayed takes effect again.
+    """Return the version to reset a key to, so that the replayed messages take effect again.
 
-    None, so that it stays stale, unless the replay brings the newest version that was taken in: a
-    state that is older than another would else be left behind. Where gaps are minded it goes back
-    as far as the replay has none.
+    Returns None, which leaves them stale, unless the replay includes the last handled version:
+    otherwise an older state would overwrite a newer one. With `gapless`, it goes back only as far
+    as the replayed versions are consecutive.
     """
     if last not in replayed:
         return None
@@ -66,14 +67,14 @@ def set_back(last: int, replayed: Collection[int], *, gapless: bool) -> int | No
 
 
 def narrowed(query: Query, states: Collection[State]) -> tuple[State, ...]:
-    """Return those of the states that the query means."""
+    """Return the states among these that the query matches."""
     return tuple(state for state in states if not query.states or state in query.states)
 
 
 def conditions(
     query: Query, states: Collection[State], *, blocking: bool = False
 ) -> tuple[list[str], dict[str, object]]:
-    """Return the names of the conditions (`where-…`) that are given, and their values."""
+    """Return the names of the query's SQL conditions (`where-…`), and their parameters."""
     names = ["where-seq"]
     values: dict[str, object] = {"after_seq": query.after_seq}
     if len(states) == 1:
@@ -105,7 +106,7 @@ def conditions(
 
 
 def described(query: Query) -> str:
-    """Return the query as the audit shows it: the given fields as JSON."""
+    """Return the query's given fields as JSON, for the audit log."""
     fields: dict[str, object] = {
         "states": [str(state) for state in query.states],
         "ids": list(query.ids),
@@ -126,7 +127,7 @@ def described(query: Query) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """What a pruning is to delete, and for whom."""
+    """The cutoffs of a prune, and the actor who requested it."""
 
     sent_before: datetime | None
     inbox_before: datetime | Mapping[str, datetime] | None
@@ -134,7 +135,7 @@ class Plan:
 
     @property
     def detail(self) -> str:
-        """The plan as the audit shows it."""
+        """The plan's description in the audit log."""
         parts = {"sent": self.sent_before}
         if isinstance(self.inbox_before, Mapping):
             parts |= {f"inbox of {name}": at for name, at in sorted(self.inbox_before.items())}
@@ -144,24 +145,24 @@ class Plan:
 
     @property
     def beside_before(self) -> datetime | None:
-        """Before when everything is old that is kept beside the inbox rows of all consumers."""
+        """The cutoff for start counts and key versions: the earliest of the inbox cutoffs."""
         if isinstance(self.inbox_before, Mapping):
             return min(self.inbox_before.values(), default=None)
         return self.inbox_before
 
     def inboxes(self, consumers: Iterable[str]) -> list[tuple[str, datetime]]:
-        """Return whose inbox rows are to be deleted, and before when; these consumers have some."""
+        """Return each consumer to prune with its cutoff; `consumers` are those with inbox rows."""
         if isinstance(self.inbox_before, Mapping):
             return sorted(self.inbox_before.items())
         return [] if self.inbox_before is None else [(one, self.inbox_before) for one in consumers]
 
 
 STRETCHES = 100
-"""In so many parts a window is counted; one in which a consumer handled nothing does not count."""
+"""The number of intervals in a retention window; those with an idle consumer do not count."""
 
 
 def stretch_of(window: timedelta) -> int:
-    """Return the length of a part in microseconds."""
+    """Return the length of one interval in microseconds."""
     return max(span_micros(window) // STRETCHES, 1)
 
 

@@ -1,4 +1,4 @@
-"""Who should own which lanes: a pure decision, the same for every store."""
+"""Divide lanes among relays. Pure functions, shared by all stores."""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from postroom.lane import LANES
 
 Place = tuple[str, int]
-"""A route and the number of a lane."""
+"""A route and a lane number."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Shares:
-    """What a relay gives back and takes now."""
+    """The lanes that a relay should give up and acquire now."""
 
     give: tuple[Place, ...]
     take: tuple[Place, ...]
@@ -23,11 +23,11 @@ def share(
     owners: Mapping[Place, str | None],
     busy: Collection[Place] = (),
 ) -> Shares:
-    """Return what `relay` gives back and takes, so that all end up with fair shares.
+    """Return the lanes that `relay` gives up and acquires, so that shares become even.
 
-    `live` names the live relays, this one included, with the routes they serve and whether they
-    reach their broker; `owners` has every lane. A lane is free when no live relay owns it.
-    Lanes stay where they are as long as that is fair.
+    `live` maps each live relay, including this one, to the routes it serves and whether it can
+    reach their brokers. `owners` covers every lane. A lane is free if no live relay owns it. A lane
+    does not move while its owner is within its share.
     """
     give: list[Place] = []
     take: list[Place] = []

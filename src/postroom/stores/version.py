@@ -1,4 +1,4 @@
-"""Whether tables are of the version that this Postroom needs; the same for every store with SQL."""
+"""Check the schema version of an SQL store."""
 
 from collections.abc import Sequence
 
@@ -7,7 +7,7 @@ from postroom.stores.queries import Migration
 
 
 def check_version(found: int, migrations: Sequence[Migration], place: object) -> None:
-    """Raise SchemaMismatch, with the cure, where the tables are not of this version."""
+    """Raise SchemaMismatch, naming the fix, unless the tables have the required version."""
     wanted = migrations[-1].version
     if found == 0:
         raise SchemaMismatch(f"{place} has no Postroom tables yet: run `postroom init`")
@@ -20,7 +20,7 @@ def check_version(found: int, migrations: Sequence[Migration], place: object) ->
 
 
 def check_not_newer(found: int, migrations: Sequence[Migration], place: object) -> None:
-    """Raise SchemaMismatch where a newer Postroom has made the tables."""
+    """Raise SchemaMismatch if a newer Postroom created or migrated the tables."""
     wanted = migrations[-1].version
     if found > wanted:
         raise SchemaMismatch(

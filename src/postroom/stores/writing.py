@@ -1,4 +1,4 @@
-"""What a store with SQL writes into a caller's transaction: the rows of its named queries."""
+"""Build the statements that an SQL store runs in a caller's transaction."""
 
 from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
@@ -14,39 +14,38 @@ Values = Mapping[str, Scalar]
 
 
 class Writing:
-    """Everything of the contract's `Writer` but `insert`."""
+    """Implements the `Writer` contract, except for `insert`."""
 
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
-        """Return the named query with these rows, and with the time as `now`."""
+        """Return the named query with these parameter rows, and the current time as `now`."""
         raise NotImplementedError
 
     def cancel(self, message_ids: Collection[str]) -> Statement:
-        """Return the statement that deletes scheduled messages; 1 row for each that still was."""
+        """Return the statement that deletes messages that are still scheduled; 1 row for each."""
         return self._statement("cancel", [{"id": one} for one in message_ids])
 
     def move(self, message_ids: Collection[str], deliver_at: datetime) -> Statement:
-        """Return the statement that moves scheduled messages, past no expiry; 1 row for each."""
+        """Return the statement that reschedules messages unless they expire first; 1 row each."""
         moment = to_micros(deliver_at)
         return self._statement("move", [{"id": one, "deliver_at": moment} for one in message_ids])
 
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:
-        """Return the statement that affects 1 row at the first sight of a message, else 0."""
+        """Return the statement that marks a message in the inbox; 1 row if new, else 0."""
         row = message_mark(consumer, message_id)
         if key is None:
             return self._statement("mark", [row])
         return self._statement("mark-behind", [{**row, "route": inbox_route(consumer), "key": key}])
 
     def unmark(self, mark: Statement) -> Statement:
-        """Return the statement that takes back what this `mark` wrote, and no other; 1 row."""
+        """Return the statement that deletes only the inbox row this `mark` wrote; 1 row."""
         return self._statement("unmark", cast("Sequence[Values]", mark.rows))
 
     def mark_many(
         self, consumer: str, message_ids: Collection[str], *, keys: Mapping[str, str] = NO_KEYS
     ) -> Statement:
-        """Return the statement that marks them all; 1 row for each that `mark` would count."""
+        """Return the statement that marks many messages; 1 row for each that `mark` counts."""
         route = inbox_route(consumer)
-        # In one order for everybody: two batches that share messages wait for each other once, and
-        # never in a circle.
+        # A consistent lock order keeps two batches that share messages from deadlocking.
         rows = [
             {**message_mark(consumer, one), "route": route, "key": keys.get(one)}
             for one in sorted(message_ids)
@@ -54,35 +53,35 @@ class Writing:
         return self._statement("mark-many-behind" if keys else "mark-many", rows)
 
     def keep(self, kept: Sequence[Kept]) -> Statement:
-        """Return the statement that stores messages, in this order; 1 row for each stored now."""
+        """Return the statement that stores messages in this order; 1 row for each newly stored."""
         return self._statement("keep", [_kept_row(one) for one in kept])
 
     def start(self, consumer: str, message_id: str, attempt: int, *, most: int) -> Statement:
-        """Return the statement that counts a start; 0 rows if there were `most` already."""
+        """Return the statement that counts a handler start; 0 rows if there were `most` already."""
         row = {**message_mark(consumer, message_id), "attempt": attempt, "most": most}
         return self._statement("start", [row])
 
     def advance(
         self, consumer: str, key: str, version: int, *, gapless_from: int | None = None
     ) -> Statement:
-        """Return the statement that remembers how far a key has got; 0 rows if it does not rise."""
+        """Return the statement that records a key's version; 0 rows unless the key advances."""
         row = {**seen_key(consumer, key), "version": version}
         if gapless_from is None:
             return self._statement("advance", [row])
         return self._statement("advance-by-one", [{**row, "first": gapless_from}])
 
     def passed(self, consumer: str, key: str, version: int) -> Statement:
-        """Return the statement that affects 1 row if the key has got as far as this version."""
+        """Return the statement that affects 1 row if the key has reached this version."""
         return self._statement("passed", [{**seen_key(consumer, key), "version": version}])
 
     def hurry(self, consumer: str, key: str, *, up_to: int | None = None) -> Statement:
-        """Return the statement that makes rows due now that wait without blocking their key."""
+        """Return the statement that makes a key's waiting, non-blocking rows due now."""
         row = {"route": inbox_route(consumer), "key": key, "up_to": up_to}
         return self._statement("hurry", [row])
 
 
 def _kept_row(kept: Kept) -> Values:
-    """Return the values of the row that a stored message begins as."""
+    """Return the column values of a newly stored message's row."""
     state, blocks, error, delay = "ready", False, None, None
     match kept.outcome:
         case Retry():
