@@ -1,7 +1,7 @@
-"""The store contract in plain Python: for tests without a database, and to be read as its rules.
+"""The in-memory store, for tests without a database and as a reference implementation.
 
-`store.py` says what each operation does, `lanes.py` who owns what, `tables.py` what blocks what,
-`transaction.py` how a caller joins, `turns.py` how callers wait for each other.
+`store.py` implements the operations, `lanes.py` lane ownership, `tables.py` key ordering,
+`transaction.py` the caller's transaction, and `turns.py` locking and commit notification.
 """
 
 from postroom.stores.memory.store import MemoryStore

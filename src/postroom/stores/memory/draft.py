@@ -1,4 +1,4 @@
-"""What a transaction of a memory store has written so far; nobody else sees it."""
+"""Buffer the uncommitted writes of a memory transaction, invisible to other callers."""
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -19,7 +19,7 @@ class Draft:
     tables: Tables
     clock: Clock
     rows: dict[int, Entry | None] = field(default_factory=dict)
-    """By seq, None for a deleted one; new ones have negative numbers."""
+    """Changed rows by seq, or None if deleted; new rows have negative seqs."""
     ids: set[tuple[str, str]] = field(default_factory=set)
     """Route and message id of every new row."""
     marks: dict[Mark, datetime] = field(default_factory=dict)
@@ -27,7 +27,7 @@ class Draft:
     versions: dict[Mark, Version] = field(default_factory=dict)
 
     def copy(self) -> "Draft":
-        """Return the draft as it is now, for a savepoint."""
+        """Return a copy of the draft, for a savepoint."""
         return replace(
             self,
             rows=dict(self.rows),
@@ -38,7 +38,7 @@ class Draft:
         )
 
     def commit(self) -> None:
-        """Write everything to the tables; new rows take their places in the order now."""
+        """Write everything to the tables; new rows get their seqs now."""
         for seq, row in self.rows.items():
             if seq < 0:
                 if row is not None:
@@ -53,7 +53,7 @@ class Draft:
         self.tables.versions.update(self.versions)
 
     def insert(self, messages: Sequence[Addressed]) -> int:
-        """Add rows of the outbox, all or none."""
+        """Add outbox rows, all or none."""
         now = self.clock.now()
         places = {(one.route, one.message.id) for one in messages}
         if len(places) < len(messages) or any(map(self._has, places)):
@@ -71,7 +71,7 @@ class Draft:
         return self._change((row, None) for row in self._scheduled(message_ids))
 
     def move(self, message_ids: Collection[str], deliver_at: datetime) -> int:
-        """Give scheduled rows another time, if they live longer."""
+        """Reschedule scheduled rows, except those that expire at or before the new time."""
         moment = _exactly(deliver_at)
         return self._change(
             (row, replace(row, due_at=moment, message=replace(row.message, deliver_at=moment)))
@@ -80,7 +80,7 @@ class Draft:
         )
 
     def mark(self, consumer: str, message_id: str, key: str | None) -> int:
-        """Remember that the message was seen, unless a stored one of its key must go first."""
+        """Mark a new message in the inbox, unless a stored message of its key must go first."""
         mark = consumer, message_id
         if self._marked(mark) or (key is not None and self._is_behind(consumer, key)):
             return 0
@@ -88,7 +88,7 @@ class Draft:
         return 1
 
     def keep(self, kept: Kept) -> int:
-        """Store a message that was neither seen nor stored before."""
+        """Store a message unless it is already marked or stored."""
         route, message = inbox_route(kept.consumer), kept.message
         if self._marked((kept.consumer, message.id)) or self._has((route, message.id)):
             return 0
@@ -100,7 +100,7 @@ class Draft:
         return 1
 
     def start(self, consumer: str, message_id: str, attempt: int, most: int) -> int:
-        """Count a start, unless this attempt had too many."""
+        """Count a handler start, unless this attempt already had `most`."""
         mark = consumer, message_id
         last = self.starts.get(mark) or self.tables.starts.get(mark)
         count = last.count if last is not None and last.attempt == attempt else 0
@@ -110,7 +110,7 @@ class Draft:
         return 1
 
     def advance(self, consumer: str, key: str, version: int, gapless_from: int | None) -> int:
-        """Remember a higher version, or only the very next."""
+        """Record a higher version; with `gapless_from`, only the next consecutive one."""
         last = self._version(consumer, key)
         if gapless_from is not None:
             rises = version == (gapless_from if last is None else last + 1)
@@ -123,12 +123,12 @@ class Draft:
         return int(rises)
 
     def passed(self, consumer: str, key: str, version: int) -> int:
-        """Tell whether a version as high was taken in."""
+        """Return 1 if the key has reached this version, else 0."""
         last = self._version(consumer, key)
         return int(last is not None and last >= version)
 
     def hurry(self, consumer: str, key: str, up_to: int | None) -> int:
-        """Make rows due that wait without blocking."""
+        """Make a key's waiting, non-blocking rows due now."""
         now = self.clock.now()
         return self._change(
             (row, replace(row, due_at=now))
@@ -143,7 +143,7 @@ class Draft:
         self.ids.add((entry.route, entry.message.id))
 
     def _change(self, changes: Iterable[tuple[Entry, Entry | None]]) -> int:
-        """Change rows that the relays leave alone until the transaction has ended."""
+        """Change rows and lock them, so that sweeps skip them until the transaction ends."""
         changed = {row.seq: after for row, after in list(changes)}
         self.tables.locked |= changed.keys()
         self.rows |= changed
@@ -163,7 +163,7 @@ class Draft:
         return any(row.state is State.READY or row.blocks for row in self._stored(consumer, key))
 
     def _stored(self, consumer: str, key: str) -> Iterator[Entry]:
-        """Yield what the consumer has stored of a key, as this transaction sees it."""
+        """Yield the consumer's stored messages of a key, as this transaction sees them."""
         route = inbox_route(consumer)
         for row in self._seen(self.tables.stored):
             if row.route == route and row.message.key == key:
@@ -200,5 +200,5 @@ def _new(route: str, message: Message, now: datetime) -> Entry:
 
 
 def _exactly(moment: datetime) -> datetime:
-    """Return the moment as every database keeps it: in microseconds, and without its time zone."""
+    """Return the time as the databases store it: in microseconds, without its original zone."""
     return from_micros(to_micros(moment))

@@ -1,4 +1,4 @@
-"""What consumers remember of messages that took effect, and what of it is old."""
+"""Report the status of in-memory inboxes, and find the rows that are past retention."""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
@@ -12,7 +12,7 @@ from postroom.stores.selection import STRETCHES, Plan, stretch_of
 def inboxes(
     inbox: Mapping[Mark, datetime], window: timedelta, relays: Sequence[RelayStatus]
 ) -> list[InboxStatus]:
-    """Return the consumers that remember something, by name."""
+    """Return the status of each consumer that has inbox rows, sorted by name."""
     times: dict[str, list[datetime]] = {}
     for (consumer, _), handled_at in inbox.items():
         times.setdefault(consumer, []).append(handled_at)
@@ -29,7 +29,7 @@ def inboxes(
 
 
 def outdated(inbox: Mapping[Mark, datetime], plan: Plan) -> list[Mark]:
-    """Return the marks that a pruning is to delete."""
+    """Return the inbox rows that the plan deletes."""
     before = dict(plan.inboxes(sorted({consumer for consumer, _ in inbox})))
     return [
         mark
@@ -39,7 +39,7 @@ def outdated(inbox: Mapping[Mark, datetime], plan: Plan) -> list[Mark]:
 
 
 def _old_before(handled: Sequence[datetime], window: timedelta) -> datetime | None:
-    """Go back in steps from the newest, always to the next that is at least a stretch older."""
+    """Return the cutoff: step back from the newest row, by at least one interval per step."""
     stretch = timedelta(microseconds=stretch_of(window))
     moment = max(handled)
     for _ in range(STRETCHES):

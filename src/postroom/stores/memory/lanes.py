@@ -1,4 +1,4 @@
-"""Who owns which lane of a memory store: liveness, take-over and fair shares."""
+"""Manage the memory store's leases: heartbeats, takeover and rebalancing of lanes."""
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
@@ -14,7 +14,7 @@ from postroom.stores.sharing import Place, share
 def renew(
     tables: Tables, relay: str, routes: Mapping[str, bool], lease: timedelta, now: int
 ) -> None:
-    """Write down that the relay is alive, and what it can reach."""
+    """Record the relay's heartbeat and the routes it can reach."""
     tables.relays[relay] = Sighting(
         name=relay, seen_at=now, lease=span_micros(lease), suspected_at=None, routes=dict(routes)
     )
@@ -24,7 +24,7 @@ def renew(
 
 
 def gone(tables: Tables, renewal: timedelta, now: int) -> frozenset[str]:
-    """Return the relays whose lanes are free, and note those that are seen expired just now."""
+    """Return the relays whose lanes are free, and record newly expired leases."""
     gone, suspects = judged(tables.relays.values(), now, span_micros(renewal))
     for name in suspects:
         tables.relays[name] = replace(tables.relays[name], suspected_at=now)
@@ -32,7 +32,7 @@ def gone(tables: Tables, renewal: timedelta, now: int) -> frozenset[str]:
 
 
 def balance(tables: Tables, relay: str, gone: Collection[str], busy: Collection[Lane]) -> None:
-    """Let the relay give back and take lanes until it has its fair share of each route."""
+    """Give up and acquire lanes until the relay has its share of each route."""
     live = {name: row.routes for name, row in tables.relays.items() if name not in gone}
     owners = {place: row.owner for place, row in tables.lanes.items()}
     shares = share(relay, live, owners, {(lane.route, lane.number) for lane in busy})
@@ -41,7 +41,7 @@ def balance(tables: Tables, relay: str, gone: Collection[str], busy: Collection[
 
 
 def forget(tables: Tables, relays: Iterable[str]) -> None:
-    """Drop relays that are gone and own nothing any more."""
+    """Deregister the relays among these that no longer own a lane."""
     for relay in relays:
         if not owned_by(tables, relay):
             del tables.relays[relay]
@@ -53,6 +53,6 @@ def owned_by(tables: Tables, relay: str) -> list[Place]:
 
 
 def change_owner(tables: Tables, places: Iterable[Place], owner: str | None) -> None:
-    """Give lanes to another owner or to nobody; either way what the old one knows is void."""
+    """Assign lanes to another owner or to none; the new epoch fences off the old owner."""
     for place in places:
         tables.lanes[place] = LaneRow(owner=owner, epoch=tables.lanes[place].epoch + 1)

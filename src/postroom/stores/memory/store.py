@@ -1,4 +1,4 @@
-"""The memory store: every operation of the contract on dictionaries."""
+"""Implement the store contract on dictionaries."""
 
 import threading
 from collections.abc import Collection, Mapping, Sequence
@@ -33,7 +33,7 @@ _UNSENT = (State.READY, State.WAITING, State.HELD)
 
 
 class MemoryStore(Writing):
-    """An outbox and an inbox that live as long as this object; for tests, in any thread.
+    """An in-memory outbox and inbox for tests. Thread-safe; rows last as long as the object.
 
         store = MemoryStore()
         with store.begin() as transaction:
@@ -77,12 +77,12 @@ class MemoryStore(Writing):
     # In the caller's transaction
 
     def begin(self) -> MemoryTransaction:
-        """Open a transaction, for `with` or `async with`; it waits there for its turn."""
+        """Return a transaction for `with` or `async with`; entering it waits for earlier ones."""
         return MemoryTransaction(
             self._tables, self._guard, self._turns, clock=self._clock, committed=self._bell.ring
         )
 
-    # The relay's side
+    # Methods for the relay
 
     async def lease(
         self,
@@ -93,7 +93,7 @@ class MemoryStore(Writing):
         renewal: timedelta,
         busy: Collection[Lane] = (),
     ) -> Sequence[Lane]:
-        """Renew the relay's liveness, take and share lanes, and return all that it owns now."""
+        """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns."""
         now = to_micros(self._clock.now())
         with self._guard:
             leases.renew(self._tables, relay, routes, lease, now)
@@ -104,13 +104,13 @@ class MemoryStore(Writing):
             return [Lane(*place, self._tables.lanes[place].epoch) for place in owned]
 
     async def give(self, lanes: Sequence[Lane]) -> None:
-        """Give these lanes back; those that are not ours any more are left alone."""
+        """Give up these lanes; any that the relay no longer owns are left unchanged."""
         with self._guard:
             leases.change_owner(self._tables, self._tables.owned(lanes), None)
         self._bell.ring()
 
     async def leave(self, relay: str) -> None:
-        """Give back everything that the relay owns and forget it."""
+        """Give up all of the relay's lanes and deregister the relay."""
         with self._guard:
             leases.change_owner(self._tables, leases.owned_by(self._tables, relay), None)
             self._tables.relays.pop(relay, None)
@@ -140,7 +140,7 @@ class MemoryStore(Writing):
     async def settle(
         self, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
     ) -> frozenset[int]:
-        """Write down what became of these entries; return the seqs that were still ours."""
+        """Record the outcomes of these entries; return the seqs that the relay still owned."""
         now = self._clock.now()
         done: set[int] = set()
         unblocked: list[Key] = []
@@ -163,7 +163,7 @@ class MemoryStore(Writing):
         return frozenset(done)
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
-        """Put these ready rows behind the head of their key; return how many were still ours."""
+        """Hold these ready rows behind their key's head; return how many the relay still owned."""
         with self._guard:
             places = self._tables.owned(lanes)
             rows = [self._tables.ours(entry, places) for entry in entries]
@@ -177,7 +177,7 @@ class MemoryStore(Writing):
         return self._clock.now()
 
     async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
-        """Make ready what is due in these lanes, at most `limit` rows of each kind."""
+        """Make the due rows of these lanes ready, at most `limit` rows of each kind."""
         now = self._clock.now()
         with self._guard:
             places = self._tables.owned(lanes)
@@ -201,10 +201,10 @@ class MemoryStore(Writing):
         )
 
     async def wait(self, timeout: timedelta) -> None:
-        """Wait for the time-out, or until a caller or a person commits, or lanes become free."""
+        """Wait for the timeout, a commit, an operator's change, or lanes being given up."""
         await self._bell.wait(timeout, self._clock)
 
-    # The operator's side
+    # Methods for operators
 
     async def stats(self) -> Stats:
         """Return counts and ages."""
@@ -236,7 +236,7 @@ class MemoryStore(Writing):
             return self._tables.matching(query, tuple(State), limit)
 
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Make matching dead (or, if the query names them, sent) rows ready; return how many."""
+        """Make matching dead rows ready, and sent or waiting ones if named; return how many."""
         with self._guard:
             action = replay_of(query)
             rows = self._tables.matching(query, action.states, limit)
@@ -258,7 +258,10 @@ class MemoryStore(Writing):
             return self._acted(action.audited, actor, described(query), len(rows), dry_run=dry_run)
 
     async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Delete matching rows that are dead, waiting, held or scheduled; return how many."""
+        """Delete matching rows that are dead, waiting, held or scheduled; return how many.
+
+        Ready rows are deleted too if the query names that state and an inbox route.
+        """
         with self._guard:
             rows = self._tables.matching(query, discard_of(query).states, limit)
             for row in () if dry_run else rows:
@@ -266,7 +269,7 @@ class MemoryStore(Writing):
             return self._acted("discard", actor, described(query), len(rows), dry_run=dry_run)
 
     async def release(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Let keys go on past their dead heads: matching dead rows stop blocking."""
+        """Unblock keys: matching dead rows stop blocking the later messages of their key."""
         with self._guard:
             dead = self._tables.matching(query, RELEASE.states, len(self._tables.outbox))
             rows = [row for row in dead if row.blocks][:limit]
@@ -284,7 +287,7 @@ class MemoryStore(Writing):
         *,
         sent_before: datetime | None,
         inbox_before: datetime | Mapping[str, datetime] | None,
-        limit: int,  # noqa: ARG002 - there is no lock that short transactions would shorten
+        limit: int,  # noqa: ARG002 - batching has no benefit in memory
         actor: str,
         dry_run: bool,
     ) -> tuple[int, int]:
@@ -307,7 +310,7 @@ class MemoryStore(Writing):
         return len(sent), len(marks)
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
-        """Return what people changed, the newest first."""
+        """Return the audit log, newest first."""
         with self._guard:
             return self._tables.audit[::-1][:limit]
 
@@ -325,14 +328,14 @@ class MemoryStore(Writing):
         return [row for _, row in sorted(rows, key=lambda ranked: ranked[0])]
 
     def _due(self, state: State, places: Collection[Place], now: datetime) -> list[Entry]:
-        """Return rows of one state whose time has come, the longest due first."""
+        """Return the due rows in this state, earliest due time first."""
         rows = [
             (row.due_at, row)
             for row in self._tables.outbox.values()
             if row.state is state
             and row.due_at is not None
             and place_of(row) in places
-            # Whoever changes such a row in a transaction is waited for.
+            # Skip rows that an open transaction has changed.
             and row.seq not in self._tables.locked
         ]
         return [row for due_at, row in sorted(rows, key=lambda due: due[0]) if due_at <= now]
@@ -387,7 +390,7 @@ class MemoryStore(Writing):
 
 
 def _is_behind(entry: Entry, blocking: Mapping[Key, Sequence[Entry]]) -> bool:
-    """Tell whether an earlier row of its key keeps this one back."""
+    """Return whether an earlier row of the same key blocks this one."""
     key = key_of(entry)
     rows = blocking.get(key, ()) if key is not None else ()
     return bool(rows) and rows[0].seq < entry.seq

@@ -1,4 +1,4 @@
-"""The tables of the memory store, and the rule of order: which row blocks which."""
+"""Hold the memory store's tables, and decide which rows block which."""
 
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
@@ -17,12 +17,12 @@ from postroom.stores.sharing import Place
 Key = tuple[str, str]
 """Route and ordering key."""
 Mark = tuple[str, str]
-"""A consumer, and a message id or a key that it remembers."""
+"""A consumer, and a message id or an ordering key."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaneRow:
-    """Who owns a lane; `epoch` has counted every take and every give."""
+    """A lane's owner; `epoch` increases each time the lane is acquired or given up."""
 
     owner: str | None = None
     epoch: int = 0
@@ -30,7 +30,7 @@ class LaneRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Starts:
-    """How often one attempt of a message was begun."""
+    """How often the handler was started for one attempt of a message."""
 
     attempt: int
     count: int
@@ -39,7 +39,7 @@ class Starts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Version:
-    """How far a key has got with one consumer; without gaps it is remembered for ever."""
+    """A consumer's last handled version of a key; a gapless one is never pruned."""
 
     number: int
     gapless: bool
@@ -47,14 +47,14 @@ class Version:
 
 
 class Tables:
-    """All rows. `outbox` is in the order of `seq`, since only rows at its end get new numbers."""
+    """All rows. `outbox` stays in `seq` order, because a row with a new seq is always appended."""
 
     def __init__(self) -> None:
         self.outbox: dict[int, Entry] = {}
         self.stored: set[int] = set()
-        """Those of them that a consumer has stored."""
+        """The seqs of consumers' stored messages."""
         self.locked: set[int] = set()
-        """Those of them that an open transaction has changed."""
+        """The seqs of rows that an open transaction has changed."""
         self.inbox: dict[Mark, datetime] = {}
         self.starts: dict[Mark, Starts] = {}
         self.versions: dict[Mark, Version] = {}
@@ -66,7 +66,7 @@ class Tables:
         self._last_seq = 0
 
     def append(self, entry: Entry) -> None:
-        """Put an entry at the end of the order, under a number that was never used."""
+        """Append an entry with a new, never used seq."""
         self._last_seq += 1
         self.outbox[self._last_seq] = replace(entry, seq=self._last_seq)
         self.ids.add((entry.route, entry.message.id))
@@ -80,13 +80,13 @@ class Tables:
         self.ids.discard((entry.route, entry.message.id))
 
     def discard(self, entry: Entry, *, at: datetime) -> None:
-        """Delete a row; the consumer that had stored it has seen it."""
+        """Delete a row; a stored message is marked in its consumer's inbox."""
         self.remove(entry)
         if consumer := consumer_of(entry.route):
             self.inbox.setdefault((consumer, entry.message.id), at)
 
     def move_to_end(self, entry: Entry) -> None:
-        """Give a row a new place, after all others."""
+        """Give a row a new seq, after all others."""
         self.remove(entry)
         self.append(entry)
 
@@ -95,7 +95,7 @@ class Tables:
         self.outbox[entry.seq] = entry
 
     def owned(self, lanes: Collection[Lane]) -> frozenset[Place]:
-        """Return those lanes whose epoch is still the one that the caller knows: the fence."""
+        """Return the lanes whose epoch still matches the caller's (the fencing check)."""
         rows = ((lane, self.lanes.get((lane.route, lane.number))) for lane in lanes)
         return frozenset(
             (lane.route, lane.number)
@@ -104,22 +104,21 @@ class Tables:
         )
 
     def ours(self, entry: Entry, places: Collection[Place]) -> Entry | None:
-        """Return the row of this entry as it is now, if it is ready and in one of the lanes."""
+        """Return the entry's current row, if it is ready and in one of these lanes."""
         row = self.outbox.get(entry.seq)
         if row is None or row.message.id != entry.message.id or row.state is not State.READY:
             return None
         return row if place_of(row) in places else None
 
     def blocking(self) -> dict[Key, list[Entry]]:
-        """Return, by key, the rows that keep later ones back, in order."""
+        """Return the blocking rows of each key, in order."""
         return self._by_key(lambda entry: entry.blocks)
 
     def free_held(self, keys: Collection[Key], places: Collection[Place], chunk: int) -> int:
-        """Make ready the held rows of these keys that nothing unsent precedes any more.
+        """Make the held rows of these keys ready if no unsent row precedes them; return how many.
 
-        At most `chunk` of each key: the first ones, so that order is kept. A ready row before
-        them is the end of the last chunk; should it fail, the next one would only be held again.
-        Returns how many.
+        Frees only the first `chunk` rows of each key, which preserves order. A ready row before
+        them belongs to the previous chunk; if it failed, they would have to be held again.
         """
         unsent = self._by_key(lambda entry: entry.blocks or entry.state is State.READY)
         freed = 0
@@ -132,13 +131,13 @@ class Tables:
         return freed
 
     def matching(self, query: Query, states: Collection[State], limit: int) -> list[Entry]:
-        """Return the first rows that a query means, among those in these states."""
+        """Return the first `limit` rows in these states that match the query."""
         wanted = set(states) & set(query.states or states)
         rows = (e for e in self.outbox.values() if e.state in wanted and matches(e, query))
         return list(islice(rows, limit))
 
     def forget(self, entries: Sequence[Entry]) -> None:
-        """Let messages that consumers have stored be handled as if never seen or begun."""
+        """Reset start counts, inbox rows and versions, so stored messages can be handled again."""
         again: dict[Mark, set[int]] = {}
         for entry in entries:
             consumer, message = consumer_of(entry.route), entry.message
@@ -158,7 +157,7 @@ class Tables:
                 self.versions[mark] = replace(last, number=number)
 
     def forget_before(self, moment: datetime | None) -> None:
-        """Drop what was remembered of starts and versions before that moment."""
+        """Delete start counts and versions older than this, except gapless versions."""
         for mark in [mark for mark, one in self.starts.items() if is_before(one.at, moment)]:
             del self.starts[mark]
         for mark, one in list(self.versions.items()):
@@ -180,12 +179,12 @@ def place_of(entry: Entry) -> Place:
 
 
 def key_of(entry: Entry) -> Key | None:
-    """Return what the row has in common with those whose order it shares."""
+    """Return the row's route and ordering key, or None if it has no key."""
     return None if entry.message.key is None else (entry.route, entry.message.key)
 
 
 def applied(entry: Entry, outcome: Outcome, now: datetime) -> Entry:
-    """Return the row as the outcome leaves it."""
+    """Return the row with the outcome applied."""
     match outcome:
         case Sent():
             return replace(entry, state=State.SENT, settled_at=now, error=None)
@@ -212,7 +211,7 @@ def applied(entry: Entry, outcome: Outcome, now: datetime) -> Entry:
 
 
 def matches(entry: Entry, query: Query) -> bool:
-    """Tell whether all given fields but the states match."""
+    """Return whether the entry matches all of the query's fields except `states`."""
     message = entry.message
     return (
         entry.seq > query.after_seq
@@ -238,5 +237,5 @@ def _earlier(moment: datetime, other: datetime | None) -> datetime:
 
 
 def is_before(moment: datetime | None, limit: datetime | None) -> bool:
-    """Tell whether both moments are given, and the first is the earlier one."""
+    """Return whether both times are given and the first is earlier."""
     return moment is not None and limit is not None and moment < limit

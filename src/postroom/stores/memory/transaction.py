@@ -1,4 +1,4 @@
-"""The caller's own transaction on a memory store."""
+"""Run a caller's transaction on a memory store."""
 
 import threading
 from collections.abc import Callable, Iterator
@@ -16,11 +16,11 @@ from postroom.stores.memory.writing import Deed
 
 
 class MemoryTransaction:
-    """What a database connection with an open transaction is elsewhere.
+    """The memory store's equivalent of a database connection with an open transaction.
 
-    Made by `MemoryStore.begin()`. As a context manager (`with` or `async with`) it commits at the
-    end of the block, and rolls back if the block raises. What was run is seen by nobody else
-    until then, and takes its place in the order at the commit.
+    Created by `MemoryStore.begin()`. As a context manager (`with` or `async with`) it commits at
+    the end of the block, and rolls back if the block raises. Its writes are invisible to others
+    until the commit, which also sets their position in the order.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class MemoryTransaction:
         return self._turn is not None and not self._ended
 
     def run(self, statement: Statement) -> int:
-        """Run a statement that the store has made; return how many rows it affected."""
+        """Run a statement that the store built; return how many rows it affected."""
         self._require_open()
         if not isinstance(statement, Deed):
             raise ValueError("this statement was not made by a memory store")  # noqa: TRY004
@@ -54,11 +54,11 @@ class MemoryTransaction:
             return statement.do(self._draft)
 
     def execute(self, statement: Statement, /) -> int:
-        """Run a statement under the name by which connections know it."""
+        """Run a statement; an alias of `run` that matches the interface of connections."""
         return self.run(statement)
 
     def commit(self) -> None:
-        """Make everything visible at once, and end the transaction."""
+        """Make all writes visible atomically, and end the transaction."""
         self._require_open()
         with self._guard:
             self._draft.commit()
@@ -67,13 +67,13 @@ class MemoryTransaction:
             self._committed()
 
     def rollback(self) -> None:
-        """End the transaction without a trace; does nothing where it ended before."""
+        """Discard all writes and end the transaction; does nothing if it has already ended."""
         if self.in_transaction:
             self._end()
 
     @contextmanager
     def savepoint(self) -> Iterator[Self]:
-        """Undo what the block ran, and only that, if the block raises."""
+        """Roll back only the block's writes if the block raises."""
         self._require_open()
         before = self._draft.copy()
         try:
@@ -83,7 +83,7 @@ class MemoryTransaction:
             raise
 
     def __enter__(self) -> Self:
-        """Begin, after the transactions that other threads opened before."""
+        """Begin, after waiting for the earlier transactions of other threads."""
         self._require_not_ended()
         if self._turn is None:
             self._turn = self._turns.wait()
@@ -102,7 +102,7 @@ class MemoryTransaction:
             self.commit()
 
     async def __aenter__(self) -> Self:
-        """Begin, after the transactions that other tasks and threads opened before."""
+        """Begin, after waiting for the earlier transactions of other tasks and threads."""
         self._require_not_ended()
         if self._turn is None:
             self._turn = await self._turns.wait_async()

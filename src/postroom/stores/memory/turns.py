@@ -1,4 +1,4 @@
-"""How callers wait for each other: one transaction at a time, and a bell for every commit."""
+"""Run the memory store's transactions one at a time, and notify waiting relays of commits."""
 
 import asyncio
 import threading
@@ -13,26 +13,26 @@ from postroom.errors import StoreError
 
 @dataclass(slots=True, eq=False)
 class Turn:
-    """A place in the queue, and who stands there."""
+    """A position in the lock's queue, and the thread that requested it."""
 
     thread: int = field(default_factory=threading.get_ident)
     granted: Future[None] = field(default_factory=Future)
 
 
 class Turns:
-    """One writer at a time, first come first served, for threads and coroutines alike."""
+    """A first-in, first-out write lock for both threads and coroutines."""
 
     def __init__(self) -> None:
         self._guard = threading.Lock()
         self._queue: deque[Turn] = deque()
 
     def take_if_free(self) -> Turn | None:
-        """Return a turn that has begun, or None where somebody else has it."""
+        """Acquire the lock without waiting; return None if it is taken."""
         with self._guard:
             return None if self._queue else self._join()
 
     def wait(self) -> Turn:
-        """Block this thread until its turn has come."""
+        """Block this thread until it acquires the lock."""
         with self._guard:
             if any(turn.thread == threading.get_ident() for turn in self._queue):
                 raise StoreError(
@@ -44,7 +44,7 @@ class Turns:
         return turn
 
     async def wait_async(self) -> Turn:
-        """Wait for a turn without blocking the event loop."""
+        """Acquire the lock without blocking the event loop."""
         with self._guard:
             turn = self._join()
         try:
@@ -55,7 +55,7 @@ class Turns:
         return turn
 
     def end(self, turn: Turn) -> None:
-        """Leave the queue; the next one's turn begins."""
+        """Leave the queue, and grant the lock to the next waiter if it is now free."""
         with self._guard:
             self._queue.remove(turn)
             if self._queue and not self._queue[0].granted.done():
@@ -70,7 +70,7 @@ class Turns:
 
 
 class Bell:
-    """Rings at every commit that may concern a sleeping relay."""
+    """Signals every commit that may give an idle relay work."""
 
     def __init__(self) -> None:
         self._guard = threading.Lock()
@@ -79,14 +79,14 @@ class Bell:
         self._waiters: list[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = []
 
     def ring(self) -> None:
-        """Wake whoever waits; if nobody does, the next one to wait does not."""
+        """Wake all waiters; if there are none, the next `wait` returns immediately."""
         with self._guard:
             self._rung += 1
             for loop, event in self._waiters:
                 loop.call_soon_threadsafe(event.set)
 
     async def wait(self, timeout: timedelta, clock: Clock) -> None:
-        """Wait for the bell, or for the time-out."""
+        """Wait for a signal or the timeout."""
         waiter = (asyncio.get_running_loop(), asyncio.Event())
         with self._guard:
             if self._rung > self._heard:
