@@ -1,4 +1,4 @@
-"""The store on SQLite: nothing but a file, several processes on one machine."""
+"""The SQLite store: one file, shared by the processes of one machine."""
 
 from postroom.stores.sqlite.store import SqliteStore
 

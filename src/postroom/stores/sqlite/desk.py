@@ -1,4 +1,4 @@
-"""What people do: look, replay, discard, release; every change leaves an audit record."""
+"""Operator actions: inspect, replay, discard and release. Every change is audited."""
 
 import json
 from collections import defaultdict
@@ -18,7 +18,7 @@ from postroom.stores.sqlite.sweeping import new_places
 from postroom.stores.sqlite.work import Work
 
 Match = tuple[int, str, int]
-"""Seq, state, and whether it blocks."""
+"""A row's seq, state, and whether it blocks."""
 
 
 def find(work: Work, query: Query, limit: int) -> list[Entry]:
@@ -29,7 +29,7 @@ def find(work: Work, query: Query, limit: int) -> list[Entry]:
 
 
 def replay(work: Work, matches: Sequence[Match]) -> None:
-    """Make these rows ready, as new ones where their place is gone."""
+    """Make these rows ready; blocking and waiting rows keep their seq, the others get a new one."""
     forget(work, [seq for seq, _, _ in matches])
     kept = {seq for seq, state, blocks in matches if blocks or state == State.WAITING}
     work.change_each("replay-in-place", [{"seq": seq} for seq in kept])
@@ -40,13 +40,13 @@ def replay(work: Work, matches: Sequence[Match]) -> None:
 
 
 def discard(work: Work, matches: Sequence[Match]) -> None:
-    """Delete these rows; consumers that had stored them have seen them."""
+    """Delete these rows, and mark stored messages in their consumer's inbox."""
     remember(work, [seq for seq, _, _ in matches])
     work.change_each("delete", [(seq,) for seq, _, _ in matches])
 
 
 def release(work: Work, matches: Sequence[Match]) -> None:
-    """Let these dead rows no longer block their keys."""
+    """Stop these dead rows from blocking their keys."""
     work.change_each("unblock", [(seq,) for seq, _, _ in matches])
 
 
@@ -58,7 +58,7 @@ _CHANGES: Mapping[str, Callable[[Work, Sequence[Match]], None]] = {
 
 
 def matching(work: Work, query: Query, action: Action, limit: int) -> list[Match]:
-    """Return the rows that a change would touch, in `seq` order, of its states only."""
+    """Return the rows that match the query and the action's states, in `seq` order."""
     states = narrowed(query, action.states)
     if not states:
         return []
@@ -67,7 +67,7 @@ def matching(work: Work, query: Query, action: Action, limit: int) -> list[Match
 
 
 def act(work: Work, action: Action, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-    """Change what matches and write down who did it; a dry run does the same and undoes it."""
+    """Apply the action to matching rows and audit it; a dry run does the same and rolls back."""
     with work.writing(undo=dry_run):
         matches = matching(work, query, action, limit)
         if matches:
@@ -94,7 +94,7 @@ def record(work: Work, action: str, actor: str, detail: str, count: int) -> int:
 
 
 def stats(work: Work) -> Stats:
-    """Return counts and ages, all of the same moment."""
+    """Return counts and ages from one snapshot."""
     with work.reading():
         counts: dict[str, dict[State, int]] = defaultdict(dict)
         oldest: dict[str, float] = {}
@@ -114,7 +114,7 @@ def stats(work: Work) -> Stats:
 
 
 def inboxes(work: Work, window: timedelta) -> list[InboxStatus]:
-    """Return what the consumers remember, by name."""
+    """Return the status of each consumer's inbox, sorted by name."""
     found = []
     working = _relays(work)
     for consumer, first, last in work.rows("inboxes"):
@@ -126,7 +126,7 @@ def inboxes(work: Work, window: timedelta) -> list[InboxStatus]:
 
 
 def audit(work: Work, limit: int) -> list[AuditRecord]:
-    """Return the newest records first."""
+    """Return audit records, newest first."""
     return [record_of(row) for row in work.rows("records", limit=limit)]
 
 
@@ -139,9 +139,9 @@ def _relays(work: Work) -> tuple[RelayStatus, ...]:
 def _selected(
     work: Work, name: str, query: Query, states: Collection[State], *, blocking: bool = False
 ) -> tuple[str, dict[str, object]]:
-    """Return the named query with the conditions that are given, and their values.
+    """Return the named query with the filter's conditions filled in, and its parameters.
 
-    Without statistics SQLite would look through the whole table for a few rows of a rare state.
+    The index is explicit: without statistics, SQLite would scan the table for a rare state.
     """
     names, values = conditions(query, states, blocking=blocking)
     given = {

@@ -1,4 +1,4 @@
-"""What an error of SQLite means for the caller, told by its code and never by its text."""
+"""Classify SQLite errors by result code, never by message text."""
 
 import sqlite3
 from datetime import timedelta
@@ -22,21 +22,21 @@ _RECONNECT = frozenset(_CURES) - {sqlite3.SQLITE_FULL} | {
 
 
 def code_of(error: sqlite3.Error) -> int | None:
-    """Return the primary result code, or None where Python itself raised the error."""
+    """Return the primary result code, or None if Python raised the error rather than SQLite."""
     code = getattr(error, "sqlite_errorcode", None)
     return None if code is None else code & 0xFF
 
 
 def needs_reconnect(error: sqlite3.Error) -> bool:
-    """Whether this connection can stay broken after the cause has gone."""
+    """Whether the connection may stay broken even after the cause is fixed."""
     return code_of(error) in _RECONNECT
 
 
 def translate(error: sqlite3.Error, path: Path, busy: timedelta) -> StoreError:
-    """Return the store's error that says what to do; the caller raises it from the cause."""
+    """Return the matching store error, with a fix if known; raise it from the original."""
     code = code_of(error)
     if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_IOERR_SHMSIZE:
-        # Whoever opens the file first makes its shared memory, and finds no room for it.
+        # The first process to open the file creates its shared memory file, which needs disk space.
         code = sqlite3.SQLITE_FULL
     if code in {sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED}:
         return StoreUnavailable(

@@ -1,4 +1,4 @@
-"""The open file: who runs work on it, who watches it for commits, what its errors mean."""
+"""Manage an open SQLite file: run statements, detect commits and translate errors."""
 
 import asyncio
 import os
@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 
 class File:
-    """One thread for statements, and one that looks for the commits of others."""
+    """Owns one thread for statements, and one that watches for commits."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class File:
         work: Callable[[sqlite3.Connection], Work],
         check: Callable[[Work], None],
     ) -> None:
-        """Name the file; `work` wraps a connection, `check` raises where the schema is wrong."""
+        """Open nothing yet; `work` wraps a connection, and `check` raises on a schema mismatch."""
         self._path = path
         self._busy = busy
         self._work = work
@@ -43,7 +43,7 @@ class File:
         self._known = False
 
     async def open(self) -> None:
-        """Start the threads and connect; a file that does not exist yet is no error."""
+        """Start the threads and connect; a file that does not exist yet is not an error."""
         self._abandon_if_forked()
         if self._worker is not None:
             return
@@ -60,7 +60,7 @@ class File:
             raise
 
     async def close(self) -> None:
-        """Let the running work end, disconnect, and end the threads; idempotent."""
+        """Wait for running work, disconnect and stop the threads; idempotent."""
         self._abandon_if_forked()
         threads = [thread for thread in (self._worker, self._watcher) if thread is not None]
         self._worker = self._watcher = None
@@ -69,11 +69,11 @@ class File:
 
     @property
     def number(self) -> int:
-        """Which file this is of those that took each other's place; for work on the thread."""
+        """A counter that increases when the file is replaced; read it on the worker thread."""
         return 0 if self._worker is None else self._worker.files
 
     def create(self) -> None:
-        """Make an empty file where there is none; blocks."""
+        """Create an empty file if there is none. Blocks."""
         if self._path.exists():
             return
         try:
@@ -85,7 +85,7 @@ class File:
             ) from error
 
     async def run(self, work: Callable[[Work], T], *, checked: bool = True) -> T:
-        """Return what `work` returns; errors of SQLite come translated."""
+        """Run `work` on the worker thread and return its result; translates SQLite errors."""
         thread = self._opened(self._worker)
 
         def guarded(connection: sqlite3.Connection) -> T:
@@ -100,16 +100,16 @@ class File:
                     thread.drop()
                     self._seen = None
                 if code_of(error) == sqlite3.SQLITE_BUSY:
-                    self._checked = False  # it may be locked for want of write-ahead logging
+                    self._checked = False  # it may be locked because it is not in WAL mode
                 raise self._explained(error, unit if checked else None) from error
 
         return await thread.run(guarded)
 
     async def changed(self, sleep: Callable[[], Awaitable[None]]) -> None:
-        """Return when another connection has committed since the last call, or `sleep` is over.
+        """Return when another connection has committed since the last call, or `sleep` ends.
 
-        The watcher sees every commit, ours too; the connection that made ours does not count
-        them, so it decides.
+        The watcher also detects the store's own commits. The worker connection's data version
+        ignores those, so it decides.
         """
         watcher = self._opened(self._watcher)
         await watcher.begin()
@@ -140,7 +140,7 @@ class File:
         return thread
 
     def _abandon_if_forked(self) -> None:
-        """Forget what the parent of this process opened: its threads did not come along."""
+        """Discard state inherited from the parent process, whose threads do not survive a fork."""
         if self._pid == os.getpid():
             return
         for thread in (self._worker, self._watcher):
@@ -169,7 +169,7 @@ class File:
                 uri=True,
                 timeout=self._busy.total_seconds(),
                 isolation_level=None,
-                check_same_thread=False,  # a fork closes it on its own thread
+                check_same_thread=False,  # the forking thread closes it before a fork
             )
             try:
                 connection.execute("pragma synchronous = full")
@@ -182,7 +182,7 @@ class File:
         return connection
 
     def _explained(self, error: sqlite3.Error, unit: Work | None) -> StoreError:
-        """Return what to raise; a plain SQL error is mostly a table that is not there."""
+        """Return the error to raise; a generic SQL error usually means that a table is missing."""
         if unit is not None and code_of(error) == sqlite3.SQLITE_ERROR:
             self._checked = False
             try:

@@ -1,4 +1,4 @@
-"""What consumers remember of messages that a person replays or discards."""
+"""Update consumers' inbox state when stored messages are replayed or discarded."""
 
 import json
 from collections import defaultdict
@@ -13,7 +13,7 @@ from postroom.stores.sqlite.work import Work
 
 
 def forget(work: Work, seqs: Sequence[int]) -> None:
-    """Let messages that consumers have stored be handled as if never seen or begun."""
+    """Reset start counts, inbox rows and versions, so stored messages can be handled again."""
     stored = _stored(work, seqs)
     sent = [one for one in stored if one[2] == State.SENT]
     work.change_each("forget-start", [message_mark(*one[:2]) for one in stored])
@@ -27,7 +27,7 @@ def forget(work: Work, seqs: Sequence[int]) -> None:
 
 
 def remember(work: Work, seqs: Sequence[int]) -> None:
-    """Let no other copy take effect of messages that consumers have stored."""
+    """Mark stored messages in their consumer's inbox, so that no duplicate takes effect."""
     now = work.now()
     work.change_each(
         "mark", [{**message_mark(*one[:2]), "now": now} for one in _stored(work, seqs)]
@@ -35,7 +35,7 @@ def remember(work: Work, seqs: Sequence[int]) -> None:
 
 
 def _stored(work: Work, seqs: Sequence[int]) -> list[tuple[str, str, object, object, object]]:
-    """Return consumer, id, state, key and version of those that a consumer has stored."""
+    """Return the consumer, id, state, key and version of the stored messages among these rows."""
     return [
         (consumer_of(text_of(route)) or "", text_of(message_id), state, text_of(key), version)
         for route, message_id, state, key, version in fetch(

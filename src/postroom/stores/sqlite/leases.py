@@ -1,4 +1,4 @@
-"""The lease: who is alive, who owns which lanes, and whether we still do."""
+"""Renew leases, assign lanes to live relays, and check lane ownership."""
 
 import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -12,7 +12,7 @@ from postroom.stores.sqlite.work import Work
 
 
 def relays(work: Work) -> list[Sighting]:
-    """Return all relays that the database knows."""
+    """Return the last heartbeat of every registered relay."""
     return [
         Sighting(
             name=name,
@@ -32,7 +32,10 @@ def lease(
     times: tuple[timedelta, timedelta],
     busy: Collection[Lane],
 ) -> list[Lane]:
-    """Renew, take and share; `times` are the lease and the renewal. Needs the write lock."""
+    """Renew the lease and rebalance; return the relay's lanes. Needs the write lock.
+
+    `times` holds the lease's length and the renewal interval.
+    """
     now = work.now()
     length, renewal = map(span_micros, times)
     work.change("renew", name=relay, seen_at=now, lease=length, routes=json.dumps(dict(routes)))
@@ -59,7 +62,7 @@ def lease(
 
 
 def give(work: Work, lanes: Iterable[Lane]) -> None:
-    """Give back those of these lanes that are still ours."""
+    """Give up these lanes if the relay still owns them."""
     work.change_each(
         "give-lane",
         [{"route": lane.route, "number": lane.number, "epoch": lane.epoch} for lane in lanes],
@@ -67,13 +70,13 @@ def give(work: Work, lanes: Iterable[Lane]) -> None:
 
 
 def leave(work: Work, relay: str) -> None:
-    """Give back every lane of the relay and forget it."""
+    """Give up all of the relay's lanes and deregister the relay."""
     work.change("leave-lanes", owner=relay)
     work.change("forget", name=relay)
 
 
 def owned(work: Work, lanes: Iterable[Lane]) -> set[Place]:
-    """Return which of these lanes are still ours, by their epoch."""
+    """Return the lanes among these that the relay still owns, judged by their epochs."""
     execute, query = work.connection.execute, work.sql["owned"]
     return {
         (lane.route, lane.number)
@@ -83,7 +86,7 @@ def owned(work: Work, lanes: Iterable[Lane]) -> set[Place]:
 
 
 def _lanes(work: Work, routes: Iterable[str]) -> dict[Place, tuple[int, str | None]]:
-    """Return epoch and owner of every lane; those of new routes are made first."""
+    """Return the epoch and owner of every lane, after creating the lanes of new routes."""
     found = {(route, number): (epoch, owner) for route, number, epoch, owner in work.rows("lanes")}
     missing = [
         (route, number)
@@ -106,7 +109,7 @@ def _pass(work: Work, places: Sequence[Place], owner: str | None) -> None:
 
 
 def _forget(work: Work, gone: frozenset[str]) -> None:
-    """Delete the rows of relays that are gone and own nothing any more."""
+    """Delete the rows of expired relays that no longer own a lane."""
     owning = {owner for _, owner in _lanes(work, ()).values()}
     for name in gone - owning:
         work.change("forget", name=name)

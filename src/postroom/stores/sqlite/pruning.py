@@ -1,4 +1,4 @@
-"""Delete what is older than its retention, a little at a time."""
+"""Delete rows that are past their retention period, in small batches."""
 
 from dataclasses import dataclass
 from datetime import datetime
@@ -11,18 +11,18 @@ from postroom.stores.sqlite.work import Work
 
 @dataclass(slots=True)
 class Progress:
-    """How far one pruning has come."""
+    """The progress of one prune."""
 
     sent: int = 0
     inbox: int = 0
     inboxes: list[tuple[str, datetime]] | None = None
-    """Whose inbox rows may still be too old, and before when; None before the first step."""
+    """The consumers left to prune, with their cutoffs; None before the first step."""
     record: int | None = None
     done: bool = False
 
 
 def count(work: Work, plan: Plan) -> tuple[int, int]:
-    """Return how many rows of each kind are older."""
+    """Return how many sent rows and inbox rows the plan would delete."""
     with work.reading():
         return (
             0
@@ -36,7 +36,7 @@ def count(work: Work, plan: Plan) -> tuple[int, int]:
 
 
 def step(work: Work, plan: Plan, progress: Progress, limit: int) -> None:
-    """Delete at most `limit` rows and add them to the one audit record; needs the write lock."""
+    """Delete at most `limit` rows and count them in one audit record; needs the write lock."""
     sent = _delete(work, "prune-sent", plan.sent_before, limit)
     inbox = _forget(work, plan, progress, limit - sent)
     progress.sent += sent
@@ -59,7 +59,7 @@ def _inboxes(work: Work, plan: Plan) -> list[tuple[str, datetime]]:
 
 
 def _forget(work: Work, plan: Plan, progress: Progress, limit: int) -> int:
-    """Delete inbox rows, one consumer after the other; return how many."""
+    """Delete inbox rows, one consumer at a time; return how many."""
     if progress.inboxes is None:
         progress.inboxes = _inboxes(work, plan)
     gone = 0

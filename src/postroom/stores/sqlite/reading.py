@@ -1,4 +1,4 @@
-"""Read ready rows of the owned lanes, so that every lane that has rows gets its share."""
+"""Read ready rows, dividing the batch evenly among the owned lanes."""
 
 import json
 import sqlite3
@@ -24,7 +24,7 @@ def read(
     max_bytes: int,
     skip: Collection[int],
 ) -> list[Entry]:
-    """Return entries, the oldest first; one state of the database, no lock."""
+    """Return entries, oldest first, from one snapshot and without locking."""
     with work.reading():
         seqs = choose(work, lanes, limit=limit, per_lane=per_lane, skip=skip)
         if not seqs:
@@ -35,7 +35,7 @@ def read(
 def choose(
     work: Work, lanes: Sequence[Lane], *, limit: int, per_lane: int, skip: Collection[int]
 ) -> list[int]:
-    """Return which rows to read, sorted: equal shares, and what one lane leaves the others take."""
+    """Return the sorted seqs to read. Lanes get equal shares, and unused ones are redistributed."""
     chosen: list[int] = []
     last = dict.fromkeys(lanes, 0)
     taken = dict.fromkeys(lanes, 0)
@@ -57,14 +57,14 @@ def choose(
 
 
 def fetch(work: Work, sql: str, values: Mapping[str, object]) -> Iterator[Sequence[Any]]:
-    """Yield rows; text that is not UTF-8 comes as bytes instead of ending the whole query."""
+    """Yield rows; text that is not UTF-8 is returned as bytes instead of failing the query."""
     done = 0
     try:
         for row in work.connection.execute(sql, values):
             yield row
             done += 1
     except sqlite3.OperationalError as error:
-        # Python could not decode a text; SQLite itself would have left its code.
+        # An error without a result code means that Python could not decode a text value.
         if code_of(error) is not None:
             raise
     else:
@@ -94,7 +94,7 @@ def _ready_rows(work: Work, seqs: Iterable[int]) -> Iterator[Sequence[Any]]:
 
 
 def _within(max_bytes: int, rows: Iterator[Sequence[Any]]) -> Iterator[Sequence[Any]]:
-    """Yield rows until their payloads are too large together, but at least one."""
+    """Yield rows while their payloads fit in `max_bytes`, but at least one."""
     room, first = max_bytes, True
     for row in rows:
         payload = row[_PAYLOAD]

@@ -1,4 +1,4 @@
-"""Bring the tables of a file up to date, and tell whether they are."""
+"""Apply migrations to an SQLite file and read its schema version."""
 
 import sqlite3
 import time
@@ -38,7 +38,7 @@ def _has_json() -> bool:
 
 
 def version_of(work: Work) -> int:
-    """Return the version of the tables, 0 where there are none."""
+    """Return the schema version, or 0 if there are no tables."""
     if not work.value("tables"):
         return 0
     return int(work.value("version") or 0)
@@ -47,16 +47,16 @@ def version_of(work: Work) -> int:
 def migrate(
     work: Work, migrations: Sequence[Migration], busy: timedelta, place: object
 ) -> list[str]:
-    """Apply what is missing, each migration in one transaction; return the names.
+    """Apply pending migrations, each in its own transaction; return their names.
 
-    Raises SchemaMismatch, and changes nothing, where the tables are newer than these.
+    Raises SchemaMismatch, and changes nothing, if the schema is newer than these migrations.
     """
     check_not_newer(version_of(work), migrations, place)
     _use_wal(work, time.monotonic() + busy.total_seconds())
     applied = []
     for migration in migrations:
         with work.writing():
-            # Looked up under the lock: another process may have applied it a moment ago.
+            # Checked under the lock, because another process may have just applied it.
             if version_of(work) >= migration.version:
                 continue
             for statement in statements(migration.sql):
@@ -72,7 +72,7 @@ def migrate(
 
 
 def printed(migrations: Sequence[Migration], migrated: str) -> str:
-    """Return the SQL that does the same as `migrate` when a person runs it on an empty file."""
+    """Return an SQL script that is equivalent to `migrate` on an empty file."""
     parts = ["pragma journal_mode = wal;\n"]
     for migration in migrations:
         record = (
@@ -85,7 +85,7 @@ def printed(migrations: Sequence[Migration], migrated: str) -> str:
 
 
 def statements(script: str) -> Iterator[str]:
-    """Split a script into its statements; `executescript` would end our transaction."""
+    """Split a script into statements, because `executescript` would commit the transaction."""
     statement = ""
     for line in script.splitlines(keepends=True):
         statement += line
@@ -95,17 +95,18 @@ def statements(script: str) -> Iterator[str]:
 
 
 def keep_wal(work: Work) -> None:
-    """Switch back to write-ahead logging where a copy was put in place that does not use it.
+    """Switch back to WAL mode if the file was replaced by a copy that does not use it.
 
-    `VACUUM INTO` makes such copies. Without it one open reader stops all writers, this change
-    too: then the next connection tries again, or the work after one that found the file locked.
+    `VACUUM INTO` creates such copies. Without WAL, one open reader blocks all writers, including
+    this switch. It is then retried on the next connection, or after an operation that finds the
+    file locked.
     """
     with suppress(sqlite3.OperationalError):
         work.connection.execute("pragma journal_mode = wal")
 
 
 def _use_wal(work: Work, deadline: float) -> None:
-    """Switch the file to write-ahead logging; SQLite does not wait for the lock by itself."""
+    """Switch the file to WAL mode; polls, because SQLite does not wait for this lock."""
     while True:
         try:
             mode = work.connection.execute("pragma journal_mode = wal").fetchone()[0]

@@ -1,4 +1,4 @@
-"""Write down what became of a batch, and let held rows follow their head."""
+"""Record a batch's outcomes, and make held rows ready once their head stops blocking."""
 
 import json
 from collections.abc import Collection, Iterable, Sequence
@@ -13,18 +13,18 @@ from postroom.stores.sqlite.reading import fetch
 from postroom.stores.sqlite.work import Work
 
 CHUNK = 500
-"""Held rows of one key that become ready together."""
+"""The most held rows of one key that become ready at once."""
 _LOOK = 200
-"""Ready rows looked at, to see whether the last chunk of a key is still on its way."""
+"""How many ready rows are checked to see whether a key's previous chunk is still unsent."""
 
 Key = tuple[str, str]
-"""A route and a key of it."""
+"""A route and an ordering key."""
 
 
 def settle(
     work: Work, places: set[Place], settled: Sequence[Settled], *, keep: bool
 ) -> frozenset[int]:
-    """Settle what is still ours; needs the write lock, and `places` looked up under it."""
+    """Settle the rows that the relay still owns; `places` must be read under this write lock."""
     ours = still_ready(work, places, [one.entry for one in settled])
     now = work.now()
     sent: list[Entry] = []
@@ -56,13 +56,13 @@ def settle(
 
 
 def hold(work: Work, places: set[Place], entries: Iterable[Entry]) -> int:
-    """Hold those of these rows that are still ours; needs the write lock."""
+    """Hold the rows among these that the relay still owns; needs the write lock."""
     ours = still_ready(work, places, list(entries))
     return work.change_each("hold", [(seq,) for seq in sorted(ours)])
 
 
 def still_ready(work: Work, places: Collection[Place], entries: Sequence[Entry]) -> set[int]:
-    """Return the seqs of entries that are ready, the same message, and in these lanes."""
+    """Return the seqs of entries that are still ready, have the same id, and are in these lanes."""
     ids = {entry.seq: entry.message.id for entry in entries}
     rows = fetch(work, work.sql["still-ready"], {"seqs": json.dumps(list(ids))})
     return {
@@ -73,11 +73,11 @@ def still_ready(work: Work, places: Collection[Place], entries: Sequence[Entry])
 
 
 def release(work: Work, place: Place, one: int, *, after: int, limit: int) -> int:
-    """Make the first held rows of a key ready if only such stand first; return how many.
+    """Make a key's first held rows ready if no blocking row precedes them; return how many.
 
-    The key is that of row `one`, whatever it is made of; its rows stand in that place.
-    Not while the last chunk is still on its way: if its head failed, all of them would have to
-    be held again.
+    The key is read from row `one`, so it need not be valid text; `place` is its lane. Does nothing
+    while the previous chunk is still unsent: if its head failed, all these rows would have to be
+    held again.
     """
     route, lane = place
     rows = work.rows("blockers", route=route, one=one, limit=limit)

@@ -1,4 +1,4 @@
-"""The store on one SQLite file."""
+"""Implement the store contract on one SQLite file."""
 
 import asyncio
 import os
@@ -33,11 +33,11 @@ T = TypeVar("T")
 
 
 class SqliteStore(Writing):
-    """An outbox and inbox in an SQLite file, shared by several processes of one machine.
+    """An outbox and inbox in an SQLite file, shared by the processes of one machine.
 
-    The tables may live beside the application's own in the same file, which is what makes one
-    transaction cover both. The file uses write-ahead logging; a write waits up to
-    `busy_timeout` for the lock and then raises StoreUnavailable.
+    Keep the tables in the application's own file, so that one transaction covers both. The file
+    uses write-ahead logging (WAL). A write waits up to `busy_timeout` for the lock, and then raises
+    StoreUnavailable.
     """
 
     name = "sqlite"
@@ -51,7 +51,7 @@ class SqliteStore(Writing):
         clock: Clock | None = None,
         busy_timeout: timedelta = timedelta(seconds=5),
     ) -> None:
-        """Name the file (`~` is understood) and the prefix of its tables; nothing is opened."""
+        """Set the file's path (`~` is expanded) and the table prefix; opens nothing."""
         if os.fspath(path) in {"", ":memory:"}:
             raise ValueError("each connection would get a database of its own: use MemoryStore")
         check_span("busy_timeout", busy_timeout, most=LONGEST_PATIENCE)
@@ -84,19 +84,19 @@ class SqliteStore(Writing):
 
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
         now = to_micros(self._clock.now())
-        # Rows are run one by one, so many are written as one is.
+        # SQLite runs a statement once per row, so a batch uses the single-row query.
         sql = self._sql[name.replace("-many", "")]
         return Statement(sql, [{"now": now, **row} for row in rows], name, self._place)
 
     # The file and its tables
 
     async def open(self) -> None:
-        """Start the threads, and connect if the file is there; idempotent."""
+        """Start the threads, and connect if the file exists; idempotent."""
         require_library()
         await self._file.open()
 
     async def close(self) -> None:
-        """Let running work end, disconnect and end the threads; idempotent."""
+        """Wait for running work, disconnect and stop the threads; idempotent."""
         await self._file.close()
 
     async def migrate(self) -> Sequence[str]:
@@ -107,14 +107,14 @@ class SqliteStore(Writing):
         )
 
     def schema(self) -> str:
-        """Return the SQL of all migrations, for a person who runs it by hand."""
+        """Return the SQL of all migrations, to be run manually."""
         return printed(self._migrations, self._sql["migrated"])
 
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from what the migrations create."""
         return await self._file.run(lambda work: find_drift(work, self._migrations))
 
-    # The relay's side
+    # Methods for the relay
 
     async def lease(
         self,
@@ -125,7 +125,7 @@ class SqliteStore(Writing):
         renewal: timedelta,
         busy: Collection[Lane] = (),
     ) -> Sequence[Lane]:
-        """Renew, take and share lanes; return all that the relay owns now."""
+        """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns."""
 
         def renew(work: Work) -> Sequence[Lane]:
             self._leased_in = self._file.number
@@ -134,11 +134,11 @@ class SqliteStore(Writing):
         return await self._write(renew)
 
     async def give(self, lanes: Sequence[Lane]) -> None:
-        """Give these lanes back; those that are not ours any more are left alone."""
+        """Give up these lanes; any that the relay no longer owns are left unchanged."""
         await self._write(lambda work: leases.give(work, self._current(lanes)))
 
     async def leave(self, relay: str) -> None:
-        """Give back everything that the relay owns and forget it."""
+        """Give up all of the relay's lanes and deregister the relay."""
         await self._write(lambda work: leases.leave(work, relay))
 
     async def read(
@@ -150,11 +150,11 @@ class SqliteStore(Writing):
         max_bytes: int,
         skip: Collection[int] = (),
     ) -> Sequence[Entry]:
-        """Return ready rows of these lanes, the oldest first; locks nothing.
+        """Return ready rows of these lanes, oldest first. Locks nothing.
 
-        Every lane that has rows gets its share of `limit`. A row that cannot be decoded does
-        not stop the others: it comes with what can be read, without headers, and with the
-        reason in `unreadable`.
+        Every lane with ready rows gets a share of `limit`. A row that cannot be decoded does not
+        block the others: it is returned with its readable fields, no headers, and the reason in
+        `unreadable`.
         """
         flying = frozenset(skip)
         return await self._file.run(
@@ -171,7 +171,7 @@ class SqliteStore(Writing):
     async def settle(
         self, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
     ) -> frozenset[int]:
-        """Write down what became of these entries; return the seqs that were still ours."""
+        """Record the outcomes of these entries; return the seqs that the relay still owned."""
         if not settled:
             return frozenset()
         used = used_lanes(lanes, (one.entry for one in settled))
@@ -180,18 +180,18 @@ class SqliteStore(Writing):
         )
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
-        """Put these ready rows behind the head of their key; return how many were still ours."""
+        """Hold these ready rows behind their key's head; return how many the relay still owned."""
         if not entries:
             return 0
         used = used_lanes(lanes, entries)
         return await self._write(lambda work: settling.hold(work, self._owned(work, used), entries))
 
     async def now(self) -> datetime:
-        """Return the time of this machine, on which the file is."""
+        """Return the time of the store's clock, by default this machine's."""
         return self._clock.now()
 
     async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
-        """Make ready what is due in these lanes; writes nothing when nothing is due."""
+        """Make the due rows of these lanes ready; writes nothing when nothing is due."""
         return await self._file.run(
             lambda work: sweeping.sweep(
                 work,
@@ -204,13 +204,14 @@ class SqliteStore(Writing):
         )
 
     async def wait(self, timeout: timedelta) -> None:
-        """Wait for the time-out by the store's clock, or until another connection commits.
+        """Wait for the timeout, by the store's clock, or until another connection commits.
 
-        A commit between two calls ends the second at once. Meant for one caller at a time.
+        A commit between two calls makes the second return immediately. Intended for one caller at a
+        time.
         """
         await self._file.changed(lambda: self._clock.sleep(timeout.total_seconds()))
 
-    # The operator's side
+    # Methods for operators
 
     async def stats(self) -> Stats:
         """Return counts and ages."""
@@ -221,19 +222,22 @@ class SqliteStore(Writing):
         return await self._file.run(lambda work: desk.find(work, query, limit))
 
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Make matching dead (or, if the query names them, sent) rows ready; return how many."""
+        """Make matching dead rows ready, and sent or waiting ones if named; return how many."""
         return await self._act(replay_of(query), query, limit=limit, actor=actor, dry_run=dry_run)
 
     async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Delete matching rows that are dead, waiting, held or scheduled; return how many."""
+        """Delete matching rows that are dead, waiting, held or scheduled; return how many.
+
+        Ready rows are deleted too if the query names that state and an inbox route.
+        """
         return await self._act(discard_of(query), query, limit=limit, actor=actor, dry_run=dry_run)
 
     async def release(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Let keys go on past their dead heads: matching dead rows stop blocking."""
+        """Unblock keys: matching dead rows stop blocking the later messages of their key."""
         return await self._act(RELEASE, query, limit=limit, actor=actor, dry_run=dry_run)
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
-        """Return the consumers with inbox rows, by name; quick, however many rows there are."""
+        """Return the consumers that have inbox rows, by name; fast for any table size."""
         return await self._file.run(lambda work: desk.inboxes(work, window))
 
     async def prune(
@@ -247,7 +251,7 @@ class SqliteStore(Writing):
     ) -> tuple[int, int]:
         """Delete sent rows and inbox rows older than these; return how many of each.
 
-        Works in short transactions of at most `limit` rows, so others get their turn between.
+        Uses short transactions of at most `limit` rows, so that other writers can run in between.
         """
         plan = Plan(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
         if dry_run:
@@ -258,25 +262,25 @@ class SqliteStore(Writing):
         return progress.sent, progress.inbox
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
-        """Return what people changed, the newest first."""
+        """Return the audit log, newest first."""
         return await self._file.run(lambda work: desk.audit(work, limit))
 
     def _owned(self, work: Work, lanes: Iterable[Lane]) -> set[Place]:
-        """Look up, under the write lock, which of these lanes are still ours: the fence."""
+        """Return the lanes that the relay still owns. This fencing check needs the write lock."""
         return leases.owned(work, self._current(lanes))
 
     def _current(self, lanes: Iterable[Lane]) -> Sequence[Lane]:
-        """Return the lanes, or none if they are of a file that another has replaced since.
+        """Return the lanes, or none if the file was replaced since they were leased.
 
-        Epochs of two files say nothing about each other.
+        Epochs from different files are not comparable.
         """
         return list(lanes) if self._leased_in in {None, self._file.number} else []
 
     async def _write(self, change: Callable[[Work], T], *, durable: bool = False) -> T:
-        """Change rows in one transaction.
+        """Change rows in one transaction; with `durable`, the commit survives a power failure.
 
-        What a relay did may be undone by a power cut: it owns nothing after it, and sends again
-        what it does not know to be sent. What a person did may not.
+        A relay's changes need not be durable: after a power failure it owns no lanes, and resends
+        whatever is not recorded as sent. An operator's changes must be.
         """
 
         def locked(work: Work) -> T:

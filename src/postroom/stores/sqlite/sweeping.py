@@ -1,4 +1,4 @@
-"""Make ready what is due, and free what nothing blocks any more."""
+"""Make due rows ready, and free held rows that nothing blocks."""
 
 import json
 from collections import defaultdict
@@ -16,20 +16,20 @@ from postroom.stores.sqlite.settling import CHUNK, release
 from postroom.stores.sqlite.work import Work
 
 KEYS = 2_000
-"""Blocked keys looked at by one sweep; the next one goes on behind them."""
+"""The most blocked keys that one sweep checks; the next sweep continues after them."""
 DEAD_ROWS = 500
 """Dead rows that one sweep compares with the inbox."""
 
 Blocked = tuple[Place, int, int]
-"""Where a blocked key has its rows, one of these, and the seq behind which the held ones stand."""
+"""A blocked key's lane, the seq of one of its rows, and the seq that its held rows follow."""
 
 Fence = Callable[[], set[Place]]
-"""Looks up which lanes are still ours; asked again under the write lock."""
+"""Returns the lanes that the relay still owns; called under the write lock."""
 
 
 @dataclass(slots=True)
 class Progress:
-    """Up to which key each route was searched for held rows that nothing blocks."""
+    """The key at which each route's search for orphaned held rows continues."""
 
     after: dict[str, str | bytes] = field(default_factory=dict)
     dead_after: dict[str, int] = field(default_factory=dict)
@@ -45,7 +45,7 @@ def sweep(
     limit: int,
     orphans: bool,
 ) -> Swept:
-    """Look with plain reads first, and take the write lock only if there is something to do."""
+    """Sweep these lanes; reads first, and takes the write lock only if there is work."""
     by_route: dict[str, list[int]] = defaultdict(list)
     for lane in lanes:
         by_route[lane.route].append(lane.number)
@@ -71,7 +71,7 @@ def sweep(
 
 
 def new_places(work: Work, count: int) -> Iterator[int]:
-    """Return that many new numbers at the end of the order; needs the write lock."""
+    """Reserve `count` new seqs at the end of the order; needs the write lock."""
     if not work.change("places", count=count):  # sqlite_sequence was emptied
         work.change("restore-places")
         work.change("places", count=count)
@@ -86,7 +86,7 @@ def _earliest(work: Work, by_route: Mapping[str, Collection[int]]) -> dict[Place
         for lane, moment in fetch(
             work, work.sql["earliest-due"], {"route": route, "lanes": json.dumps(numbers)}
         )
-        if isinstance(moment, int | float)  # what is no number comes after all numbers
+        if isinstance(moment, int | float)  # SQLite sorts non-numeric values after all numbers
     }
 
 
@@ -125,7 +125,7 @@ def _resolved(
 def _orphans(
     work: Work, by_route: Mapping[str, Collection[int]], progress: Progress
 ) -> Iterator[Blocked]:
-    """Yield keys of these lanes whose first blocking row is itself a held one."""
+    """Yield the keys of these lanes whose first blocking row is itself held."""
     execute, query = work.connection.execute, work.sql["stands"]
     for route, numbers in by_route.items():
         after = progress.after.pop(route, "")

@@ -1,4 +1,4 @@
-"""A thread with a connection of its own, where SQLite may block without stopping the loop."""
+"""Run SQLite calls on a dedicated thread and connection, so they do not block the event loop."""
 
 import asyncio
 import sqlite3
@@ -15,30 +15,30 @@ _ABANDONED: list[sqlite3.Connection] = []
 
 
 class ConnectionThread(Forkable):
-    """Runs work on one connection, one piece after another, in the order it was given.
+    """Runs jobs on one connection, one at a time, in the order of submission.
 
-    Work that has begun goes on to its end although its caller was cancelled, so no transaction
-    is ever left half done; the next piece waits for it.
+    A job that has started runs to completion even if its caller is cancelled, so no transaction is
+    left half done. The next job waits for it.
     """
 
     def __init__(self, name: str, path: Path, connect: Callable[[], sqlite3.Connection]) -> None:
-        """Name the thread; `connect` runs on it when work arrives and there is a new file."""
+        """`connect` runs on the thread when a job finds no connection, or a replaced file."""
         super().__init__(path)
         self._path = path
         self._place: Place = None
         self.files = 0
-        """How many files were opened, one in the place of the other; for work on the thread."""
+        """How many different files were opened at this path; read it on the thread."""
         self._connect = connect
         self._connection: sqlite3.Connection | None = None
         self._finished = False
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
 
     async def run(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Return what `work` returns for the connection, connecting first where needed."""
+        """Run `work` with the connection and return its result; connects first if needed."""
         return await asyncio.wrap_future(self._executor.submit(self._with_connection, work))
 
     def drop(self) -> None:
-        """Close the connection, from work on this thread: the next work opens a new one."""
+        """Close the connection; the next job opens a new one. Call it from a job."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
@@ -49,22 +49,22 @@ class ConnectionThread(Forkable):
 
     @property
     def connected(self) -> bool:
-        """Whether there still is a connection; for work that let a fork happen meanwhile."""
+        """Whether the connection is still open; a fork may close it while a job is waiting."""
         return self._connection is not None
 
     @property
     def replaced(self) -> bool:
-        """Whether the file that was opened is not the one that is there now."""
+        """Whether the open file has been replaced or deleted."""
         return self._connection is not None and place_of(self._path) != self._place
 
     def abandon(self) -> None:
-        """Forget the connection unclosed, in the child of a fork: it belongs to the parent."""
+        """Discard the connection without closing it, in a forked child: the parent owns it."""
         if self._connection is not None:
             _ABANDONED.append(self._connection)
             self._connection = None
 
     async def close(self) -> None:
-        """Wait for the work that was given, close the connection and end the thread."""
+        """Wait for submitted jobs, close the connection and stop the thread."""
         try:
             await asyncio.wrap_future(self._executor.submit(self._finish))
         finally:

@@ -1,4 +1,4 @@
-"""A thread that looks for the commits of others."""
+"""Watch an SQLite file for commits, on a dedicated thread."""
 
 import asyncio
 import sqlite3
@@ -12,11 +12,11 @@ from postroom.errors import StoreError
 from postroom.stores.sqlite.thread import ConnectionThread
 
 _CHECK = 0.2
-"""Seconds after which it looks whether another file took the place of its own."""
+"""Seconds between checks of whether the file was replaced."""
 
 
 class Watcher:
-    """Sees every commit of every process, also those of its own."""
+    """Detects commits by any process, including this one."""
 
     def __init__(
         self,
@@ -24,7 +24,7 @@ class Watcher:
         connect: Callable[[], sqlite3.Connection],
         explained: Callable[[sqlite3.Error], StoreError],
     ) -> None:
-        """Start the thread; `explained` says what an error of SQLite means."""
+        """Set up the thread; `explained` translates SQLite errors."""
         self._path = path
         self._connect = connect
         self._explained = explained
@@ -34,7 +34,7 @@ class Watcher:
         self._seen: int | None = None
 
     async def begin(self) -> None:
-        """Take note of what was committed until now, unless that was done before."""
+        """Record the current data version as the baseline, unless there already is one."""
         if self._seen is None:
             await self._thread.run(self._look)
 
@@ -54,12 +54,12 @@ class Watcher:
             raise failure
 
     def abandon(self) -> None:
-        """Forget everything unclosed, in the child of a fork: it belongs to the parent."""
+        """Discard the connection without closing it, in a forked child: the parent owns it."""
         self._thread.abandon()
         self._notice.close()
 
     async def close(self) -> None:
-        """Stop looking, disconnect and end the thread."""
+        """Stop watching, disconnect and stop the thread."""
         self._closing = True
         self._notice.ring()
         await self._thread.close()
@@ -88,7 +88,7 @@ class Watcher:
                 check_at = time.monotonic() + _CHECK
 
     def _look(self, connection: sqlite3.Connection) -> bool:
-        """Tell whether somebody has committed since the last look."""
+        """Return whether there was a commit since the last check."""
         try:
             (version,) = connection.execute(VERSION).fetchone()
         except sqlite3.Error as error:

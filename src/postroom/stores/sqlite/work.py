@@ -1,4 +1,4 @@
-"""One piece of work: a connection, the queries for it, and the time."""
+"""Run named queries and transactions on an SQLite connection."""
 
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -12,7 +12,7 @@ from postroom.connections.dbapi import begin_writing
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """What the functions of this store are given to do their part on the store's thread."""
+    """The connection, queries and clock that the store's functions use on the worker thread."""
 
     connection: sqlite3.Connection
     sql: Mapping[str, str]
@@ -21,7 +21,7 @@ class Work:
     """Seconds to wait for the write lock."""
 
     def now(self) -> int:
-        """Return the time in microseconds, as the tables keep it."""
+        """Return the time in microseconds since 1970, as the tables store it."""
         return to_micros(self.clock.now())
 
     def rows(self, query: str, **values: object) -> list[Any]:
@@ -34,18 +34,18 @@ class Work:
         return None if row is None else row[0]
 
     def change(self, query: str, **values: object) -> int:
-        """Run the named change; return how many rows it affected."""
+        """Run the named statement; return how many rows it affected."""
         return self.connection.execute(self.sql[query], values).rowcount
 
     def change_each(
         self, query: str, values: Iterable[Sequence[object] | Mapping[str, object]]
     ) -> int:
-        """Run the named change once for each; return how many rows were affected in all."""
+        """Run the named statement for each set of values; return the total of affected rows."""
         return max(self.connection.executemany(self.sql[query], values).rowcount, 0)
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """See one state of the database in all queries of the block."""
+        """Run all queries of the block on one snapshot."""
         self.connection.execute("begin")
         try:
             yield
@@ -54,13 +54,13 @@ class Work:
 
     @contextmanager
     def writing(self, *, undo: bool = False, durable: bool = True) -> Iterator[None]:
-        """Hold the write lock from the first statement on; `undo` rolls back at the end.
+        """Run the block in a transaction that holds the write lock; `undo` rolls it back.
 
-        Without `durable` the commit does not wait for the disk, and so nobody waits for the lock
-        meanwhile; a power cut may undo it, the end of a process never does.
+        Without `durable` the commit skips the fsync, which releases the lock sooner. A power
+        failure may then undo the commit, but a process crash cannot.
 
-        A transaction that begins with a read and writes later fails at once when another
-        process wrote in between: the busy time-out cannot help it.
+        The lock is taken up front because a transaction that reads and then writes fails
+        immediately if another process wrote in between, whatever the busy timeout.
         """
         self.connection.execute(f"pragma synchronous = {'full' if durable else 'normal'}")
         begin_writing(self.connection, patience=self.patience)
