@@ -1,4 +1,4 @@
-"""The store on PostgreSQL 15 and newer, beside the application's own tables."""
+"""The store for PostgreSQL 15 and newer, in the application's own database."""
 
 from postroom.stores.postgresql.database import Patience
 from postroom.stores.postgresql.store import PostgresqlStore

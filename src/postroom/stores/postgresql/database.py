@@ -1,4 +1,4 @@
-"""The connections to the database: short transactions with deadlines, and what errors mean."""
+"""Manage the connection pool: run short transactions with timeouts, and translate errors."""
 
 import asyncio
 import random
@@ -30,34 +30,34 @@ Doing = Callable[[Work], Awaitable[T]]
 OLDEST_SERVER = 13
 """The first version with pg_current_xact_id()."""
 _TRIES = 5
-"""Of a transaction that met another (a deadlock, a serialization failure)."""
+"""The most tries of a transaction after a deadlock, serialization failure or dead connection."""
 _MOMENT = 0.2
-"""Seconds in which a server that is there has taken a connection."""
+"""Seconds that a cancelled connection attempt gets to finish; enough for a reachable server."""
 _MILLISECOND = timedelta(milliseconds=1)
 _ARRAYS = (
     "select cast($1 as bigint[]), cast($2 as smallint[]), cast($3 as text[]),"
     " cast($4 as bytea[]), cast($5 as boolean[]), cast($6 as integer[])"
 )
-"""Every array that the queries send."""
+"""A query with every array type that the store sends."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Patience:
-    """How long the store waits, so that nothing ever hangs."""
+    """The store's timeouts."""
 
     connect: timedelta = timedelta(seconds=5)
-    """For a connection to one host, unless the URL sets `connect_timeout`."""
+    """For connecting to one host, unless the URL sets `connect_timeout`."""
     statement: timedelta = timedelta(seconds=5)
     """For one statement of a relay; keep it below half of the lease."""
     slow: timedelta = timedelta(seconds=60)
-    """For one statement of a person (counting, searching, pruning, migrating)."""
+    """For one administrative statement: counting, searching, pruning or migrating."""
 
 
 class Database:
-    """A few connections, each used for one short transaction at a time.
+    """A small connection pool; each connection runs one short transaction at a time.
 
-    Nothing stays behind in a session, so any pooler may stand between. Statements are not
-    prepared by name, and each is planned for the table as it is now.
+    It keeps no session state, so it works behind any pooler. It uses no named prepared statements,
+    so each statement is planned for the table's current state.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class Database:
         now: Callable[[], int | None],
         password: Password | None = None,
     ) -> None:
-        """Name the server; nothing is opened yet."""
+        """Configure the pool; opens nothing."""
         self.place = redacted(dsn)
         self._connector = Connector(
             dsn, timeout=patience.connect.total_seconds(), password=password
@@ -81,9 +81,9 @@ class Database:
         self._now = now
         self._pool: asyncpg.Pool | None = None
         self.on_lost: Callable[[], None] = lambda: None
-        """Called when a connection ended: what was learned through it may be of another server."""
+        """Called when a connection ends, because cached state may describe a different server."""
         self.check: Doing[None] = _unchecked
-        """Raises SchemaMismatch where the tables are not those that this version needs."""
+        """Raises SchemaMismatch unless the tables have the required version."""
         self._checked = False
 
     async def open(self) -> None:
@@ -111,7 +111,7 @@ class Database:
             raise
 
     async def close(self) -> None:
-        """Let running work end, and disconnect; idempotent."""
+        """Wait for running work, and disconnect; idempotent."""
         pool, self._pool = self._pool, None
         if pool is None:
             return
@@ -126,36 +126,36 @@ class Database:
         return await _connect(self._connector.connect(**self._arguments()))
 
     async def connect_for_work(self) -> Any:
-        """Return a connection outside the pool that can be used like those in it."""
+        """Return a connection outside the pool, initialized like a pooled one."""
         connection = await self.connect()
         await _introduced(connection)
         return connection
 
     def watch(self, connection: Any) -> None:
-        """Tell when this connection ends."""
+        """Call `on_lost` when this connection ends."""
         connection.add_termination_listener(lambda _connection: self.on_lost())
 
     @property
     def checked(self) -> bool:
-        """Whether the tables were found to be those that this version needs."""
+        """Whether the schema check has passed."""
         return self._checked
 
     @property
     def patience(self) -> timedelta:
-        """How long one statement may take."""
+        """The timeout for one statement."""
         return self._patience.statement
 
     async def read(self, work: Doing[T], *, slow: bool = False, checked: bool = True) -> T:
-        """Return what `work` returns; it sees each statement's own state and changes nothing."""
+        """Run `work` in a read-only READ COMMITTED transaction and return its result."""
         if checked:
             await self._ensure()
         return await self._run("begin-read", work, slow=slow)
 
     async def write(self, work: Doing[T], *, slow: bool = False, checked: bool = True) -> T:
-        """Return what `work` returns once it is committed.
+        """Run `work` in a transaction and return its result after the commit.
 
-        A cancelled caller waits for the end: the work is done whole or not at all. Work that met
-        another transaction is run again from its beginning.
+        A cancelled caller waits for the transaction to end, so the work is done completely or not
+        at all. After a deadlock or serialization failure, `work` is run again from the start.
         """
         if checked:
             await self._ensure()
@@ -178,7 +178,7 @@ class Database:
                 if again(error) and left:
                     await asyncio.sleep(random.uniform(0.001, 0.02))  # noqa: S311
                     continue
-                if work is self.check:  # `explained` would run the check again, without end
+                if work is self.check:  # `explained` would rerun the check endlessly
                     raise translate(error, self.place) from error
                 raise await self.explained(error) from error
         raise AssertionError("unreachable")
@@ -192,7 +192,7 @@ class Database:
 
     @asynccontextmanager
     async def _begun(self, begin: str, seconds: float) -> AsyncIterator[Any]:
-        """Give a connection with a transaction; end it, or the connection, on any error."""
+        """Yield a connection in a transaction; on any error, roll back or close the connection."""
         pool = self._open_pool()
         async with pool.acquire(timeout=self._connector.total_timeout) as connection:
             try:
@@ -213,7 +213,7 @@ class Database:
                 raise
 
     async def _start(self, connection: Any, begin: str, seconds: float) -> None:
-        """Begin; a connection that has died since its last use is not the caller's concern."""
+        """Begin the transaction; raise `_NotBegun`, for a retry, if the connection is dead."""
         try:
             await connection.execute(begin, timeout=seconds)
         except TimeoutError:
@@ -224,7 +224,7 @@ class Database:
             raise
 
     def require_open(self) -> None:
-        """Raise StoreError unless it is open."""
+        """Raise StoreError unless the pool is open."""
         self._open_pool()
 
     def _open_pool(self) -> Any:
@@ -235,7 +235,7 @@ class Database:
         return self._pool
 
     async def _give_up(self, pool: Any, connection: Any) -> None:
-        """End this connection, and the others as soon as nobody uses them."""
+        """Close this connection now, and the pool's others once they are idle."""
         _end(connection)
         with suppress(*CLIENT_ERRORS):
             await pool.expire_connections()
@@ -252,7 +252,7 @@ class Database:
         self.watch(connection)
 
     async def explained(self, error: BaseException) -> StoreError:
-        """Return what the error means; looks at the tables where they may be at fault."""
+        """Translate the error; first recheck the schema if the error suggests a mismatch."""
         if schema_at_fault(error):
             self._checked = False
             try:
@@ -268,7 +268,7 @@ class Database:
 
     def _arguments(self) -> dict[str, Any]:
         return {
-            # For what asyncpg sends by itself: LISTEN, or the request to cancel a statement.
+            # Also covers what asyncpg sends on its own, such as LISTEN and cancel requests.
             "command_timeout": self._patience.statement.total_seconds() + 1,
             "statement_cache_size": 0,
         }
@@ -283,10 +283,10 @@ class _NotBegun(Exception):
 
 
 async def _connect(connecting: Awaitable[Any]) -> Any:
-    """Connect; whoever is cancelled meanwhile leaves nothing behind.
+    """Connect; if cancelled, leave no connection or task behind.
 
-    An attempt of asyncpg that is cancelled in the moment in which the wire is there leaves a
-    future with an error that nobody fetches, and asyncio prints that. So it gets time to end.
+    Cancelling asyncpg just after the socket connects leaves a future whose exception is never
+    retrieved, which asyncio logs. So the attempt gets a moment to finish first.
     """
     attempt = asyncio.ensure_future(connecting)
     try:
@@ -303,32 +303,32 @@ async def _connect(connecting: Awaitable[Any]) -> Any:
 
 
 async def _unchecked(_work: Work) -> None:
-    """Take the tables as they are."""
+    """Skip the schema check."""
 
 
 async def _leave_as_it_is(_connection: Any) -> None:
-    """Do nothing when a connection goes back: nothing is ever left in a session."""
+    """Skip the pool's reset of a released connection: the store leaves no session state."""
 
 
 async def _introduced(connection: Any) -> None:
-    """Let a new connection learn the types of arrays, in a transaction of their own.
+    """Make a new connection look up the array types, in a separate transaction.
 
-    Before it first sends an array, asyncpg looks up its type and turns jit off meanwhile. In a
-    transaction where jit is off already it would stay off in the session, outside any transaction
-    behind a pooler in the session of somebody else.
+    Before it first sends an array, asyncpg looks up its type and turns JIT off meanwhile. In a
+    transaction that already has JIT off, it would stay off for the session. Outside a transaction
+    and behind a pooler, it would stay off in another client's session.
     """
     try:
         await connection.execute("begin")
         await connection.fetch(_ARRAYS, *[None] * _ARRAYS.count("$"))
         await connection.execute("commit")
     except BaseException:
-        # Or asyncpg closes it, and waits for the server to answer that without a limit.
+        # Otherwise asyncpg closes it gracefully, and waits for the server without a timeout.
         _end(connection)
         raise
 
 
 def _end(connection: Any) -> None:
-    """End the connection; one that the server has ended is back in the pool already."""
+    """Terminate the connection; one that the server closed is already back in the pool."""
     with suppress(asyncpg.InterfaceError):
         connection.terminate()
 

@@ -1,4 +1,4 @@
-"""What people do: look, replay, discard, release; every change leaves an audit record."""
+"""Operator actions: inspect, replay, discard and release. Every change is audited."""
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
@@ -23,7 +23,7 @@ from postroom.stores.selection import (
 )
 
 Match = tuple[int, bool, str, int]
-"""Seq, whether it blocks, route and lane."""
+"""A row's seq, whether it blocks, its route and its lane."""
 
 Change = Callable[[Work, Sequence[Match], Sequence[State]], Awaitable[int]]
 
@@ -35,7 +35,7 @@ async def find(work: Work, query: Query, limit: int) -> list[Entry]:
 
 
 async def replay(work: Work, matches: Sequence[Match], _states: Sequence[State]) -> int:
-    """Make these rows ready, as new ones where their place is gone."""
+    """Make these rows ready; blocking and waiting rows keep their seq, the others get a new one."""
     seqs = [seq for seq, _, _, _ in matches]
     await _forget(work, seqs)
     in_place: int = await work.value("replay-in-place", seqs=seqs)
@@ -45,13 +45,13 @@ async def replay(work: Work, matches: Sequence[Match], _states: Sequence[State])
 
 
 async def discard(work: Work, matches: Sequence[Match], states: Sequence[State]) -> int:
-    """Delete these rows; consumers that had stored them have seen them."""
+    """Delete these rows, and mark stored messages in their consumer's inbox."""
     seqs = [match[0] for match in matches]
     return int(await work.value("discard", seqs=seqs, states=[str(state) for state in states]))
 
 
 async def release(work: Work, matches: Sequence[Match], _states: Sequence[State]) -> int:
-    """Let these dead rows no longer block their keys."""
+    """Stop these dead rows from blocking their keys."""
     return await work.change("unblock", seqs=[match[0] for match in matches])
 
 
@@ -59,7 +59,7 @@ _CHANGES: Mapping[str, Change] = {"replay": replay, "discard": discard, "release
 
 
 async def matching(work: Work, query: Query, action: Action, limit: int) -> list[Match]:
-    """Return the rows that a change would touch, in `seq` order, of its states only."""
+    """Return the rows that match the query and the action's states, in `seq` order."""
     states = narrowed(query, action.states)
     if not states:
         return []
@@ -68,10 +68,10 @@ async def matching(work: Work, query: Query, action: Action, limit: int) -> list
 
 
 async def act(work: Work, action: Action, query: Query, *, limit: int, actor: str) -> int:
-    """Change what matches and write down who did it; return how many rows.
+    """Apply the action to matching rows and audit it; return how many changed.
 
-    The lanes are locked before the rows, as everybody does: nobody can wait for us while we wait
-    for them. What matches is looked up again then, for meanwhile it may have been changed.
+    Like every other writer, it locks lanes before rows, which prevents deadlocks. It then selects
+    the rows again, because they may have changed in the meantime.
     """
     lanes = sorted({one[2:] for one in await matching(work, query, action, limit)})
     if not lanes:
@@ -89,9 +89,10 @@ async def act(work: Work, action: Action, query: Query, *, limit: int, actor: st
 
 
 async def set_versions_back(work: Work, query: Query, action: Action, limit: int) -> int:
-    """Let consumers take in the versions of what is replayed; return how many rows that are.
+    """Reset key versions so that replayed messages take effect; return how many rows match.
 
-    Before the first of several transactions: only all of them together have the newest versions.
+    Call it before a replay that spans several transactions, because a single batch may not include
+    a key's newest version.
     """
     matches = await matching(work, query, action, limit)
     await _set_back(work, [seq for seq, _, _, _ in matches])
@@ -122,7 +123,7 @@ async def stats(work: Work, version: int) -> Stats:
 
 
 async def inboxes(work: Work, window: timedelta) -> list[InboxStatus]:
-    """Return what the consumers remember, by name."""
+    """Return the status of each consumer's inbox, sorted by name."""
     found = []
     working = await _relays(work)
     for consumer, first, last in await work.rows("inboxes"):
@@ -134,12 +135,12 @@ async def inboxes(work: Work, window: timedelta) -> list[InboxStatus]:
 
 
 async def audit(work: Work, limit: int) -> list[AuditRecord]:
-    """Return the newest records first."""
+    """Return audit records, newest first."""
     return [record_of(row) for row in await work.rows("records", limit=limit)]
 
 
 async def _forget(work: Work, seqs: Sequence[int]) -> None:
-    """Let messages that consumers have stored be handled as if never seen or begun."""
+    """Reset start counts, inbox rows and versions, so stored messages can be handled again."""
     await _set_back(work, seqs)
     await work.change("forget-stored", seqs=seqs)
 
@@ -168,8 +169,8 @@ async def _relays(work: Work) -> tuple[RelayStatus, ...]:
 def _selected(
     work: Work, name: str, query: Query, states: Collection[State], *, blocking: bool = False
 ) -> tuple[str, dict[str, Any]]:
-    """Return the named query with the conditions that are given, and their values."""
+    """Return the named query with the filter's conditions filled in, and its parameters."""
     names, values = conditions(query, states, blocking=blocking)
-    # The last one: a schema may be called like this, and stands before.
+    # Replace only the last match: a schema name, which comes earlier, may contain the same text.
     before, _, after = work.sql[name].rpartition("{conditions}")
     return before + " and ".join(work.sql[one] for one in names) + after, values

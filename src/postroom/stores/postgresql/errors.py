@@ -1,4 +1,4 @@
-"""What an error of PostgreSQL means for the caller, told by its SQLSTATE and never by its text."""
+"""Classify PostgreSQL errors by SQLSTATE, never by message text."""
 
 import asyncpg
 
@@ -9,13 +9,13 @@ from postroom.errors import StoreError, StoreUnavailable
 CLIENT_ERRORS = (
     asyncpg.PostgresError,
     asyncpg.InterfaceError,
-    # Raised by the first use of a connection that the server has ended meanwhile.
+    # Raised on the next use of a connection that the server has closed.
     asyncpg.InternalClientError,
     OSError,
     EOFError,
     TimeoutError,
 )
-"""Whatever asyncpg raises."""
+"""Every error that asyncpg can raise."""
 
 _AGAIN = {"40001", "40P01"}
 _READ_ONLY = "25006"
@@ -27,16 +27,16 @@ _OURS = {
     "25P04": "it ended a transaction that took too long",
     "XX000": "the server or its pooler reported an internal error",
 }
-"""Outages for the store, whose transactions are short; in a handler they may be its own doing."""
+"""Outages for the store, whose transactions are short; a handler may cause these errors itself."""
 
 
 def again(error: BaseException) -> bool:
-    """Whether the same transaction may well succeed if it is run again at once."""
+    """Whether an immediate retry of the transaction is likely to succeed."""
     return sqlstate(error) in _AGAIN
 
 
 def lost(error: BaseException) -> bool:
-    """Whether connections to this server should be given up: it has gone, or was demoted."""
+    """Whether to close all connections to this server, because it is down or was demoted."""
     state = sqlstate(error) or ""
     if not state:
         return True
@@ -49,12 +49,12 @@ def read_only(error: BaseException) -> bool:
 
 
 def schema_at_fault(error: BaseException) -> bool:
-    """Whether something of our tables is not there."""
+    """Whether a table, column or schema is missing."""
     return missing(sqlstate(error))
 
 
 def translate(error: BaseException, place: str) -> StoreError:
-    """Return the store's error that says what to do; the caller raises it from the cause."""
+    """Return the matching store error, with a fix if known; raise it from the original."""
     state, said = sqlstate(error) or "", words_of(error)
     if (reason := _OURS.get(state) or away(state)) is not None:
         return StoreUnavailable(f"{place}: {reason} ({state}: {said})")

@@ -1,4 +1,4 @@
-"""The lease: who is alive, and who owns which lanes."""
+"""Renew leases and assign lanes to live relays."""
 
 import json
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -12,7 +12,7 @@ from postroom.stores.sharing import Place, share
 
 
 async def relays(work: Work) -> tuple[list[Sighting], int]:
-    """Return all relays that the database knows, and its time."""
+    """Return the last heartbeat of every registered relay, and the database's time."""
     rows = await work.rows("relays")
     found = [
         Sighting(
@@ -34,9 +34,12 @@ async def lease(
     times: tuple[timedelta, timedelta],
     busy: Collection[Lane],
 ) -> list[Lane]:
-    """Renew, take and share; `times` are the lease and the renewal."""
+    """Renew the lease and rebalance; return the relay's lanes.
+
+    `times` holds the lease's length and the renewal interval.
+    """
     length, renewal = map(span_micros, times)
-    # One at a time: two that look at once would both take the same free lanes.
+    # Serialize renewals, or two relays could both acquire the same free lanes.
     await work.value("lease-lock")
     await work.change("renew", name=relay, lease=length, routes=json.dumps(dict(routes)))
     known, now = await relays(work)
@@ -63,7 +66,7 @@ async def lease(
 
 
 async def give(work: Work, lanes: Iterable[Lane]) -> None:
-    """Give back those of these lanes that are still ours."""
+    """Give up these lanes if the relay still owns them."""
     given = sorted(lanes)
     await work.change(
         "give-lanes",
@@ -74,14 +77,14 @@ async def give(work: Work, lanes: Iterable[Lane]) -> None:
 
 
 async def leave(work: Work, relay: str) -> None:
-    """Give back every lane of the relay and forget it."""
+    """Give up all of the relay's lanes and deregister the relay."""
     await work.value("lease-lock")
     await work.change("leave-lanes", owner=relay)
     await work.change("forget", names=[relay])
 
 
 async def _lanes(work: Work, routes: Iterable[str]) -> dict[Place, tuple[int, str | None]]:
-    """Return epoch and owner of every lane; those of new routes are made first."""
+    """Return the epoch and owner of every lane, after creating the lanes of new routes."""
     rows = await work.rows("lanes")
     found = {(route, number): (epoch, owner) for route, number, epoch, owner in rows}
     missing = [

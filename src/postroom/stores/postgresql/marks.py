@@ -1,18 +1,20 @@
-"""Low-water marks: from where a lane is read, so that dead rows behind it cost nothing.
+"""Track low-water marks: the seq from which a lane is read, to skip rows that await vacuum.
 
-A mark may pass only what no open transaction can precede. Every insert takes its transaction's id
-before its place. So: read the position P of the sequence, under its lock (a plain SELECT may see it
-written ahead), then take an id X of our own. Every place up to P belongs to a transaction older
-than X, and a snapshot whose oldest running transaction is X or later sees them all. What a read
-with such a snapshot did not return up to P is not ready, and never becomes so by a commit.
+A mark may advance only past seqs that no open transaction can still commit. Every insert gets its
+transaction id before its seq. The relay therefore reads the sequence's position P, under the
+sequence's lock (a plain SELECT may see a value that was logged ahead), and then takes a transaction
+id X. Every seq up to P belongs to a transaction older than X, so a snapshot whose oldest running
+transaction is X or later sees them all. A row up to P that a read with such a snapshot did not
+return is not ready, and no pending insert can add one.
 
-It may become so by a retry that is due, a release or a replay: whoever does that lowers the mark
-in the lane's row in the same transaction and raises its count of nudges. A read compares the
-count, and begins at the row's mark when it changed.
+A row can still become ready through a due retry, a release or a replay. That transaction also
+lowers the mark in the lane's row and increments its `nudges` counter. A read compares the counter,
+and starts at the stored mark if it has changed.
 
-All this assumes that the sequence never goes back. If it does, every mark is reset. A read notices
-by the sequence's file (RESTART replaces it), by its position, or by a ready row just below a mark
-(after setval() and enough new rows). Stored marks are checked against the table before first use.
+All this assumes that the sequence never goes back. If it does, every mark is reset. A read detects
+that from the sequence's file (RESTART replaces it), from its position, or from a ready row just
+below a mark (after setval() and enough new rows). Stored marks are checked against the table before
+first use.
 """
 
 import time
@@ -27,23 +29,23 @@ LOOKBACK = 64
 PROPOSE_EVERY = 0.5
 KEEP_EVERY = 30.0
 _WORTH_KEEPING = 1_000
-"""Places that a mark must have risen by, to be written down for the next owner."""
+"""How far a mark must advance before the periodic save stores it for the next owner."""
 
 
 @dataclass(slots=True)
 class Mark:
-    """What is known of one lane."""
+    """The cached low-water mark of one lane."""
 
     place: int = 0
-    """Nothing up to here is ready, as of `nudges`."""
+    """No row up to this seq is ready, as of `nudges`."""
     nudges: int = -1
     kept: int = 0
-    """What the lane's row says."""
+    """The mark stored in the lane's row."""
 
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A position, and the transaction before which everything up to it was begun."""
+    """A sequence position, and a transaction id newer than that of every insert up to it."""
 
     position: int
     transaction: int
@@ -53,25 +55,25 @@ class Seen(NamedTuple):
     """What one read saw of a lane."""
 
     mark: int
-    """Where it began."""
+    """The mark from which the read started."""
     nudges: int
     first: int | None
-    """The lowest ready row, None if there was none."""
+    """The seq of the first ready row, or None if there was none."""
 
     def contradicts_mark(self, position: int) -> bool:
-        """Tell whether the mark is ahead of the sequence's position or of a ready row."""
+        """Return whether the mark is ahead of the sequence's position or of a ready row."""
         return self.mark > position or (self.first is not None and 0 < self.first <= self.mark)
 
 
 class Marks:
-    """The marks of the owned lanes; forgotten with the epoch."""
+    """The marks of the owned lanes; a lane's mark is discarded when its epoch changes."""
 
     def __init__(self, tick: Callable[[], float] = time.monotonic, *, lookback: int = 0) -> None:
-        """Measure pauses by that clock."""
+        """`tick` is the clock, in seconds, that times proposals and saves."""
         self.lookback = lookback
         self.sequence_file: int | None = None
         self.highest = 0
-        """The highest position that the sequence was seen at."""
+        """The highest sequence position seen so far."""
         self.verified: set[Lane] = set()
         self._tick = tick
         self._lanes: dict[Lane, Mark] = {}
@@ -83,21 +85,21 @@ class Marks:
 
     @property
     def lanes(self) -> Collection[Lane]:
-        """Lanes of which something is known."""
+        """The lanes that have a cached mark."""
         return self._lanes.keys()
 
     def of(self, lanes: Iterable[Lane]) -> list[Mark]:
-        """Return what is known of these lanes; nothing yet of new ones."""
+        """Return the marks of these lanes; a new lane gets an empty one."""
         return [self._lanes.get(lane) or Mark() for lane in lanes]
 
     def learn(self, seen: Mapping[Lane, Seen], oldest: int, skip: Collection[int] = ()) -> None:
-        """Take in a read: `oldest` is the oldest transaction that was running for it.
+        """Update the marks from a read; `oldest` is its snapshot's oldest running transaction.
 
-        Lanes of which nothing came back for want of room must not be in `seen`. Rows in `skip`
-        were left out although they are ready.
+        `seen` must omit lanes that returned no rows because the batch was full. Rows in `skip` are
+        ready but were excluded from the read.
         """
         if self._candidate is not None and oldest >= self._candidate.transaction:
-            # Kept for the lanes that other reads see: later snapshots see as much.
+            # Keep it for lanes that other reads cover: later snapshots see at least as much.
             self._ripe, self._candidate = self._candidate, None
         ripe = self._ripe
         if ripe is not None and oldest < ripe.transaction:
@@ -117,18 +119,18 @@ class Marks:
 
     @property
     def wants_candidate(self) -> bool:
-        """Whether marks could rise, and it is time to find out how far."""
+        """Whether marks could advance, and it is time to fetch a new candidate."""
         return self._candidate is None and self._stirred and self._tick() >= self._propose_at
 
     def propose(self, candidate: Candidate) -> None:
-        """Wait for a snapshot that sees everything up to this candidate's position."""
+        """Set the candidate, which applies once a snapshot sees everything up to its position."""
         self.highest = max(self.highest, candidate.position)
         self._candidate = candidate
         self._stirred = False
         self._propose_at = self._tick() + PROPOSE_EVERY
 
     def worth_keeping(self, lanes: Collection[Lane] | None = None) -> Sequence[tuple[Lane, Mark]]:
-        """Return marks to be written down: of these lanes, or of all if it is time for that."""
+        """Return the marks to save: those of these lanes, or of all if the periodic save is due."""
         if lanes is None:
             if self._tick() < self._keep_at:
                 return ()
@@ -141,19 +143,19 @@ class Marks:
         ]
 
     def kept(self, written: Iterable[tuple[Lane, Mark]]) -> None:
-        """Take in that these were written down."""
+        """Record that these marks were saved."""
         for _, mark in written:
             mark.kept = mark.place
 
     def keep_only(self, lanes: Collection[Lane]) -> None:
-        """Forget every lane that is not among these."""
+        """Discard the marks of all other lanes."""
         owned = set(lanes)
         self.verified &= owned
         for lane in [lane for lane in self._lanes if lane not in owned]:
             del self._lanes[lane]
 
     def forget(self) -> None:
-        """Forget everything: the next read begins at the marks in the lanes' rows."""
+        """Discard all cached state; the next read starts at the marks stored in the lanes' rows."""
         self._lanes.clear()
         self.verified.clear()
         self.sequence_file, self.highest = None, 0
@@ -161,7 +163,7 @@ class Marks:
 
 
 def known(lanes: Sequence[Lane], marks: Marks) -> dict[str, Any]:
-    """Return what the queries that make rows ready are told of these lanes."""
+    """Return these lanes' cached marks as parameters for the queries that make rows ready."""
     found = list(zip(lanes, marks.of(lanes), strict=True))
     return {
         "known_numbers": [lane.number for lane, _ in found],

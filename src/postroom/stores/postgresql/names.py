@@ -1,4 +1,4 @@
-"""Where the tables are: schema and prefix, quoted so that any legal name will do."""
+"""Apply the schema and prefix to table names, quoted so that any legal name works."""
 
 import re
 from collections.abc import Mapping
@@ -15,7 +15,7 @@ _OBJECTS = (
 )
 _LONGEST_NAME = "outbox_expires_at_check"
 _LIMIT = 63
-"""Bytes of a name; PostgreSQL cuts longer ones without a word."""
+"""The longest identifier in bytes; PostgreSQL truncates longer ones without an error."""
 _SHARED = (
     *("now", "columns", "fence", "nudge", "due", "ours", "followed", "blocking"),
     "hash-of-blocker",
@@ -23,19 +23,19 @@ _SHARED = (
     "position",
     "woken",
 )
-"""Queries that are parts of others."""
+"""SQL fragments that other queries include."""
 _FRAGMENT = re.compile(rf"\{{({'|'.join(_SHARED)})\}}")
 
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """The schema (None: whatever the search path says) and the prefix of the tables."""
+    """The schema (None to use the search path) and the table prefix."""
 
     schema: str | None
     prefix: str
 
     def __post_init__(self) -> None:
-        """Refuse what PostgreSQL could not take, or would cut."""
+        """Reject names that PostgreSQL would refuse or truncate."""
         if len((self.prefix + _LONGEST_NAME).encode()) > _LIMIT:
             raise ValueError(
                 f"table prefix {self.prefix!r} is too long for names of {_LIMIT} bytes"
@@ -46,16 +46,16 @@ class Names:
             raise ValueError(f"schema {self.schema!r} must have 1 to {_LIMIT} bytes and no NUL")
 
     def quoted(self, name: str) -> str:
-        """Return the table as it stands in SQL."""
+        """Return the table's name for use in SQL, with the prefix and any quoted schema."""
         table = self.prefix + name
         return table if self.schema is None else f"{identifier(self.schema)}.{table}"
 
     def qualified(self, sql: str) -> str:
-        """Return the SQL with the schema before each of our names."""
+        """Return the SQL with every Postroom object name qualified by the schema."""
         if self.schema is None:
             return sql
         objects = "|".join(_OBJECTS)
-        # Begins with the prefix itself, which is searched for ten times as fast.
+        # Starting the pattern with the literal prefix makes the search ten times as fast.
         table = re.compile(rf"{self.prefix}(?<![\w.]{self.prefix})(?:{objects})(?!\w)")
         schema = identifier(self.schema)
         in_text = schema.replace("'", "''")
@@ -71,7 +71,7 @@ class Names:
 def queries(names: Names) -> Mapping[str, str]:
     """Return all queries by name, ready to run.
 
-    Kept, because programs may make a store for each request, and this takes milliseconds.
+    Cached, because this takes milliseconds and a program may create a store for each request.
     """
     plain = load_queries(_PACKAGE, names.prefix)
     return {name: names.qualified(_complete(sql, plain)) for name, sql in plain.items()}
@@ -87,12 +87,12 @@ def migrations(names: Names) -> tuple[Migration, ...]:
 
 
 def identifier(name: str) -> str:
-    """Return the name quoted."""
+    """Return the name as a quoted identifier."""
     return '"' + name.replace('"', '""') + '"'
 
 
 def _complete(sql: str, queries: Mapping[str, str]) -> str:
-    """Fill in the parts that several queries share."""
+    """Expand the shared fragments in a query."""
     while _FRAGMENT.search(sql):
         sql = _FRAGMENT.sub(lambda match: queries[match[1]], sql)
     return sql

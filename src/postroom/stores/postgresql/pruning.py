@@ -1,4 +1,4 @@
-"""Delete what is older than its retention, a little at a time."""
+"""Delete rows that are past their retention period, in small batches."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -14,24 +14,24 @@ _START = -(2**63)
 
 @dataclass(slots=True)
 class Progress:
-    """How far one pruning has come.
+    """The progress of one prune.
 
-    Each step begins where the last one ended: the rows deleted before are still in the index,
-    and while another transaction holds vacuum back they would be looked at again and again.
+    Each step starts where the previous one ended. Deleted rows stay in the index while another
+    transaction blocks vacuum, and would otherwise be scanned again on every step.
     """
 
     sent: int = 0
     inbox: int = 0
     sent_from: int = _START
     inboxes: Sequence[tuple[str, datetime]] | None = None
-    """Whose inbox rows may still be too old, and before when; None before the first step."""
+    """The consumers left to prune, with their cutoffs; None before the first step."""
     inbox_from: int = _START
     record: int | None = None
     done: bool = False
 
 
 async def count(work: Work, plan: Plan) -> tuple[int, int]:
-    """Return how many rows of each kind are older."""
+    """Return how many sent rows and inbox rows the plan would delete."""
     sent = inbox = 0
     if plan.sent_before is not None:
         sent = await work.value("count-sent-before", before=micros(plan.sent_before))
@@ -41,7 +41,7 @@ async def count(work: Work, plan: Plan) -> tuple[int, int]:
 
 
 async def step(work: Work, plan: Plan, progress: Progress, limit: int) -> Progress:
-    """Delete at most `limit` rows, add them to the one audit record, and return how far it is."""
+    """Delete at most `limit` rows and count them in one audit record; return the new progress."""
     sent, sent_from = await _delete(work, "prune-sent", plan.sent_before, progress.sent_from, limit)
     inbox, inboxes, inbox_from = await _forget(work, plan, progress, limit - sent)
     beside = [
@@ -71,7 +71,7 @@ async def _inboxes(work: Work, plan: Plan) -> Sequence[tuple[str, datetime]]:
 async def _forget(
     work: Work, plan: Plan, progress: Progress, limit: int
 ) -> tuple[int, Sequence[tuple[str, datetime]], int]:
-    """Delete inbox rows, one consumer after the other; return how many, and where to go on."""
+    """Delete inbox rows, one consumer at a time; return the count and where to resume."""
     inboxes = progress.inboxes
     if inboxes is None:
         inboxes = await _inboxes(work, plan)
@@ -90,7 +90,7 @@ async def _forget(
 async def _delete(
     work: Work, query: str, before: datetime | None, after: int, limit: int, **more: object
 ) -> tuple[int, int]:
-    """Return how many were deleted, and where to go on."""
+    """Delete one batch; return the count and where to resume."""
     if before is None or limit <= 0:
         return 0, after
     ((gone, last),) = await work.rows(
@@ -100,7 +100,7 @@ async def _delete(
 
 
 async def _forget_beside(work: Work, query: str, before: datetime | None, limit: int) -> int:
-    """Delete what was remembered beside the inbox rows; return how much."""
+    """Delete old start counts or key versions; return how many."""
     if before is None or limit <= 0:
         return 0
     return await work.change(query, before=micros(before), limit=limit)

@@ -1,8 +1,8 @@
-"""A connection on which the read and the look of a sweep are prepared, where no pooler is between.
+"""Run the relay's read and the sweep's check as prepared statements on a dedicated connection.
 
-Parsing and planning the read, beginning and committing take half as long as running it for a full
-batch, and longer than that for the message or two that wake a relay. Here all that is left is one
-round trip.
+It is used only without a pooler. Parsing, planning, BEGIN and COMMIT take half as long as executing
+the read for a full batch, and longer than executing it for the message or two that wake a relay. On
+this connection a read is a single round trip.
 """
 
 import asyncio
@@ -21,23 +21,23 @@ T = TypeVar("T")
 
 QUERIES = ("read", "look")
 PAUSE = 10.0
-"""Seconds between two tries to open it."""
+"""Seconds between attempts to open the connection."""
 _OPENING = 5.0
-"""Seconds that opening it may take; less than the pause."""
+"""The timeout for opening the connection, in seconds; less than `PAUSE`."""
 _CANCELLED = "57014"
 _MILLISECOND = timedelta(milliseconds=1)
 _Wrap = Callable[[Any, float, dict[str, Any]], Work]
 
 
 class Reader:
-    """A connection of its own, outside the pool, with settings of its own.
+    """A dedicated read connection outside the pool.
 
-    They stay in the session, and so does the prepared read; so it is used only if the session is
-    ours alone. Whatever goes wrong with it, the pool takes its place.
+    Its settings and prepared statements are session state, so it is used only if no pooler shares
+    the session. If it fails, reads fall back to the pool.
     """
 
     def __init__(self, database: Database, wrap: _Wrap) -> None:
-        """Read from that database; `wrap` makes a piece of work of connection and statements."""
+        """`wrap` builds a `Work` from a connection, a timeout and prepared statements."""
         self._database = database
         self._wrap = wrap
         self._connection: Any = None
@@ -49,11 +49,11 @@ class Reader:
 
     @property
     def ready(self) -> bool:
-        """Whether the next read goes through it."""
+        """Whether the dedicated connection is open."""
         return self._connection is not None
 
     async def read(self, doing: Doing[T]) -> T:
-        """Return what `doing` returns, which runs only the prepared queries."""
+        """Run `doing` and return its result; it must use only the prepared queries."""
         connection = self._connection
         if connection is None or self._turn.locked() or not self._database.checked:
             return await self._database.read(doing)
@@ -64,7 +64,7 @@ class Reader:
             except CLIENT_ERRORS as error:
                 self.drop()
                 if isinstance(error, TimeoutError) or sqlstate(error) == _CANCELLED:
-                    # Another try would take as long again.
+                    # A retry through the pool would take just as long.
                     raise await self._database.explained(error) from error
             except BaseException:
                 self.drop()
@@ -72,7 +72,7 @@ class Reader:
         return await self._database.read(doing)
 
     def open(self) -> None:
-        """Begin to open it if that is worth another try; until it is there the pool reads."""
+        """Start connecting in the background if an attempt is due; reads use the pool meanwhile."""
         under_way = self._opening is not None and not self._opening.done()
         if self.ready or under_way or self._closed or time.monotonic() < self._try_at:
             return
@@ -88,7 +88,7 @@ class Reader:
         try:
             work = self._wrap(connection, self._database.patience.total_seconds(), {})
             if await work.value("backend") != connection.get_server_pid():
-                # A pooler; it will not go away.
+                # Behind a pooler, which will not change, so never try again.
                 self._closed = True
                 return
             await work.rows("own-session", timeout=str(self._database.patience // _MILLISECOND))
@@ -100,7 +100,7 @@ class Reader:
                 connection.terminate()
 
     def drop(self) -> None:
-        """End the connection, or opening it; another one is opened at some time."""
+        """Close the connection or cancel the attempt; a later `open` reconnects."""
         if self._opening is not None:
             self._opening.cancel()
         connection, self._connection = self._connection, None
@@ -109,7 +109,7 @@ class Reader:
                 connection.terminate()
 
     async def close(self) -> None:
-        """End the connection for good."""
+        """Close the connection permanently."""
         self._closed = True
         self.drop()
         if self._opening is not None:

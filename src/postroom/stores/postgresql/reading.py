@@ -1,4 +1,4 @@
-"""Read ready rows of the owned lanes, each from its mark on."""
+"""Read the ready rows of the owned lanes, starting at each lane's low-water mark."""
 
 from collections.abc import Collection, Sequence
 from typing import Any
@@ -10,7 +10,7 @@ from postroom.stores.postgresql.work import Work
 from postroom.stores.rows import entry_of
 
 _SEQ, _ROUTE, _NUMBER, _MARK, _NUDGES, _OLDEST, _POSITION, _FILE = 0, *range(21, 28)
-"""Where the columns stand that are about the lane and not about the row."""
+"""Column indexes: the row's seq, then the columns that describe the lane and the snapshot."""
 _VERIFIED_AT_ONCE = 16
 """Lanes per statement, so that none times out on a bloated index."""
 
@@ -25,7 +25,7 @@ async def read(
     max_bytes: int,
     skip: Collection[int],
 ) -> list[Entry] | None:
-    """Return entries, the oldest first, or None if the marks are invalid; one statement."""
+    """Return entries, oldest first, or None if the marks are invalid. Runs one statement."""
     known, highest = marks.of(lanes), marks.highest
     rows = await work.rows(
         "read",
@@ -40,7 +40,7 @@ async def read(
         max_bytes=max_bytes,
         skip=list(skip),
     )
-    # Of a lane without entries there is one row, with its mark alone.
+    # A lane without entries returns one row, which has only its mark.
     rows = sorted(rows, key=lambda row: row[_SEQ] or 0)
     if rows:
         seen, position, file = _seen(lanes, rows), rows[0][_POSITION], rows[0][_FILE]
@@ -53,7 +53,7 @@ async def read(
 
 
 async def any_hidden(work: Work, lanes: Sequence[Lane]) -> bool:
-    """Tell whether one of the lanes has a ready row at or below its stored mark."""
+    """Return whether any of the lanes has a ready row at or below its stored mark."""
     for start in range(0, len(lanes), _VERIFIED_AT_ONCE):
         some = lanes[start : start + _VERIFIED_AT_ONCE]
         routes, numbers = [lane.route for lane in some], [lane.number for lane in some]
@@ -63,13 +63,13 @@ async def any_hidden(work: Work, lanes: Sequence[Lane]) -> bool:
 
 
 async def position(work: Work) -> Candidate:
-    """Return how far marks may rise, and when; the order of the two is what matters."""
+    """Return a new candidate for the marks; the position must be read before the transaction id."""
     place = await work.value("position")
     return Candidate(place, await work.value("own-transaction"))
 
 
 def _seen(lanes: Sequence[Lane], rows: Sequence[Any]) -> dict[Lane, Seen]:
-    """Return what was seen of each lane, from rows in order."""
+    """Return what the read saw of each lane; `rows` must be in `seq` order."""
     first: dict[tuple[str, int], Any] = {}
     for row in rows:
         first.setdefault((row[_ROUTE], row[_NUMBER]), row)
@@ -80,7 +80,7 @@ def _seen(lanes: Sequence[Lane], rows: Sequence[Any]) -> dict[Lane, Seen]:
 
 
 async def keep(work: Work, marks: Sequence[tuple[Lane, Mark]]) -> None:
-    """Write these marks into the rows of their lanes, where nobody has nudged them."""
+    """Save these marks in their lanes' rows, unless `nudges` has changed since."""
     await work.change(
         "keep-marks",
         routes=[lane.route for lane, _ in marks],

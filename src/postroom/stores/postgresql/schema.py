@@ -1,4 +1,4 @@
-"""Bring the tables up to date, and tell whether they are."""
+"""Apply migrations and read the schema version."""
 
 from collections.abc import Sequence
 
@@ -9,18 +9,18 @@ from postroom.stores.queries import Migration
 from postroom.stores.version import check_not_newer
 
 _LOCK = 5795975185870843756
-"""One number for all schemas: two of them may wait for each other, which harms nobody."""
+"""The advisory lock for migrations. All schemas share it, which at worst makes one wait."""
 
 
 async def version_of(work: Work, names: Names) -> int:
-    """Return the version of the tables, 0 where there are none."""
+    """Return the schema version, or 0 if there are no tables."""
     if not await work.value("tables", name=names.quoted("schema")):
         return 0
     return int(await work.value("version") or 0)
 
 
 async def require_utf8(work: Work, place: str) -> None:
-    """Raise StoreError unless the database can keep any text, as errors and keys may be."""
+    """Raise StoreError unless the encoding is UTF8: keys and errors may contain any character."""
     encoding = await work.value("encoding")
     if encoding != "UTF8":
         raise StoreError(
@@ -32,9 +32,9 @@ async def require_utf8(work: Work, place: str) -> None:
 async def migrate(
     work: Work, names: Names, migrations: Sequence[Migration], place: str
 ) -> list[str]:
-    """Apply what is missing, all in one transaction; return the names.
+    """Apply pending migrations, all in one transaction; return their names.
 
-    Raises SchemaMismatch, and changes nothing, where the tables are newer than these.
+    Raises SchemaMismatch, and changes nothing, if the schema is newer than these migrations.
     """
     await require_utf8(work, place)
     await work.value("migration-lock", number=_LOCK)
@@ -52,7 +52,7 @@ async def migrate(
 
 
 def printed(names: Names, migrations: Sequence[Migration], migrated: str) -> str:
-    """Return the SQL that does the same as `migrate` when a person runs it."""
+    """Return an SQL script that is equivalent to `migrate`."""
     parts = [] if names.schema is None else [f"{created(names.schema)};\n"]
     for migration in migrations:
         record = (
@@ -65,5 +65,5 @@ def printed(names: Names, migrations: Sequence[Migration], migrated: str) -> str
 
 
 def created(schema: str) -> str:
-    """Return the statement that makes the schema where there is none."""
+    """Return the statement that creates the schema if it does not exist."""
     return f"create schema if not exists {identifier(schema)}"

@@ -1,24 +1,24 @@
-"""When a sweep runs the searches that walk over dead rows while vacuum is held back."""
+"""Rate-limit the sweep's searches that scan dead tuples while vacuum is blocked."""
 
 import time
 from collections.abc import Callable, Sized
 from dataclasses import dataclass, field
 
 SHARE = 0.003
-"""Of the time may be spent on searching whole lanes for what is due, in all routes together."""
+"""The fraction of time for searching whole lanes for due rows, across all routes."""
 SMALL_SHARE = 0.001
-"""The same for each search that finds nothing unless somebody broke a rule."""
+"""The same for each search that finds rows only after an out-of-band change to the tables."""
 LONGEST_PAUSE = 60.0
-"""Seconds. A search also takes long when the process or the database stood still meanwhile."""
+"""Seconds. Caps the pause, because a stalled process or database also makes a search seem slow."""
 FIRST = -(2**63)
-"""Before every hash and every moment."""
+"""A value lower than every hash and timestamp."""
 
 
 class Budget:
-    """Lets a search of one route run for its part of a share of the time."""
+    """Limits one route's search to its part of a fraction of the time."""
 
     def __init__(self, tick: Callable[[], float], share: float, routes: Sized) -> None:
-        """Measure by that clock; the share is divided among the routes that there are by then."""
+        """`tick` is the clock; `share` is divided among the routes that exist at each search."""
         self._tick = tick
         self._share = share
         self._routes = routes
@@ -27,15 +27,15 @@ class Budget:
 
     @property
     def left(self) -> bool:
-        """Whether it may run now."""
+        """Whether the search may run now."""
         return self._tick() >= self._free_at
 
     def __enter__(self) -> None:
-        """Begin to measure."""
+        """Start timing a search."""
         self._began = self._tick()
 
     def __exit__(self, *_error: object) -> None:
-        """End to measure."""
+        """Stop timing, and set when the next search may run."""
         now = self._tick()
         pause = (now - self._began) * len(self._routes) / self._share
         self._free_at = max(self._free_at, now + min(pause, LONGEST_PAUSE))
@@ -43,24 +43,24 @@ class Budget:
 
 @dataclass(slots=True)
 class KeySearch:
-    """Passes over the blocked keys of a route, a page each sweep, for held rows without a head.
+    """Scans a route's blocked keys for held rows without a head, one page per sweep.
 
-    A `reason` is anything that changes when such rows may have come about. Only a whole pass that
-    began after the change has answered it, and until then the budget is not asked.
+    A `reason` is any value that changes when such rows may have appeared. After a change, the
+    budget is ignored until a full pass that started after the change has finished.
     """
 
     budget: Budget
     after: int = FIRST
-    """The hash of the key at which the next page begins."""
+    """The key hash at which the next page starts."""
     _begun_for: object = None
     _answered: object = None
 
     def is_due(self, reason: object) -> bool:
-        """Say whether to look at a page now."""
+        """Return whether to scan a page now."""
         return reason != self._answered or self.budget.left
 
     def turn(self, reason: object, after: int | None) -> None:
-        """Take in a page: the next one begins at `after`, or there is none."""
+        """Record a scanned page; the next starts at `after`, or None ends the pass."""
         if self.after == FIRST:
             self._begun_for = reason
         if after is None:
@@ -68,33 +68,33 @@ class KeySearch:
         self.after = FIRST if after is None else after
 
     def repeat(self) -> None:
-        """Ask for another whole pass, because what was found could not be written."""
+        """Request another full pass, because the results could not be written."""
         self._begun_for = self._answered = None
 
 
 @dataclass(slots=True)
 class Searches:
-    """How far the searches of one route have come."""
+    """The progress of one route's searches."""
 
     keys: KeySearch
     times: Budget
     below: Budget
     since: dict[int, int] = field(default_factory=dict)
-    """From which moment on each lane is searched for rows that are due; before it there are none.
+    """For each lane, the time from which it is searched for due rows; none are due earlier.
 
-    A row that comes late with an earlier moment is found by the next search of the whole lane.
+    A row that commits late with an earlier due time is found by the next search of the whole lane.
     """
     dead_after: int = 0
     """The seq after which the next page of dead rows starts."""
     lane: int = 0
-    """Which lane is searched next for rows below its mark."""
+    """The index of the lane that was last searched for rows below its mark."""
 
 
 class Progress:
-    """The searches of every route: with one budget for all, the first would always spend it."""
+    """The searches of each route. Budgets are separate, or the first route would use them up."""
 
     def __init__(self, tick: Callable[[], float] = time.monotonic) -> None:
-        """Measure by that clock."""
+        """`tick` is the clock, in seconds, that times the searches."""
         self._tick = tick
         self._routes: dict[str, Searches] = {}
 

@@ -1,4 +1,4 @@
-"""Write down what became of a batch, and let held rows follow their head."""
+"""Record a batch's outcomes, and make held rows ready once their head stops blocking."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -14,18 +14,18 @@ from postroom.stores.rows import storable
 from postroom.stores.sharing import Place
 
 CHUNK = 500
-"""Held rows of one key that become ready together."""
+"""The most held rows of one key that become ready at once."""
 ROOM = 2_000
-"""Held rows of all keys that become ready together."""
+"""The most held rows of all keys that become ready at once."""
 
 Blocked = tuple[str, int, int]
-"""A key, its lane, and the seq behind which its held rows stand."""
+"""A key, its lane, and the seq that its held rows follow."""
 
 
 async def settle(
     work: Work, marks: Marks, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
 ) -> frozenset[int]:
-    """Settle what is still ours; the first statement of each route locks its lanes."""
+    """Settle the rows that the relay still owns; each route's first statement locks its lanes."""
     done: set[int] = set()
     for route, owned in by_route(lanes).items():
         mine = [one for one in settled if one.entry.route == route]
@@ -40,7 +40,7 @@ async def settle(
 
 
 async def hold(work: Work, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
-    """Hold those of these rows that are still ours."""
+    """Hold the rows among these that the relay still owns."""
     held = 0
     for route, owned in by_route(lanes).items():
         mine = [entry for entry in entries if entry.route == route]
@@ -52,10 +52,10 @@ async def hold(work: Work, lanes: Sequence[Lane], entries: Sequence[Entry]) -> i
 async def release(
     work: Work, marks: Marks, lanes: Sequence[Lane], blocked: Sequence[Blocked], *, room: int
 ) -> int:
-    """Make the first held rows of these keys ready if only such stand first; return how many.
+    """Make these keys' first held rows ready if no blocking row precedes them; return how many.
 
-    The lanes are of one route, and locked. Keys for which there is no room are left to the next
-    sweep.
+    The lanes must belong to one route and be locked. Keys that do not fit in `room` are left for
+    the next sweep.
     """
     route = lanes[0].route
     freed: int = await work.value(
@@ -74,7 +74,7 @@ async def release(
 
 
 async def note_orphans(work: Work, places: Collection[Place]) -> None:
-    """Tell the owners of these lanes, which are locked, that held rows may be without a head."""
+    """Flag these lanes, which must be locked, so that their owners search for orphaned rows."""
     await work.change(
         "note-orphaned",
         routes=[route for route, _ in places],
@@ -83,7 +83,7 @@ async def note_orphans(work: Work, places: Collection[Place]) -> None:
 
 
 def by_route(lanes: Iterable[Lane]) -> Mapping[str, list[Lane]]:
-    """Return the lanes of each route, all in the order in which they are locked."""
+    """Group the lanes by route, in lock order."""
     routes: dict[str, list[Lane]] = defaultdict(list)
     for lane in sorted(lanes):
         routes[lane.route].append(lane)
@@ -91,7 +91,7 @@ def by_route(lanes: Iterable[Lane]) -> Mapping[str, list[Lane]]:
 
 
 async def fence(work: Work, lanes: Sequence[Lane]) -> set[int]:
-    """Lock these lanes of one route; return the numbers of those that are still ours."""
+    """Lock these lanes of one route; return the numbers of those that the relay still owns."""
     return {row[0] for row in await work.rows("fence", **_fence(lanes))}
 
 
@@ -113,7 +113,7 @@ def _which(entries: Sequence[Entry]) -> dict[str, object]:
 async def _settle(
     work: Work, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
 ) -> tuple[set[int], set[str]]:
-    """Return the rows that were ours, and the keys that go on and have somebody waiting."""
+    """Return the settled seqs, and those of their keys that can continue and have blocking rows."""
     sent = [one.entry for one in settled if isinstance(one.outcome, Sent)]
     other = [one for one in settled if not isinstance(one.outcome, Sent)]
     rows: list[Any] = []
@@ -130,7 +130,7 @@ async def _settle(
 
 
 def _changes(settled: Sequence[Settled]) -> dict[str, object]:
-    """Return the columns of rows that were not sent."""
+    """Return the new column values of the rows that were not sent, as arrays."""
     changes: list[tuple[str, bool, int, str, int | None]] = []
     for one in settled:
         match one.outcome:
@@ -144,7 +144,7 @@ def _changes(settled: Sequence[Settled]) -> dict[str, object]:
 
 
 def _behind(passed: Iterable[Entry], keys: Collection[str]) -> list[Blocked]:
-    """Return these keys with the last row of each that was settled."""
+    """Return these keys, each with the lane and seq of its last settled row."""
     last: dict[str, Entry] = {}
     for entry in passed:
         key = entry.message.key

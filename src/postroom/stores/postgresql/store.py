@@ -1,4 +1,4 @@
-"""The store on PostgreSQL."""
+"""Implement the store contract on PostgreSQL."""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
@@ -34,14 +34,14 @@ from postroom.stores.version import check_version
 from postroom.stores.writing import Values, Writing
 
 _REPLAYED_AT_ONCE = 1_000
-"""Rows of one transaction of a replay."""
+"""The most rows that a replay changes in one transaction."""
 
 
 class PostgresqlStore(Writing):
-    """An outbox and inbox in a PostgreSQL database, beside the application's own tables.
+    """An outbox and inbox in the application's PostgreSQL database.
 
-    Any number of processes and machines may use it. The database's clock decides. Nothing is
-    kept in a session, so a transaction pooler may stand between; there are no wake-ups then.
+    Any number of processes and machines may use it. Leases and due times use the database's clock.
+    It works behind a transaction pooler, where it gets no notifications and relays only poll.
     """
 
     name = "postgresql"
@@ -58,11 +58,11 @@ class PostgresqlStore(Writing):
         patience: Patience | None = None,
         password: Password | None = None,
     ) -> None:
-        """Name the database, and schema and prefix of the tables; nothing is opened.
+        """Set the database URL, schema and table prefix; opens nothing.
 
-        Without `schema` the tables are where the search path of the connections says. A `clock`
-        is for tests: it takes the place of the database's own. Raises ValueError for a name that
-        cannot be one, or without a connection to work with.
+        Without `schema`, the connection's search path locates the tables. `clock` replaces the
+        database's clock, for tests. Raises ValueError for an invalid schema or prefix, or if
+        `connections` is less than 1.
 
         `password` overrides the URL's. It may be a function, sync or async, which is called for
         each new connection: use that for tokens that expire.
@@ -113,7 +113,7 @@ class PostgresqlStore(Writing):
             self._reader = Reader(self._database, self._wrap_prepared)
 
     async def close(self) -> None:
-        """Let running work end, and disconnect; idempotent."""
+        """Wait for running work, and disconnect; idempotent."""
         if self._listener is not None:
             self._listener.close()
             self._listener = None
@@ -128,7 +128,7 @@ class PostgresqlStore(Writing):
     async def migrate(self) -> Sequence[str]:
         """Bring the tables up to date in one transaction; return the migrations applied now.
 
-        Makes the schema if there is none. Safe when several processes start at once.
+        Creates the schema if it does not exist. Safe when several processes start at once.
         """
         return await self._database.write(
             lambda work: migrate(work, self._names, self._migrations, self._database.place),
@@ -137,14 +137,14 @@ class PostgresqlStore(Writing):
         )
 
     def schema(self) -> str:
-        """Return the SQL of all migrations, for a person who runs it by hand."""
+        """Return the SQL of all migrations, to be run manually."""
         return printed(self._names, self._migrations, self._sql["migrated"])
 
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from what the migrations create."""
         return await self._database.read(lambda work: find_drift(work, self._names), slow=True)
 
-    # The relay's side
+    # Methods for the relay
 
     async def lease(
         self,
@@ -155,9 +155,10 @@ class PostgresqlStore(Writing):
         renewal: timedelta,
         busy: Collection[Lane] = (),
     ) -> Sequence[Lane]:
-        """Renew, take and share lanes; return all that the relay owns now.
+        """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns.
 
-        A lane in which the statement of a stopped owner still runs is taken when that has ended.
+        If a frozen owner's statement still locks a lane, a later call acquires it after that
+        statement has ended.
         """
         await self._keep_marks()
         lanes = await self._database.write(
@@ -169,12 +170,12 @@ class PostgresqlStore(Writing):
         return lanes
 
     async def give(self, lanes: Sequence[Lane]) -> None:
-        """Give these lanes back; those that are not ours any more are left alone."""
+        """Give up these lanes; any that the relay no longer owns are left unchanged."""
         await self._keep_marks(lanes)
         await self._database.write(lambda work: leases.give(work, lanes))
 
     async def leave(self, relay: str) -> None:
-        """Give back everything that the relay owns and forget it."""
+        """Give up all of the relay's lanes and deregister the relay."""
         await self._keep_marks(self._marks.lanes)
         await self._database.write(lambda work: leases.leave(work, relay))
 
@@ -187,11 +188,11 @@ class PostgresqlStore(Writing):
         max_bytes: int,
         skip: Collection[int] = (),
     ) -> Sequence[Entry]:
-        """Return ready rows of these lanes, the oldest first; locks nothing.
+        """Return ready rows of these lanes, oldest first. Locks nothing.
 
-        Every lane that has rows gets its share of `limit`. A row that cannot be decoded does
-        not stop the others: it comes with what can be read, without headers, and with the
-        reason in `unreadable`.
+        Every lane with ready rows gets a share of `limit`. A row that cannot be decoded does not
+        block the others: it is returned with its readable fields, no headers, and the reason in
+        `unreadable`.
         """
         if not lanes:
             return []
@@ -218,7 +219,7 @@ class PostgresqlStore(Writing):
     async def settle(
         self, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
     ) -> frozenset[int]:
-        """Write down what became of these entries; return the seqs that were still ours."""
+        """Record the outcomes of these entries; return the seqs that the relay still owned."""
         used = used_lanes(lanes, (one.entry for one in settled))
         if not used:
             return frozenset()
@@ -227,7 +228,7 @@ class PostgresqlStore(Writing):
         )
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
-        """Put these ready rows behind the head of their key; return how many were still ours."""
+        """Hold these ready rows behind their key's head; return how many the relay still owned."""
         used = used_lanes(lanes, entries)
         if not used:
             return 0
@@ -238,7 +239,7 @@ class PostgresqlStore(Writing):
         return from_micros(await self._database.read(lambda work: work.value("clock")))
 
     async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
-        """Make ready what is due in these lanes; writes nothing when nothing is due."""
+        """Make the due rows of these lanes ready; writes nothing when nothing is due."""
         if not lanes:
             return Swept()
         try:
@@ -269,10 +270,11 @@ class PostgresqlStore(Writing):
         )
 
     async def wait(self, timeout: timedelta) -> None:
-        """Wait for the time-out, or until another connection commits messages.
+        """Wait for the timeout, or until another connection commits messages.
 
-        A commit between two calls ends the second at once. Meant for one caller at a time. A
-        transaction that was begun before the wait may not be heard: polling is the truth.
+        A commit between two calls makes the second return immediately. Intended for one caller at a
+        time. A transaction that began before the wait may send no notification, so the caller must
+        still poll.
         """
         listener = self._listener
         if listener is None:
@@ -281,7 +283,7 @@ class PostgresqlStore(Writing):
         clock = self._clock or SystemClock()
         await listener.wait(lambda: clock.sleep(timeout.total_seconds()))
 
-    # The operator's side
+    # Methods for operators
 
     async def stats(self) -> Stats:
         """Return counts and ages."""
@@ -296,9 +298,9 @@ class PostgresqlStore(Writing):
         return await self._database.read(lambda work: desk.find(work, query, limit), slow=True)
 
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Make matching dead (or, if the query names them, sent) rows ready; return how many.
+        """Make matching dead rows ready, and sent or waiting ones if named; return how many.
 
-        Many of them in several transactions: nobody has to wait long for their locks.
+        A large replay uses several transactions, so that locks are held only briefly.
         """
         action = replay_of(query)
         if dry_run or limit <= _REPLAYED_AT_ONCE:
@@ -306,7 +308,7 @@ class PostgresqlStore(Writing):
         count = await self._database.write(
             lambda work: desk.set_versions_back(work, query, action, limit), slow=True
         )
-        # What is done again meanwhile is at the end of the order, behind all that is counted here.
+        # A row that matches again after its replay has a later seq than all rows counted here.
         done, changed = 0, 1
         while changed and done < count:
             room = min(_REPLAYED_AT_ONCE, count - done)
@@ -315,15 +317,18 @@ class PostgresqlStore(Writing):
         return done
 
     async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Delete matching rows that are dead, waiting, held or scheduled; return how many."""
+        """Delete matching rows that are dead, waiting, held or scheduled; return how many.
+
+        Ready rows are deleted too if the query names that state and an inbox route.
+        """
         return await self._act(discard_of(query), query, limit=limit, actor=actor, dry_run=dry_run)
 
     async def release(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Let keys go on past their dead heads: matching dead rows stop blocking."""
+        """Unblock keys: matching dead rows stop blocking the later messages of their key."""
         return await self._act(RELEASE, query, limit=limit, actor=actor, dry_run=dry_run)
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
-        """Return the consumers with inbox rows, by name; quick, however many rows there are."""
+        """Return the consumers that have inbox rows, by name; fast for any table size."""
         return await self._database.read(lambda work: desk.inboxes(work, window), slow=True)
 
     async def prune(
@@ -337,8 +342,8 @@ class PostgresqlStore(Writing):
     ) -> tuple[int, int]:
         """Delete sent rows and inbox rows older than these; return how many of each.
 
-        Works in short transactions of at most `limit` rows; rows that somebody has locked are
-        left for the next time.
+        Uses short transactions of at most `limit` rows. Locked sent rows are left for the next
+        prune.
         """
         plan = Plan(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
         if dry_run:
@@ -350,7 +355,7 @@ class PostgresqlStore(Writing):
         return progress.sent, progress.inbox
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
-        """Return what people changed, the newest first."""
+        """Return the audit log, newest first."""
         return await self._database.read(lambda work: desk.audit(work, limit))
 
     async def _act(
@@ -386,7 +391,7 @@ class PostgresqlStore(Writing):
         self._marks.forget()
 
     async def _keep_marks(self, lanes: Collection[Lane] | None = None) -> None:
-        """Write marks down for the next owner: those of lanes that are given, or now and then."""
+        """Save marks for the next owner: those of lanes being given up, or all periodically."""
         worth = self._marks.worth_keeping(lanes)
         if worth:
             await self._database.write(lambda work: reading.keep(work, worth))
@@ -395,7 +400,7 @@ class PostgresqlStore(Writing):
     def _forget(self) -> None:
         self._marks.forget()
         if self._reader is not None:
-            # It may be connected to a server that is not ours any more.
+            # It may still be connected to a demoted server.
             self._reader.drop()
 
     def _now(self) -> int | None:

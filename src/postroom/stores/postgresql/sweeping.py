@@ -1,4 +1,4 @@
-"""Make ready what is due, and free what nothing blocks any more."""
+"""Make due rows ready, and free held rows that nothing blocks."""
 
 from collections.abc import Sequence
 from contextlib import nullcontext
@@ -16,27 +16,27 @@ from postroom.stores.postgresql.settling import Blocked, by_route, fence, releas
 from postroom.stores.postgresql.work import Work
 
 KEYS = 1_000
-"""Blocked keys looked at by one sweep; the next one goes on behind them."""
+"""The most blocked keys that one sweep checks; the next sweep continues after them."""
 DEAD_ROWS = 500
 """Dead rows that one sweep compares with the inbox."""
 _LATE = 10_000_000
-"""Microseconds that a transaction may take to commit a row that was due before, and yet be seen."""
+"""Microseconds by which a row may commit after its due time without the next sweep missing it."""
 
 
 @dataclass(slots=True)
 class Todo:
-    """What there is to do in the lanes of one route."""
+    """The sweep's pending work in the lanes of one route."""
 
     earliest: list[int] = field(default_factory=list)
-    """When something is due, in each lane that has such rows."""
+    """The earliest due time of each lane that has one."""
     due: dict[int, int] = field(default_factory=dict)
-    """Lanes in which something is due now, and since when."""
+    """The lanes that have due rows now, with the earliest due time of each."""
     expired: list[int] = field(default_factory=list)
-    """Lanes to be searched for dead heads that have expired."""
+    """The lanes to search for parked rows that have expired."""
     reason: object = None
-    """What the blocked keys are to be searched for, if they are."""
+    """The `KeySearch` reason if blocked keys should be searched, else None."""
     below: bool = False
-    """Whether a lane is to be searched below its mark."""
+    """Whether to search a lane below its mark."""
     check_dead: bool = False
     resolved: list[Blocked] = field(default_factory=list)
     """Dead inbox rows whose message has since taken effect through a duplicate."""
@@ -45,13 +45,13 @@ class Todo:
 
     @property
     def anything(self) -> bool:
-        """Whether anything is to be written."""
+        """Whether there is anything to write."""
         return bool(self.due or self.parked or self.orphans or self.resolved)
 
 
 @dataclass(slots=True)
 class Found:
-    """What there is to do."""
+    """The sweep's pending work in all routes."""
 
     routes: dict[str, Todo] = field(default_factory=dict)
     below: tuple[Lane, int] | None = None
@@ -59,12 +59,12 @@ class Found:
 
     @property
     def anything(self) -> bool:
-        """Whether anything is to be written."""
+        """Whether there is anything to write."""
         return self.below is not None or any(todo.anything for todo in self.routes.values())
 
     @property
     def incomplete(self) -> bool:
-        """Whether `search` has anything to add."""
+        """Whether `search` needs to run."""
         return any(
             todo.expired or todo.reason or todo.below or todo.check_dead
             for todo in self.routes.values()
@@ -78,7 +78,7 @@ class Found:
 
 
 async def look(work: Work, lanes: Sequence[Lane], progress: Progress, *, orphans: bool) -> Found:
-    """Look what is due and what is to be searched for, with one plain read for each route."""
+    """Find the due rows and the searches to run, with one read for each route."""
     found = Found()
     for route, owned in by_route(lanes).items():
         searches = progress.of(route)
@@ -93,7 +93,7 @@ async def look(work: Work, lanes: Sequence[Lane], progress: Progress, *, orphans
             if parked_until is not None and parked_until <= now:
                 todo.expired.append(number)
         if orphans:
-            # New lanes are a reason too: their last owner may have ended before it came to search.
+            # New lanes are also a reason: their previous owner may have exited before it searched.
             reason = (owned, orphaned)
             todo.reason = reason if searches.keys.is_due(reason) else None
             todo.below = searches.below.left
@@ -104,7 +104,7 @@ async def look(work: Work, lanes: Sequence[Lane], progress: Progress, *, orphans
 async def search(
     work: Work, marks: Marks, lanes: Sequence[Lane], progress: Progress, found: Found, *, limit: int
 ) -> None:
-    """Add to what was found what the searches find that the look has asked for."""
+    """Run the searches that `look` requested, and add their results to `found`."""
     for route, owned in by_route(lanes).items():
         searches, todo = progress.of(route), found.routes[route]
         if todo.expired:
@@ -121,7 +121,7 @@ async def search(
 async def sweep(
     work: Work, marks: Marks, lanes: Sequence[Lane], found: Found, *, limit: int
 ) -> Swept:
-    """Do what was found, in lanes that are still ours; at most `limit` rows of each kind."""
+    """Apply `found` to the lanes that the relay still owns; at most `limit` rows of each kind."""
     swept = Swept()
     for route, owned in by_route(lanes).items():
         todo = found.routes[route]
@@ -152,10 +152,10 @@ async def _look(work: Work, lanes: Sequence[Lane], searches: Searches) -> Sequen
 async def _below(
     work: Work, marks: Marks, lanes: Sequence[Lane], searches: Searches
 ) -> tuple[Lane, int] | None:
-    """Look for a ready row below the mark of one lane, another one each time.
+    """Search one lane for a ready row below its mark, rotating through the lanes.
 
-    There is none unless somebody wrote to the table past every rule (gave a place by hand, or
-    set a state); a message would else never be sent.
+    Such a row exists only after a manual write, such as setting `seq` or `state`. Without this
+    search its message would never be sent.
     """
     searches.lane = (searches.lane + 1) % len(lanes)
     lane = lanes[searches.lane]
@@ -181,7 +181,7 @@ async def _resolved(work: Work, lanes: Sequence[Lane], searches: Searches) -> li
 async def _orphans(
     work: Work, lanes: Sequence[Lane], keys: KeySearch, reason: object
 ) -> list[Blocked]:
-    """Return keys of these lanes whose first blocking row is itself a held one."""
+    """Return the keys of these lanes whose first blocking row is itself held."""
     route, numbers = lanes[0].route, {lane.number for lane in lanes}
     with keys.budget:
         rows = await work.rows("blocked-keys", route=route, after=keys.after, limit=KEYS)

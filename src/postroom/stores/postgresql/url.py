@@ -51,7 +51,7 @@ _LAST_PORT = 65535
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParsedUrl:
-    """What a URL says, in terms that asyncpg understands."""
+    """A URL's contents, in the form that asyncpg accepts."""
 
     base: str = field(repr=False)
     """The URL without hosts and options."""

@@ -1,4 +1,4 @@
-"""Wait for commits: a hint that saves waiting for the next poll, and nothing else."""
+"""Wait for commits with LISTEN. Notifications only reduce latency; polling finds every message."""
 
 import asyncio
 import logging
@@ -13,25 +13,25 @@ from postroom.stores.postgresql.errors import CLIENT_ERRORS
 from postroom.stores.postgresql.work import Work
 
 SLEEP = 4.0
-"""Seconds for which one word that we sleep holds; while it does, writers notify."""
+"""Seconds for which a relay's idle flag is valid; writers notify while it is set."""
 ASK = 1.0
-"""Seconds between two signs of life of the listening connection."""
+"""Seconds between heartbeats on the listening connection."""
 REST = 0.01
-"""Seconds from a word that woke us until we say again that we sleep.
+"""Seconds from a notification until the idle flag is set again.
 
-The commits of a busy time share one word: each that has to give it pays for that.
+A burst of commits then shares one NOTIFY, which is expensive for the writer that sends it.
 """
 BUSY = 0.25
-"""Seconds for which we say nothing, and look every `REST`, as long as each look finds something.
+"""Seconds for which the idle flag stays clear while polls, one every `REST`, keep finding rows.
 
-Asking is then cheaper than being told, for the writers too.
+Under load, polling is cheaper than notifications, for the writers too.
 """
 ANSWER = 2.0
-"""Seconds for the answer; a connection whose packets are dropped says nothing for ever."""
+"""Seconds to wait for a reply; a connection whose packets are dropped would hang forever."""
 _ASKED = 3
-"""Times that a pooler is given the chance to show itself."""
+"""How many probes check whether a pooler shares the connection's backend."""
 _TRIES = 20
-"""Times that a pooler is asked for the session that listens."""
+"""How many tries to reach the listening session through a pooler, to run UNLISTEN."""
 _ECHO = "echo"
 _LONGEST_PAUSE = 30.0
 _POOLED = "%s is reached through a transaction pooler: there are no wake-ups, only polling"
@@ -39,29 +39,29 @@ _log = logging.getLogger(__name__)
 
 
 class Listener:
-    """A connection of its own, outside the pool, that hears when somebody commits.
+    """A dedicated connection outside the pool that receives notifications of commits.
 
-    It mends itself. Behind a transaction pooler nothing can be heard: then it says so once, and
-    waiting is nothing but the time-out.
+    It reconnects automatically. Notifications do not pass through a transaction pooler: there it
+    logs one warning, and `wait` only waits for the timeout.
     """
 
     def __init__(self, database: Database, work: Callable[[Any, float], Work]) -> None:
-        """Listen to that database; `work` wraps the connection."""
+        """`work` wraps a connection and a timeout in a `Work`."""
         self._database = database
         self._work = work
         self._connection: Any = None
         self._sleep: Callable[[], Awaitable[Sequence[Any]]] = _nothing
-        """Says that we sleep, on that connection."""
+        """Sets the idle flag, on the listening connection."""
         self._channel = ""
         self._heard = asyncio.Event()
         self._turn = asyncio.Lock()
-        """Several relays of one process may wait at once, on this one connection."""
+        """Serializes use of the connection, because several relays of one process may wait."""
         self._echoed = asyncio.Event()
         self._asked_at = 0.0
         self._taken = False
-        """Whether our word was taken back, and nobody has looked since it was given again."""
+        """Whether a writer cleared the idle flag; the relay must set it again and then read."""
         self._found = False
-        """Whether a look since the last wait has found something."""
+        """Whether a read since the last wait found rows."""
         self._rested_at = 0.0
         self._busy_until = 0.0
         self._deaf = False
@@ -71,16 +71,16 @@ class Listener:
 
     @property
     def deaf(self) -> bool:
-        """Whether a pooler stands between, so that nothing is heard."""
+        """Whether a pooler prevents notifications from arriving."""
         return self._deaf
 
     async def wait(self, sleep: Callable[[], Awaitable[None]]) -> None:
-        """Return when somebody has committed since the last call, or `sleep` is over.
+        """Return when another connection has committed since the last call, or `sleep` ends.
 
-        It returns at once where something may have been missed: writers notify only after they
-        could see that we sleep. Whoever wakes us takes our word back. The caller looks at once,
-        without waiting until it is given again; the next call gives it, and asks for another look:
-        what is committed after that one is heard.
+        Returns immediately if a commit may have been missed, because writers notify only once they
+        see the idle flag. The writer that notifies clears the flag, and the caller reads without
+        waiting for it to be set again. The next call sets it and returns for one more read; commits
+        after that read send a notification.
         """
         found, self._found = self._found, False
         if self._taken and found and time.monotonic() < self._busy_until:
@@ -91,7 +91,7 @@ class Listener:
         await self._hear(sleep)
 
     def looked(self, *, found: bool) -> None:
-        """Learn from each look whether this is a busy time."""
+        """Record whether a read found rows, to detect load."""
         self._found = self._found or found
 
     async def _hear(self, sleep: Callable[[], Awaitable[None]]) -> None:
@@ -118,13 +118,13 @@ class Listener:
             await asyncio.gather(sleeping, hearing, return_exceptions=True)
 
     def close(self) -> None:
-        """End the connection, and every wait; for good."""
+        """Close the connection permanently, and end every wait."""
         self._closed = True
         self._drop()
         self._heard.set()
 
     async def _missed(self) -> bool:
-        """Say that we sleep; return whether something may have been committed unheard."""
+        """Set the idle flag; return whether a commit may have sent no notification."""
         if self._deaf:
             return False
         owed = self._taken
@@ -136,13 +136,13 @@ class Listener:
             return False
         if self._taken:
             await asyncio.sleep(max(self._rested_at - time.monotonic(), 0))
-        # Also where another relay has given its word: what was committed before that was not heard.
+        # Read again even if another relay has set the flag: earlier commits sent no notification.
         owed = await self._ask() or owed
         self._taken = False
         return owed
 
     async def _ask(self) -> bool:
-        """Renew the word that we sleep; return whether it had run out."""
+        """Renew the idle flag; return whether it had lapsed or the connection failed."""
         self._asked_at = time.monotonic()
         try:
             async with asyncio.timeout(ANSWER):
@@ -156,7 +156,7 @@ class Listener:
         return bool(rows) and not rows[0][1]
 
     async def _listen(self) -> bool:
-        """Open the connection; return whether it hears anything."""
+        """Open the connection; return whether it receives notifications."""
         try:
             connection = await self._database.connect()
         except CLIENT_ERRORS:
@@ -165,7 +165,7 @@ class Listener:
         try:
             self._deaf = not await self._hears(connection)
             if not self._deaf:
-                # Prepared, because it stands between a commit and the look for its messages.
+                # Prepared, because it adds to the latency between a commit and the next read.
                 self._sleep = await self._work(connection, ANSWER).prepare_with(
                     "sleep", length=int(SLEEP * 1_000_000)
                 )
@@ -185,7 +185,7 @@ class Listener:
         return True
 
     async def _hears(self, connection: Any) -> bool:
-        """Listen, and return whether what others say arrives: not so behind a pooler."""
+        """Run LISTEN; return whether notifications arrive, which a transaction pooler prevents."""
         work = self._work(connection, ANSWER)
         backend = await work.value("backend")
         direct = backend == connection.get_server_pid()
@@ -202,7 +202,7 @@ class Listener:
         return False
 
     async def _unlisten(self, connection: Any, backend: int) -> None:
-        """Leave no session behind a pooler listening: others get it next."""
+        """Run UNLISTEN on the pooler's session, because other clients will reuse it."""
         work = self._work(connection, ANSWER)
         for _ in range(_TRIES):
             async with connection.transaction():
@@ -211,7 +211,7 @@ class Listener:
                     return
 
     async def _shared(self, backend: int) -> bool:
-        """Return whether the server's process of our connection works for another one too."""
+        """Return whether this backend process also serves one of the pool's connections."""
 
         async def ask(work: Work) -> bool:
             return bool(await work.value("backend") == backend)
@@ -219,7 +219,7 @@ class Listener:
         return any([await self._database.read(ask) for _ in range(_ASKED)])
 
     async def _echoes(self) -> bool:
-        """Return whether a word said through another connection arrives."""
+        """Return whether a test notification from another connection arrives."""
         self._echoed.clear()
 
         async def say(work: Work) -> None:
@@ -250,5 +250,5 @@ class Listener:
 
 
 async def _nothing() -> Sequence[Any]:
-    """Say nothing: there is no connection yet."""
+    """Do nothing; a placeholder until there is a connection."""
     return ()

@@ -1,4 +1,4 @@
-"""One piece of work: a connection with an open transaction, the queries for it, and the time."""
+"""Run named queries on an asyncpg connection."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -9,17 +9,17 @@ from postroom.connections.paramstyle import translate
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """What the functions of this store are given to do their part in one transaction."""
+    """The connection, queries and time that the store's functions use in one transaction."""
 
     connection: Any
     """An asyncpg connection."""
     sql: Mapping[str, str]
     now: int | None
-    """The time if somebody sets it, else None: then the database's clock decides."""
+    """The time from an injected clock in microseconds, or None to use the database's clock."""
     patience: float
-    """Seconds for one query."""
+    """The timeout for one query, in seconds."""
     prepared: Mapping[str, Any] = field(default_factory=dict)
-    """Statements that are prepared on this connection, by the names of their queries."""
+    """The statements prepared on this connection, by query name."""
 
     async def rows(self, query: str, **values: object) -> Sequence[Any]:
         """Return the rows of the named query."""
@@ -35,26 +35,26 @@ class Work:
         return rows[0][0] if rows else None
 
     async def change(self, query: str, **values: object) -> int:
-        """Run the named change; return how many rows it affected."""
+        """Run the named statement; return how many rows it affected."""
         text, given = self._bound(self.sql[query], values)
         status = await self.connection.execute(text, *given, timeout=self.patience)
         return int(status.rpartition(" ")[2])
 
     async def prepare(self, query: str) -> Any:
-        """Prepare the named query in a session that is ours alone; return its statement."""
+        """Prepare the named query and return the statement; the session must not be shared."""
         text, _ = translate(self.sql[query], "numeric_dollar")
-        # With a name, since without one the next statement takes its place.
+        # Named, because the next statement would replace an unnamed one.
         name = f"postroom_{query}"
         statement = await self.connection.prepare(text, name=name, timeout=self.patience)
-        # asyncpg leaves the transaction open in which it was prepared, and so the tables locked,
-        # until the next statement; that may be the one after a long outage of the broker.
+        # After preparing, asyncpg leaves the transaction open and the tables locked until the next
+        # statement, which may come only after a long broker outage.
         await self.script("select")
         return statement
 
     async def prepare_with(
         self, query: str, **values: object
     ) -> Callable[[], Awaitable[Sequence[Any]]]:
-        """Prepare the named query for these values; return what runs it."""
+        """Prepare the named query; return a function that runs it with these values."""
         statement = await self.prepare(query)
         _, given = self._bound(self.sql[query], values)
 
@@ -65,13 +65,13 @@ class Work:
         return run
 
     async def fetch(self, sql: str, values: Mapping[str, object]) -> Sequence[Any]:
-        """Return the rows of a query that was put together."""
+        """Return the rows of a query given as SQL text."""
         text, given = self._bound(sql, values)
         rows: Sequence[Any] = await self.connection.fetch(text, *given, timeout=self.patience)
         return rows
 
     async def script(self, sql: str) -> None:
-        """Run several statements without values."""
+        """Run several statements without parameters."""
         await self.connection.execute(sql, timeout=self.patience)
 
     def _bound(self, sql: str, values: Mapping[str, object]) -> tuple[str, list[object]]:

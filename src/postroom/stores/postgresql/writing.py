@@ -1,4 +1,4 @@
-"""The statements that run in the caller's transaction."""
+"""Build the statements that run in the caller's transaction."""
 
 import secrets
 from collections.abc import Mapping, Sequence
@@ -22,7 +22,7 @@ _ARRAYS = {
     "headers": "headers",
     "payloads": "payload",
 }
-"""Each parameter of the statement for many rows, and the column that it fills."""
+"""Maps each array parameter of the multi-row insert to the column that it fills."""
 
 
 _MARKS = {"mark", "mark-behind"}
@@ -44,9 +44,9 @@ def insert(sql: Mapping[str, str], messages: Sequence[Addressed], now: int | Non
 def statement(
     sql: Mapping[str, str], name: str, rows: Sequence[Values], now: int | None
 ) -> Statement:
-    """Return the named query with its rows; one that takes many gets each column as an array."""
+    """Return the named query with its rows; a multi-row query gets each column as an array."""
     if name in _MARKS:
-        # A time that is given is to be kept as it is.
+        # The nonce replaces the microseconds of `handled_at`; an injected time must stay exact.
         nonce = secrets.randbelow(_SECOND) if now is None else now % _SECOND
         rows = [{**row, "nonce": nonce} for row in rows]
     if name not in _MANY:
