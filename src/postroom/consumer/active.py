@@ -1,4 +1,4 @@
-"""The tasks of one consumer that handle messages; they can outlive a subscription."""
+"""Track a consumer's message-handling tasks, which can outlive a subscription."""
 
 import asyncio
 from collections.abc import Coroutine, Hashable, Sequence
@@ -22,7 +22,7 @@ class Job:
 
 
 def slot_of(delivery: Delivery) -> Hashable:
-    """Return what deliveries share that must not run at once: the key, or else the id."""
+    """Return the value shared by deliveries that must not run concurrently: the key, or the id."""
     message = delivery.message
     return (message.id,) if message.key is None else message.key
 

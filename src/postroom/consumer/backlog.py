@@ -1,4 +1,4 @@
-"""Have a consumer's inbox worked off, by a relay of its own."""
+"""Process a consumer's stored messages with a dedicated relay."""
 
 import asyncio
 from contextlib import suppress
@@ -20,7 +20,7 @@ from postroom.store import Query, Store, inbox_route
 
 
 class Backlog:
-    """What stands in the inbox, and is handled beside what arrives."""
+    """Handles the stored messages, concurrently with new deliveries."""
 
     def __init__(
         self,
@@ -33,7 +33,7 @@ class Backlog:
         active: ActiveTasks,
         observers: Observers,
     ) -> None:
-        """Try each message as one that arrives, while there is room."""
+        """Handle stored messages like deliveries, sharing the concurrency limit `room`."""
         name, store = declared.name, declared.store
         if not isinstance(store, Store):
             raise SettingsError(
@@ -55,7 +55,7 @@ class Backlog:
         versions.wake = lambda: self._relay.wake(due=True)
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Work until `stop` is set; handlers that have begun are waited for."""
+        """Run until `stop` is set, then wait for the running handlers."""
         try:
             await self._gaps.looked_after(self._relay.run(stop))
         finally:
@@ -63,9 +63,9 @@ class Backlog:
 
 
 async def left_over(declared: Declaration, stop: asyncio.Event) -> bool:
-    """Tell whether anything stands in the inbox, as after a change of the mode.
+    """Return whether the inbox has stored messages, as it may after a change of `mode`.
 
-    Waits for a database that is away.
+    Waits while the database is unavailable.
     """
     store = declared.store
     while isinstance(store, Store) and not stop.is_set():
@@ -76,7 +76,7 @@ async def left_over(declared: Declaration, stop: asyncio.Event) -> bool:
                 async with asyncio.timeout(declared.poll.total_seconds()):
                     await stop.wait()
         except StoreError:
-            break  # not open, or not ours to read: then nothing was stored by us
+            break  # not open, or not readable: this consumer stored nothing there
     return False
 
 
@@ -95,7 +95,7 @@ def _options_of(declared: Declaration) -> RelayOptions:
 
 
 def told(consumer: str, observers: Observers) -> Observer:
-    """Return an observer of the relay that tells of its work in the words of a consumer."""
+    """Return an observer that translates the inbox relay's events into consumer events."""
 
     def tell(event: Event) -> None:
         match event:
@@ -125,4 +125,4 @@ _UNTOLD = (
     events.Sent,
     events.Retried,
 )
-"""What the events of the consumer tell already, or nobody asks for."""
+"""Relay events that are dropped: consumer events cover them, or they are of no interest."""

@@ -1,16 +1,16 @@
-"""When an error that looks like an outage of the database is the message's own after all.
+"""Distinguish database outages from handler errors. Outages do not count as attempts.
 
-An error such as "database is locked" mostly says that the database is away, and then nobody gets
-on. A handler may provoke the same: by a second database, by a lock of its own, by a pause that is
-longer than the server lets a transaction be idle. Only evidence tells the two apart:
+An error such as "database is locked" usually means an outage, which affects every message. But a
+handler can cause the same error: through a second database, a lock of its own, or a pause longer
+than the server's idle-in-transaction timeout. These rules separate the two cases:
 
-- Where the database does not answer a probe after the error, nobody is to blame, for however long.
-- The first such error of a message is taken for an outage without a question.
-- From the second on, the message waits by itself and the others go on; it is tried again,
-  uncounted, until it has failed more than `_ENOUGH` times in `_LONG` seconds or more, with an
-  answer of the database after each. Then it is charged as for any error.
+- If a probe of the database fails after the error, it is an outage, however long it lasts.
+- A message's first such error is treated as an outage without a probe.
+- From the second one on, only that message waits and the others continue. It is retried without
+  counting until it has failed more than `_ENOUGH` times over at least `_LONG` seconds, with a
+  successful probe after each failure. After that, the error counts like any other.
 
-Sessions that are ended again and again for some seconds therefore cost nobody an attempt.
+So sessions that are terminated repeatedly for a few seconds cost no message an attempt.
 """
 
 from datetime import timedelta
@@ -21,34 +21,34 @@ from postroom.consumer.remembered import Remembered
 _ENOUGH = 5
 _LONG = 10.0
 AGAIN = timedelta(seconds=2)
-"""Until an uncounted try is followed by the next."""
+"""The delay before an uncounted retry."""
 
 
 class UnclearError(Exception):
-    """What a handler met looks like an outage, and the database answers: not counted yet."""
+    """A handler's error resembles an outage, but the database is up; no attempt is counted yet."""
 
 
 class Excuses:
-    """Remembers which messages met what looks like an outage, how often and since when."""
+    """Tracks, per message, how many errors resembled an outage and when the first occurred."""
 
     def __init__(self, clock: Clock) -> None:
-        """Begin with nothing noticed."""
+        """Start with no recorded errors."""
         self._clock = clock
         self._given = Remembered[str, tuple[int, float]]()
 
     def forget(self, message_id: str) -> None:
-        """Note that this message got through, is given up, or met an outage indeed."""
+        """Reset a message's record: it succeeded, was dead-lettered, or hit a real outage."""
         self._given.pop(message_id, None)
 
     def first(self, message_id: str) -> bool:
-        """Note the error if it is the first of this message; return whether it is."""
+        """Record the error and return True if it is the message's first; otherwise return False."""
         if message_id in self._given:
             return False
         self._given[message_id] = (1, self._clock.elapsed())
         return True
 
     def excuse(self, message_id: str) -> bool:
-        """Return whether one more error of this message, while the database answers, is free."""
+        """Record an error that occurred with the database up; return whether it goes uncounted."""
         now = self._clock.elapsed()
         times, since = self._given.get(message_id, (0, now))
         self._given[message_id] = (times + 1, since)

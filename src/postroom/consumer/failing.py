@@ -1,4 +1,4 @@
-"""What follows when a handler fails: a pure decision."""
+"""Decide what happens after a handler fails, without any I/O."""
 
 import traceback
 from collections.abc import Callable, Mapping
@@ -27,37 +27,43 @@ from postroom.outcome import Dead, Retry
 from postroom.retry import RetryPolicy
 
 Action = Literal["retry", "dead", "ignore", "pause"]
-"""`retry`: try again after a backoff, then give up. `dead`: give up at once. `ignore`: remember the
-message as done, without an effect. `pause`: nobody's fault; the consumer waits and tries again."""
+"""What to do about a handler's error.
+
+- `retry`: retry with backoff, and dead-letter the message after the last attempt.
+- `dead`: dead-letter the message immediately.
+- `ignore`: record the message as handled, without an effect.
+- `pause`: treat the error as an outage; the consumer pauses and then retries.
+"""
 
 BEGIN = (
     "`begin` is a function that begins one in the database of `store`, not yet called: "
     "engine.begin, or sqlite3_transactions(path)"
 )
-"""What a consumer takes, for errors about anything else."""
+"""Describes a valid `begin`, for error messages."""
 _UNKNOWN = timedelta(seconds=30)
-"""At most, between two looks whether there is a worker now that knows the type."""
+"""The longest delay between retries of an unknown type, which a newer worker may handle."""
 _ANSWERS = " (so the handler was told; the database of the consumer answers)"
 _FRAMES = -8
-"""The innermost frames of a traceback."""
+"""How many innermost frames of a traceback to keep, as a negative limit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failures:
-    """The rules by which one consumer takes failures."""
+    """A consumer's failure handling policy."""
 
     retry: RetryPolicy = field(default_factory=RetryPolicy)
     errors: Mapping[type[BaseException], Action] = field(default_factory=dict)
-    """By the class of what was raised; the nearest base class counts, `retry` where none is.
+    """The action by exception class; the nearest base class applies, and the default is `retry`.
 
-    What cannot be decoded is dead unless `Undecodable` itself is named.
+    An undecodable message is dead-lettered unless the error's exact class, such as `Undecodable`,
+    is listed.
     """
     on_dead: Literal["continue", "park"] = "continue"
-    """What a dead message does to its key: let the next go on, or wait for a person."""
+    """Whether a key continues past a dead message, or is parked until an operator acts."""
 
     @property
     def park(self) -> bool:
-        """Whether a dead message keeps the later ones of its key behind it."""
+        """Whether a dead message blocks the later messages of its key."""
         return self.on_dead == "park"
 
     def action(self, error: BaseException) -> Action:
@@ -67,7 +73,7 @@ class Failures:
         if isinstance(error, EarlyError | UnclearError):
             return "retry"
         if isinstance(error, Undecodable):
-            # Trying again cannot help, so only who names the class itself may want it otherwise.
+            # Retrying cannot help, so only a rule for this exact class overrides `dead`.
             return self.errors.get(type(error), "dead")
         for base in type(error).__mro__:
             if base in self.errors:
@@ -75,51 +81,51 @@ class Failures:
         return "retry"
 
     def names(self, error: BaseException) -> bool:
-        """Whether the author says what to do about errors of this class, and not just about all."""
+        """Return whether `errors` has a rule for this error other than a catch-all."""
         named = next((base for base in type(error).__mro__ if base in self.errors), Exception)
         return named not in {Exception, BaseException}
 
     def decide(self, error: BaseException, attempt: int, told: str) -> Retry | Dead:
-        """Decide about a message whose try of that number, from 1, has failed."""
+        """Return the outcome of a failed attempt; attempts are numbered from 1."""
         if self.action(error) == "dead":
             return Dead(error=told, blocks=self.park)
         return self.retry.decide(attempt, told, blocks=self.park)
 
     def store(self, error: BaseException, attempt: int) -> Retry | Dead:
-        """Decide the same for a message that waits in the inbox, where it may wait for long."""
+        """Return the outcome for a message stored in the inbox, which can wait indefinitely."""
         if isinstance(error, EarlyError):
             return error.waiting()
         if isinstance(error, UnclearError):
             return Retry(delay=AGAIN, error=f"{error}{_ANSWERS}", attempted=False)
         if isinstance(error, UnknownType) and self.action(error) == "retry":
-            # A newer worker may know it: that is not the message's fault.
+            # A newer worker may know the type, so no attempt is counted.
             delay = min(_UNKNOWN, self.retry.backoff.maximum)
             return Retry(delay=delay, error=reason_of(error), attempted=False)
         return self.decide(error, attempt, traced(error))
 
 
 def reason_of(error: BaseException) -> str:
-    """Return what the error says, whatever it is made of, but not the values of a row."""
+    """Return printable text for any error, with row values redacted."""
     if isinstance(error, PostroomError):
         return error.reason
     return printable(f"{type(error).__name__}: {words_of(error)}")
 
 
 def pause_reason(error: Exception) -> str:
-    """Return why the consumer pauses after one of its own statements failed, in whatever way."""
+    """Return the pause reason for a failed consumer statement; re-raises a SettingsError."""
     if isinstance(error, SettingsError):
         raise error
     return printable(outage(error) or reason_of(error))
 
 
 def traced(error: BaseException) -> str:
-    """Return the reason, and below it where it was raised: what a person needs at night."""
+    """Return the reason, followed by the traceback."""
     trace = _said(lambda: "".join(traceback.format_tb(_from_handler(error), _FRAMES)))
     return printable(f"{reason_of(error)}\n{trace}".rstrip())
 
 
 def _from_handler(error: BaseException) -> TracebackType | None:
-    """Return the traceback without the frames that stand before the handler: they are ours."""
+    """Return the traceback without Postroom's own frames before the handler."""
     frame = error.__traceback__
     while frame is not None and frame.tb_next is not None:
         if not str(frame.tb_frame.f_globals.get("__name__")).startswith("postroom."):
@@ -129,7 +135,7 @@ def _from_handler(error: BaseException) -> TracebackType | None:
 
 
 def unusable(consumer: str, error: BaseException) -> PostroomError:
-    """Return what to tell where a consumer cannot write to its inbox, and waiting does not help."""
+    """Return the error for a consumer that is permanently unable to write to its inbox."""
     reason = reason_of(error)
     if isinstance(error, TypeError | PutRefused):
         return SettingsError(f"consumer {consumer!r} cannot begin a transaction: {reason}; {BEGIN}")
@@ -143,7 +149,7 @@ def unusable(consumer: str, error: BaseException) -> PostroomError:
 def failed(
     consumer: str, message: Message, attempt: int, outcome: Retry, error: BaseException
 ) -> HandlerFailed | Stored:
-    """Return the event that tells of a try that failed, with another to come."""
+    """Return the event for a failed attempt that will be retried."""
     if isinstance(error, EarlyError | UnclearError):
         return Stored(consumer=consumer, message=message)
     return HandlerFailed(

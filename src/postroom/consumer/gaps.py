@@ -1,4 +1,4 @@
-"""How long a stored message waits for the version before it, and what follows then."""
+"""Decide how long a stored message waits for the previous version, and when to skip the gap."""
 
 import asyncio
 import math
@@ -21,11 +21,11 @@ _PAGE = 200
 
 
 class Gaps:
-    """Decides about stored messages that came too early.
+    """Schedules stored messages that arrived before the previous version.
 
-    Whoever takes in a version calls the next one, if that is stored already. Where the two pass
-    each other the call is missed; so each row is looked after once it is there, and looks by
-    itself too: soon at first, then after as long as it has waited.
+    The transaction that applies a version makes the next one due, if it is already stored. That
+    misses a row that is being stored concurrently, so each row is checked again once it is stored.
+    Each row is also retried on a timer: soon at first, then after as long as it has already waited.
     """
 
     def __init__(
@@ -37,7 +37,7 @@ class Gaps:
         *,
         observers: Observers,
     ) -> None:
-        """Look into that store, and write through the consumer's own transactions."""
+        """Read from `store`, and write through the consumer's own transactions."""
         self._consumer = consumer
         self._store = store
         self._versions = versions
@@ -47,12 +47,12 @@ class Gaps:
         versions.stored = self._stored.put_nowait
 
     def observe(self, event: events.Event) -> None:
-        """Learn from the relay which rows wait again."""
+        """Queue a check for each row that the relay has set to wait for a version again."""
         if isinstance(event, events.Retried) and waits(event.error):
             self._stored.put_nowait(event.entry.message)
 
     async def looked_after(self, work: Awaitable[None]) -> None:
-        """Do the work, and call meanwhile what was stored while the one before it took effect."""
+        """Await `work`, and meanwhile wake rows stored while their predecessor was committing."""
         async with task_group() as group:
             looking = group.create_task(self._look_after())
             await work
@@ -69,13 +69,13 @@ class Gaps:
         if key is None or version is None:
             return
         write = self._applying.write
-        # Waits for a transaction that has the version before it in hand.
+        # Blocks on any open transaction that is applying the previous version.
         if await write(self._store.passed(self._consumer, key, version - 1)):
             await write(self._store.hurry(self._consumer, key, up_to=version))
             self._versions.wake()
 
     async def wait(self, entry: Entry, early: EarlyError) -> Retry:
-        """Return how long the message waits now; where that is over, let its key go on."""
+        """Return the message's next retry; skip the gap if it is too old or too large."""
         now = await self._store.now()
         if not early.is_told_by(entry.error):
             self._observers.emit(events.Stored(consumer=self._consumer, message=entry.message))
@@ -89,7 +89,7 @@ class Gaps:
         return early.waiting(delay, since)
 
     async def _go_on(self, entry: Entry) -> timedelta:
-        """Give up what is missing before the first stored version; return when to look again."""
+        """Skip the versions missing before the lowest stored one; return the next retry delay."""
         first = await self._first(entry)
         key, version = first.message.key, first.message.version
         if key is None or version is None:
@@ -103,9 +103,9 @@ class Gaps:
         return SOON if called else _SELDOM
 
     async def _first(self, entry: Entry) -> Entry:
-        """Return what has the lowest version of all that is stored of the key, and not given up.
+        """Return the key's stored entry with the lowest version, ignoring non-blocking dead ones.
 
-        To go on with another one would make those below it stale.
+        Continuing with any other entry would make the lower versions stale.
         """
         first, after = entry, 0
         states = (State.READY, State.WAITING, State.HELD, State.DEAD)

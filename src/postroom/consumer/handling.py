@@ -1,4 +1,4 @@
-"""Handle one delivery to its end, and tell the broker."""
+"""Handle one delivery, and report the result to the broker."""
 
 from typing import Protocol, assert_never
 
@@ -13,20 +13,20 @@ from postroom.consumer.trying import Trying
 
 
 class Aftermath(Protocol):
-    """What follows when a handler has failed."""
+    """The strategy for a delivery whose handler failed."""
 
     async def failed(self, delivery: Delivery, error: BaseException, attempt: int) -> Result:
-        """End the delivery; return what became of it."""
+        """Settle the delivery with the broker, and return the result."""
         ...
 
 
 class Handling:
-    """Turns a delivery into an effect, or into what follows a failure."""
+    """Runs the handler for a delivery, and passes failures to the `Aftermath`."""
 
     def __init__(
         self, trying: Trying, telling: Telling, aftermath: Aftermath, *, in_turn: bool
     ) -> None:
-        """Try each message, with or without a look at what is stored of its key."""
+        """With `in_turn`, skip the check for earlier stored messages of the same key."""
         self._trying = trying
         self._telling = telling
         self._aftermath = aftermath
@@ -34,7 +34,7 @@ class Handling:
         self._counted = Remembered[str, int]()
 
     async def work(self, delivery: Delivery) -> bool:
-        """Handle a delivery of the present subscription; return whether its key may go on."""
+        """Handle a delivery of the current subscription; return whether its key may continue."""
         trouble = self._telling.trouble
         with trouble.watching():
             result = await self.handle(delivery)
@@ -42,7 +42,7 @@ class Handling:
         return result not in (Result.FAILED, Result.RETURNED)
 
     async def handle(self, delivery: Delivery) -> Result:
-        """Handle the delivery; return what became of it."""
+        """Handle the delivery, and return the result."""
         message = delivery.message
         attempt = self._attempt(delivery)
         refusal = refused(delivery)
@@ -73,7 +73,7 @@ class Handling:
                 assert_never(tried)
 
     def _attempt(self, delivery: Delivery) -> int:
-        """Count by the broker, or in memory where the broker does not count."""
+        """Return the attempt number: the broker's, or an in-memory count if it has none."""
         if delivery.attempt is not None:
             return delivery.attempt
         return self._counted.get(delivery.message.id, 0) + 1
@@ -81,7 +81,7 @@ class Handling:
     def _count(self, delivery: Delivery, attempt: int, result: Result) -> None:
         if result is not Result.FAILED:
             if result is not Result.RETURNED:
-                # What is stored is tried again from there, and what it met still counts.
+                # A stored message is retried from the inbox, so keep its error history.
                 if result is not Result.STORED:
                     self._trying.forget(delivery.message)
                 self._counted.pop(delivery.message.id, None)

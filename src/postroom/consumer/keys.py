@@ -1,4 +1,4 @@
-"""Many messages at once, but of each key in the order of their arrival."""
+"""Handle deliveries concurrently, but those of one key in arrival order."""
 
 import asyncio
 import time
@@ -15,11 +15,11 @@ Together = Callable[[Sequence[Delivery]], Awaitable[int | None]]
 
 
 class KeyedWork:
-    """Works on deliveries side by side; those of one key wait for each other, in order.
+    """Handles deliveries concurrently; those of one key run one at a time, in order.
 
-    With batches it takes what has arrived when there is room for more; it never waits for a batch
-    to fill. One that fails is divided until the delivery at fault is alone, so that it costs the
-    others a second try and nothing else.
+    A batch takes the deliveries that have arrived when capacity is free, and never waits to fill
+    up. A failed batch is split until the delivery at fault is alone, so the others are only run
+    again, with no attempt counted.
     """
 
     def __init__(
@@ -32,12 +32,12 @@ class KeyedWork:
         together: Together | None = None,
         active: ActiveTasks | None = None,
     ) -> None:
-        """Give each delivery to `work`, which returns whether its key may go on.
+        """Pass each delivery to `work`, which returns whether its key may continue.
 
-        As many run at once as there is room. `leave` is called, with the reason, where the
-        subscription has to be left: after an error, or a release that the broker did not hear.
-        Up to `batch` deliveries go to `together` first, which returns None when they are done;
-        else nothing has happened, and it returns the place of the one to take out.
+        `room` limits the concurrency. `leave` is called with the reason when the subscription must
+        end: after an error, or a release that did not reach the broker. Up to `batch` deliveries go
+        to `together` first. It returns None if they are done; otherwise nothing has taken effect,
+        and it returns the index of the delivery to take out.
         """
         self._work = work
         self._room = room
@@ -47,11 +47,11 @@ class KeyedWork:
         self._arrived: deque[Delivery] = deque()
         self._active = active or ActiveTasks()
         self._behind: dict[Hashable, list[Delivery]] = {}
-        """By the slots in work: the deliveries that wait for them."""
+        """For each busy slot, the deliveries that wait for it."""
         self._offloading: dict[Hashable, asyncio.Event] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._waiting = 0
-        """Tasks that wait for room: one for each batch, for others may wait for it as well."""
+        """The number of tasks waiting for `room`: one per batch, as other work competes for it."""
         self._stopping = False
         self._inherited: list[asyncio.Task[None]] = []
         for job in self._active.jobs:
@@ -60,12 +60,12 @@ class KeyedWork:
             self._inherited.append(self._active.start(self._after(job.task, set(job.slots))))
 
     def add(self, delivery: Delivery) -> None:
-        """Take a delivery."""
+        """Accept a delivery."""
         self._arrived.append(delivery)
         self._go_on()
 
     async def end(self, *, within: float | None = None) -> None:
-        """Begin nothing more and wait for what has begun; the rest is given back by the broker.
+        """Start no new work and wait for running work; the broker redelivers the rest.
 
         Handlers that take longer than `within` seconds keep running.
         """
@@ -75,7 +75,7 @@ class KeyedWork:
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=within)
         for task in self._tasks - {job.task for job in self._active.jobs}:
-            task.cancel()  # still waits for room
+            task.cancel()  # still waiting for the semaphore
 
     def waiting(self, slot: Hashable) -> Sequence[Delivery]:
         """Return the deliveries that wait for the handler of this slot."""
@@ -84,7 +84,7 @@ class KeyedWork:
     async def offload(
         self, slot: Hashable, take: Callable[[Sequence[Delivery]], Awaitable[bool]]
     ) -> bool:
-        """Offer what waits for a slot to `take`; drop it, and return True, if that accepts."""
+        """Offer a slot's waiting deliveries to `take`; if it accepts, drop them and return True."""
         waiting = self.waiting(slot)
         if self._stopping or not waiting:
             return False
@@ -121,11 +121,11 @@ class KeyedWork:
     def _done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
-            # `work` has told already; asked for here so that asyncio does not complain.
+            # Already reported; retrieved so that asyncio does not log it.
             task.exception()
 
     async def _turn(self) -> None:
-        """Work on what has arrived once there is room."""
+        """Wait for the semaphore, then handle the next batch of deliveries."""
         async with self._room:
             self._waiting -= 1
             taken = self._take()
@@ -139,7 +139,7 @@ class KeyedWork:
                 await self._divided(taken, keys)
                 await self._offloaded(keys)
             except BaseException as error:
-                # What was in work comes again, and goes before the later ones of its key.
+                # Stop, so that the redelivered messages run before later ones of their keys.
                 self._stopping = True
                 self._leave(reason_of(error))
                 raise
@@ -155,7 +155,7 @@ class KeyedWork:
         return taken
 
     async def _divided(self, taken: list[Delivery], keys: set[Hashable]) -> None:
-        """Work on them together, or on ever smaller parts; keys that may not go on drop out."""
+        """Handle the batch, splitting it on failure; keys that may not continue are dropped."""
         parts = deque([taken])
         while parts and not self._stopping:
             part = parts.popleft()
@@ -173,7 +173,7 @@ class KeyedWork:
                     await self._block(key, left)
 
     async def _block(self, key: str, left: list[Delivery]) -> None:
-        """Give back what was taken after the head of a key: it comes later, and goes first."""
+        """Requeue the later deliveries of a key, so that its redelivered head runs first."""
         queue = left + self._behind.pop(key)
         arrived, self._arrived = self._arrived, deque()
         for delivery in arrived:
@@ -185,6 +185,6 @@ class KeyedWork:
         try:
             await delivery.release()
         except DeliveryLost:
-            return  # the broker has it already
+            return  # the broker has already requeued it
         except BrokerUnavailable as error:
             self._leave(error.reason)

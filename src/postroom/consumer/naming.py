@@ -1,4 +1,4 @@
-"""Give each delivery the id by which the inbox will know it, before anything else looks at it."""
+"""Assign each delivery the id that the inbox deduplicates on, before any other processing."""
 
 from collections.abc import Hashable
 from dataclasses import replace
@@ -28,15 +28,15 @@ _MISSING = (
 
 
 class Naming:
-    """Makes of what arrived, whoever sent it, something that inbox and outbox can hold."""
+    """Normalizes a delivery from any producer so that the inbox and outbox tables can store it."""
 
     def __init__(self, ids: Ids) -> None:
-        """Take the ids from there."""
+        """Use `ids` to find the id of each delivery."""
         self._ids = ids
         self._returned = _Returned() if ids is every_delivery else None
 
     def __call__(self, delivery: Delivery) -> Delivery:
-        """Return the delivery with an id, and with texts that a row can hold."""
+        """Return the delivery with an id, and with fields that fit in a row."""
         message = delivery.message
         found, refusal = self._id(delivery)
         named = fitted(message, found)
@@ -45,7 +45,7 @@ class Naming:
         return Named(delivery, named, refusal=refusal, returned=self._returned)
 
     def _id(self, delivery: Delivery) -> tuple[str, str | None]:
-        """Return an id, and why it is none that the inbox could go by."""
+        """Return an id and, if it is unusable for deduplication, the reason."""
         if self._returned is not None and delivery.redelivered:
             given = self._returned.take(delivery.message)
             if given is not None:
@@ -59,12 +59,12 @@ class Naming:
             if isinstance(found, str) and found:
                 return found, None
             refusal = f"its id is {found!r:.80}, and not text" if found else _missing(message)
-        # A dead letter has to be kept under some name.
+        # The dead letter still needs an id to be stored under.
         return delivery.native_id or str(new_id()), printable(refusal)
 
 
 class Named:
-    """A delivery whose message has been given its id."""
+    """A delivery whose message has been assigned its inbox id."""
 
     def __init__(
         self,
@@ -74,16 +74,19 @@ class Named:
         refusal: str | None,
         returned: "_Returned | None",
     ) -> None:
-        """Answer by that delivery."""
+        """Wrap `delivery`, which still does the acknowledging."""
         self.message = message
         self.refusal = refusal
-        """Why it must not be handled, if it has no id."""
+        """Why the message must not be handled; None if it has a usable id."""
         self._delivery = delivery
         self._returned = returned
 
     @property
     def lasting_name(self) -> str | None:
-        """What it is known by in every process, if not by its id; alike messages share it."""
+        """A name that is the same in every process, or None if the id already is.
+
+        Identical messages share the name.
+        """
         if self._returned is None:
             return None
         message = self._delivery.message
@@ -92,40 +95,40 @@ class Named:
 
     @property
     def attempt(self) -> int | None:
-        """As the broker says."""
+        """The attempt number that the broker reports."""
         return self._delivery.attempt
 
     @property
     def redelivered(self) -> bool:
-        """As the broker says."""
+        """Whether the broker reports a redelivery."""
         return self._delivery.redelivered
 
     @property
     def native_id(self) -> str | None:
-        """As the broker says."""
+        """The broker's own id for the message."""
         return self._delivery.native_id
 
     @property
     def broker_position(self) -> str:
-        """As the broker says; empty if it does not."""
+        """The message's position in the broker; empty if the broker reports none."""
         return _position(self._delivery)
 
     async def ack(self) -> None:
-        """Tell the broker that the message is done."""
+        """Acknowledge the message."""
         await self._delivery.ack()
 
     async def retry(self, delay: timedelta, reason: str) -> None:
-        """Have it delivered again after the delay, counted as a failed attempt."""
+        """Request a redelivery after the delay; this counts as a failed attempt."""
         self._remember()
         await self._delivery.retry(delay, reason)
 
     async def release(self) -> None:
-        """Give it back at once, uncounted."""
+        """Requeue the message immediately, without counting an attempt."""
         self._remember()
         await self._delivery.release()
 
     async def reject(self, reason: str) -> None:
-        """Move it to the dead letters of its group, with the reason."""
+        """Move the message to its group's dead letters, with the reason."""
         await self._delivery.reject(reason)
 
     def _remember(self) -> None:
@@ -134,10 +137,10 @@ class Named:
 
 
 class _Returned:
-    """The ids of messages that were given back, where each delivery is given a new one.
+    """The ids of requeued messages, for `every_delivery`, which gives each delivery a new id.
 
-    Without them nobody could count how often a message has failed. Messages that are alike in
-    everything may swap their ids: none of these has had an effect.
+    Reusing the id on redelivery makes it possible to count a message's failures. Identical messages
+    may swap ids, which is harmless because none of them has taken effect.
     """
 
     def __init__(self) -> None:
@@ -173,19 +176,19 @@ def _content(message: Message) -> Hashable:
 class NamelessError(Undecodable):
     """The message has no id.
 
-    A class of its own: who passes over payloads that cannot be read does not mean these.
+    A separate class, so that a rule that ignores undecodable payloads does not also ignore these.
     """
 
 
 def refused(delivery: Delivery) -> Undecodable | None:
-    """Return why the delivery must not be handled, where it has no id of its own."""
+    """Return the error for a delivery without a usable id, or None if it has one."""
     if isinstance(delivery, Named) and delivery.refusal is not None:
         return NamelessError(delivery.refusal)
     return None
 
 
 def with_position(delivery: Delivery) -> Message:
-    """Return the message to store: with a header that says where the broker has it."""
+    """Return the message to store, with its broker position in a header if there is one."""
     message, position = delivery.message, _position(delivery)
     return message.with_headers({**message.headers, _POSITION: position}) if position else message
 
@@ -196,15 +199,16 @@ def _position(delivery: Delivery) -> str:
 
 
 def lasting_name(delivery: Delivery) -> str | None:
-    """Return what a message is known by in every process, where each gives it another id."""
+    """Return a name that is stable across processes, or None if the message's id already is."""
     return delivery.lasting_name if isinstance(delivery, Named) else None
 
 
 def fitted(message: Message, message_id: str) -> Message:
-    """Return the message under this id, with fields that every database takes.
+    """Return the message with this id, and with fields that every database accepts.
 
-    NUL is written as an escape, and what is too long is cut; a digest of the whole keeps such
-    texts apart. A version of more than 64 bits is none. Mostly it is the same object.
+    NUL is escaped and overlong text is truncated; a digest of the original keeps such values
+    distinct. A version that does not fit in 64 bits becomes None. If nothing needs to change, the
+    same object is returned.
     """
     name = _fitted(message_id, _MAX_ID_BYTES)
     kind = _fitted(message.type, MAX_TYPE_BYTES)
@@ -229,7 +233,7 @@ def fitted(message: Message, message_id: str) -> Message:
 
 
 def _fitted(text: str, most: int) -> str:
-    # A character has up to four bytes: what is short enough need not be encoded to know it.
+    # A character takes at most four bytes, so short text needs no encoding to be measured.
     if "\0" not in text and (len(text) * 4 <= most or len(_bytes(text)) <= most):
         return text
     whole = _bytes(text)

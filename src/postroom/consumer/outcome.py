@@ -1,4 +1,4 @@
-"""What became of one try at a message."""
+"""The possible outcomes of one attempt at a message."""
 
 from dataclasses import dataclass
 
@@ -7,14 +7,14 @@ from postroom.consumer.applying import Applied
 
 @dataclass(frozen=True, slots=True)
 class Failed:
-    """The handler raised, or could not be given the message; everything was rolled back."""
+    """The handler raised or could not be called; the transaction was rolled back."""
 
     error: BaseException
 
 
 @dataclass(frozen=True, slots=True)
 class Away:
-    """The consumer's own database, or something else that it needs, cannot be used now."""
+    """The consumer's database, or another dependency, is unavailable."""
 
     reason: str
 

@@ -1,4 +1,4 @@
-"""Keep a subscription alive: through outages of the broker and of the consumer's own database."""
+"""Keep a subscription alive through outages of the broker and of the consumer's database."""
 
 import asyncio
 from collections.abc import Callable, Coroutine
@@ -17,19 +17,19 @@ from postroom.observers import Observers
 
 
 class Worker(Protocol):
-    """What takes the deliveries of one subscription."""
+    """Processes the deliveries of one subscription."""
 
     def add(self, delivery: Delivery) -> None:
-        """Take a delivery."""
+        """Accept a delivery."""
         ...
 
     async def end(self, *, within: float | None = None) -> None:
-        """Begin nothing more; wait for what has begun, for handlers at most `within` seconds."""
+        """Start no new work and wait for running work; for handlers, at most `within` seconds."""
         ...
 
 
 class Receiving:
-    """Subscribes, and subscribes again when something was away; no delivery is spent by that."""
+    """Subscribes, and resubscribes after an outage without costing any message an attempt."""
 
     def __init__(
         self,
@@ -42,10 +42,10 @@ class Receiving:
         relief: StallRelief,
         observers: Observers,
     ) -> None:
-        """Give the deliveries of each subscription to a new worker, as `named` returns them.
+        """Pass each subscription's deliveries through `named` to a new worker.
 
-        `away` says why the database cannot be used now, or None if it can; whoever meets a reason
-        to leave the subscription tells `trouble`.
+        `away` returns why the database cannot be used now, or None if it can. Other components end
+        the subscription through `trouble`.
         """
         self._consumer = declared.name
         self._topics = declared.topics
@@ -61,7 +61,7 @@ class Receiving:
         self._paused = False
 
     async def run(self, broker: Subscriber, stop: asyncio.Event) -> None:
-        """Consume until `stop` is set; what has begun is ended, the rest is given back."""
+        """Consume until `stop` is set; running handlers finish, and the rest is requeued."""
         failures = 0
         checks = SubscriptionChecks(self._declared, broker, self._observers)
         if (reason := await self._away_before(stop)) is not None:
@@ -74,9 +74,9 @@ class Receiving:
             failures = await self._pause(trouble, failures, stop)
 
     async def _away_before(self, stop: asyncio.Event) -> str | None:
-        """Return why the database cannot be used, unless told to stop before that is known.
+        """Return why the database cannot be used; None if it can, or if `stop` is set first.
 
-        A pool may wait for half a minute for a connection that nobody needs any more.
+        A pool can wait half a minute for a connection, which must not delay the shutdown.
         """
         asking = asyncio.ensure_future(self._away())
         stopping = asyncio.ensure_future(stop.wait())
@@ -91,7 +91,7 @@ class Receiving:
     async def _subscribed(
         self, broker: Subscriber, checks: SubscriptionChecks, stop: asyncio.Event
     ) -> tuple[str | None, bool]:
-        """Consume until told to stop or something is away; return why, and if any was done."""
+        """Consume until `stop` or an outage; return the reason, and whether any work was done."""
         trouble = self._trouble
         trouble.over()
         receiving = asyncio.ensure_future(self._receive(broker, checks, stop))
@@ -145,7 +145,7 @@ class Receiving:
     async def _pause(self, trouble: str, failures: int, stop: asyncio.Event) -> int:
         """Wait until the database can be used again; return the number of failures so far.
 
-        Whether the broker can, is known when the next subscription is there.
+        The broker is not probed: the next subscription shows whether it is back.
         """
         self._paused = True
         while not stop.is_set():

@@ -1,4 +1,4 @@
-"""Leave a failed message to the broker: it delivers it again, or keeps it as a dead letter."""
+"""Return a failed message to the broker, to be redelivered or dead-lettered."""
 
 from typing import assert_never
 
@@ -13,17 +13,17 @@ from postroom.outcome import Dead, Retry
 
 
 class Redelivering:
-    """What follows a failure in the mode `broker`."""
+    """Handles failures in the mode `broker`."""
 
     def __init__(self, failures: Failures, telling: Telling) -> None:
-        """Decide by these rules."""
+        """Apply the policy in `failures`."""
         self._failures = failures
         self._telling = telling
 
     async def failed(self, delivery: Delivery, error: BaseException, attempt: int) -> Result:
-        """End the delivery of a message whose handler failed."""
+        """Retry, requeue or reject a delivery whose handler failed."""
         if isinstance(error, UnclearError):
-            # Most brokers would count whatever else can be told them.
+            # Most brokers would count anything but a release as an attempt.
             await self._telling.give_back(delivery, str(error))
             return Result.RETURNED
         decision = self._failures.decide(error, attempt, reason_of(error))
@@ -41,7 +41,7 @@ class Redelivering:
                 assert_never(decision)
 
     async def _give_up(self, delivery: Delivery, reason: str, cause: BaseException) -> Result:
-        """Dead-letter it; where that fails it is not acknowledged but comes again."""
+        """Dead-letter the message; if that fails, it stays unacknowledged and is redelivered."""
         consumer, message = self._telling.consumer, delivery.message
         try:
             await delivery.reject(reason)

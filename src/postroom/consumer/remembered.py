@@ -1,4 +1,4 @@
-"""What a consumer keeps in mind of messages that may never come back to it."""
+"""A bounded dictionary for state about messages that may never be redelivered."""
 
 from collections import OrderedDict
 from typing import TypeVar
@@ -10,10 +10,10 @@ _MOST = 10_000
 
 
 class Remembered(OrderedDict[K, V]):
-    """A dictionary of what was written last; the oldest makes room."""
+    """A dictionary that keeps only the most recently written entries."""
 
     def __setitem__(self, key: K, value: V) -> None:
-        """Write, and forget what was written the longest time ago if there is too much."""
+        """Set the item, and evict the least recently written one if the limit is exceeded."""
         super().__setitem__(key, value)
         self.move_to_end(key)
         if len(self) > _MOST:

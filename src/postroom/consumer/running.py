@@ -1,4 +1,4 @@
-"""One run of a consumer: what takes its messages, from a broker and from its inbox."""
+"""Assemble and run a consumer's components: the subscription and the inbox worker."""
 
 import asyncio
 
@@ -32,10 +32,10 @@ _WIND_DOWN = 3.0
 
 
 class Running:
-    """Has the handlers of a declaration called until it is told to stop."""
+    """Runs a consumer's handlers until `stop` is set."""
 
     def __init__(self, declared: Declaration, stop: asyncio.Event) -> None:
-        """Put together what that declaration needs; it gets no more handlers from now on."""
+        """Build the components; no more handlers can be registered after this."""
         if not declared.topics:
             raise SettingsError(
                 f"consumer {declared.name} has no handlers; register some with .on()"
@@ -64,7 +64,7 @@ class Running:
         )
 
     async def step(self, delivery: Delivery) -> Result:
-        """Handle one delivery to its end, and tell the broker."""
+        """Handle one delivery, and report the result to the broker."""
         return await self._handling.handle(self._named(delivery))
 
     async def run(self, broker: Subscriber | None) -> None:
@@ -99,7 +99,7 @@ class Running:
                 try:
                     await self._stop.wait()
                 finally:
-                    # Also when this is cancelled, as by Ctrl-C, before it waits for the others.
+                    # Also on cancellation (Ctrl-C), before the task group waits for its tasks.
                     self._applying.stopping = True
         except Exception as error:
             ended_by = reason_of(error)
@@ -107,17 +107,17 @@ class Running:
         finally:
             try:
                 await self._active.wait()
-                # A thread may still wait for a connection: others have to stop meanwhile.
+                # A thread may still be waiting for a connection; do not block the event loop.
                 await asyncio.to_thread(self.close)
             finally:
                 emit(events.ConsumerStopped(consumer=declared.name, error=ended_by))
 
     def close(self) -> None:
-        """End the threads in which plain functions run."""
+        """Stop the threads that run sync handlers."""
         self._applying.close()
 
     async def _work_off(self) -> None:
-        """Have the inbox worked off; where failures stay with the broker, what was left there."""
+        """Process stored messages; in the mode `broker`, only if another mode left some."""
         if self._declared.mode != "broker" or await left_over(self._declared, self._stop):
             await self._backlog().run(self._stop)
 

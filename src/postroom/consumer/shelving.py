@@ -1,4 +1,4 @@
-"""Store everything first: what arrives is written down in bulk, in the order of its arrival."""
+"""Implement the mode `store-first`: store deliveries in batches, in arrival order."""
 
 import asyncio
 from collections import deque
@@ -17,16 +17,16 @@ from postroom.consumer.telling import Telling
 from postroom.store import Kept
 
 _MOST = 500
-"""Messages of one transaction."""
+"""The maximum number of messages per transaction."""
 
 
 class Shelving:
-    """Puts deliveries into the inbox, one transaction after the other, and acknowledges them."""
+    """Stores deliveries in the inbox, one transaction at a time, and acknowledges them."""
 
     def __init__(
         self, declared: Declaration, applying: Applying, telling: Telling, active: ActiveTasks
     ) -> None:
-        """Have the subscription left when nothing can be written."""
+        """Use `telling` to acknowledge, and to end the subscription if writes fail."""
         self._declared = declared
         self._active = active
         self._applying = applying
@@ -37,13 +37,13 @@ class Shelving:
         self._stopping = False
 
     def add(self, delivery: Delivery) -> None:
-        """Take a delivery."""
+        """Accept a delivery."""
         self._arrived.append(delivery)
         if self._work is None:
             self._work = self._active.start(self._store_all())
 
     async def end(self, *, within: float | None = None) -> None:
-        """Begin no other transaction; the rest is given back by the broker."""
+        """Finish the current transaction and start no other; the broker redelivers the rest."""
         del within  # the next subscription's messages must not be stored before these
         self._stopping = True
         if self._work is not None:
@@ -55,7 +55,7 @@ class Shelving:
                 many = [self._arrived.popleft() for _ in range(min(len(self._arrived), _MOST))]
                 await self._store_some(many)
         except Exception as error:
-            # Whatever comes until the subscription is left would be stored before these.
+            # Later deliveries of this subscription must not be stored ahead of these.
             self._stopping = True
             reason = outage(error)
             if reason is None:
@@ -75,10 +75,10 @@ class Shelving:
                 for delivery in deliveries:
                     await self._store_some([delivery])
                 return
-            # Others can be stored, but no row can hold this one: the broker has to.
+            # The database works but rejects this row, so dead-letter it in the broker.
             await self._reject(deliveries[0], error)
             return
-        if stored == len(deliveries):  # else it may be one that was handled long ago
+        if stored == len(deliveries):  # otherwise the first may be a duplicate with no row
             await self._sighting.look(deliveries[0].message)
         for delivery in deliveries:
             self._telling.trouble.worked = True
@@ -103,14 +103,14 @@ class Shelving:
 
 
 def row_of(declared: Declaration, delivery: Delivery) -> Kept:
-    """Return the row of a delivery that has not been tried; one without an id is dead."""
+    """Return the row for an unattempted delivery; one without an id is dead."""
     refusal = refused(delivery)
     outcome = None if refusal is None else declared.failures.store(refusal, 1)
     return Kept(declared.name, with_position(delivery), outcome)
 
 
 def event_of(consumer: str, delivery: Delivery) -> events.Event:
-    """Return the event for a delivery that was stored as `row_of` says."""
+    """Return the event for a delivery that was stored with `row_of`."""
     refusal = refused(delivery)
     if refusal is None:
         return events.Stored(consumer=consumer, message=delivery.message)

@@ -1,4 +1,4 @@
-"""Notice that a consumer writes to one database and is looked after in another."""
+"""Detect a consumer whose `begin` and `store` refer to different databases."""
 
 import math
 from contextlib import suppress
@@ -21,9 +21,9 @@ _JUST = timedelta(seconds=10)
 
 
 async def at_work(store: Store, consumer: str, *, within: timedelta) -> bool:
-    """Tell whether this database has seen an effect of the consumer just now.
+    """Return whether this database shows that the consumer handled a message recently.
 
-    That it once did says nothing, for a database may have moved.
+    Older rows prove nothing, because the consumer may have moved to another database.
     """
     since = await store.now() - within
     known = await store.inboxes(window=within)
@@ -31,9 +31,10 @@ async def at_work(store: Store, consumer: str, *, within: timedelta) -> bool:
 
 
 async def is_apart(declared: Declaration) -> bool:
-    """Tell whether its transactions are certainly in another database than its open store.
+    """Return whether the consumer's transactions certainly use another database than its store.
 
-    Raises what to tell where they cannot be begun.
+    The store must be open. If no transaction can be started, raises StoreUnavailable for an outage,
+    and otherwise SettingsError or SchemaMismatch.
     """
     store = declared.store
     if isinstance(store, Local):
@@ -61,22 +62,22 @@ async def is_apart(declared: Declaration) -> bool:
 
 
 class Sighting:
-    """Looks whether the store sees what the consumer's own transactions have stored."""
+    """Checks that the store can see the rows that the consumer's own transactions wrote."""
 
     def __init__(self, declared: Declaration, telling: Telling) -> None:
-        """Look into the store of that declaration, and warn the observers."""
+        """Check the consumer's store, and send warnings to the observers."""
         self._store = declared.store
         self._clock = declared.clock
         self._telling = telling
         self._next = -math.inf
 
     async def look(self, message: Message) -> None:
-        """Look for a message that was stored just now; without this it would wait for ever."""
+        """Warn if the store cannot find a just-stored message, which would never be handled."""
         now = self._clock.elapsed()
         if now < self._next or not isinstance(self._store, Store):
             return
         self._next = now + _JUST.total_seconds()
-        # An unusable store is met, and told, by whatever works off the inbox.
+        # The inbox worker reports an unusable store.
         with suppress(StoreError):
             sees = await self._sees(self._store, message)
             if sees is not None:
@@ -85,12 +86,12 @@ class Sighting:
                 self._warn()
 
     async def _sees(self, store: Store, message: Message) -> bool | None:
-        """Return None where that cannot be told from this message."""
+        """Return whether the store sees the message; None if the result is inconclusive."""
         consumer = self._telling.consumer
         query = Query(ids=(message.id,), route=inbox_route(consumer))
         if await store.find(query, limit=1):
             return True
-        # Handled already, maybe.
+        # It may already have been handled.
         return None if await at_work(store, consumer, within=_JUST) else False
 
     def _warn(self) -> None:

@@ -1,14 +1,14 @@
-"""Find out a message that kills the process, before it does so for ever.
+"""Detect a message that crashes the process, to break the crash loop.
 
-No `except` sees an end by the system, as for want of memory. So whatever may have been in the
-hands of a process that died has its start committed before the handler runs: a count that nobody
-took back is the evidence. Whatever has such a count is tried alone; the others may share a batch,
-for most of what comes again was only waiting in that process. Messages that come for the first
-time pay nothing for it, and run beside.
+No `except` catches a kill by the operating system, such as for running out of memory. So for any
+message that may have been in flight in a dead process (a suspect), a start is committed before the
+handler runs. A count that was never reset is evidence of a crash, and such a message is tried
+alone. Other suspects may share a batch, because most redelivered messages were only waiting in the
+dead process. First deliveries are not counted and run concurrently, at no extra cost.
 
-A handler that takes long, or for ever, must not stop all others. So after a while the next one
-begins beside it, and an end of the process then stands against both. But the last start that a
-message is allowed waits until it is alone: nothing is given up for what another one did.
+A slow or hung handler must not block all the others, so after a while the next suspect starts
+anyway, and a crash then counts against both. But a message's last allowed start waits until no
+other suspect is running, so that it is not dead-lettered for another one's crash.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -24,42 +24,42 @@ from postroom.errors import HandlerNeverEnded
 
 _FIRST = 1
 _NONE_OPEN = 0
-"""No attempt has this number: a start of it ends the count of every other."""
+"""No attempt has this number, so recording a start for it resets the message's count."""
 
 
 class Starts:
-    """Counts the starts of messages that may have killed a process of this consumer."""
+    """Counts the handler starts of messages that may have crashed a process of this consumer."""
 
     def __init__(self, declared: Declaration, applying: Applying) -> None:
-        """Let each attempt at a message start as often without an end as declared."""
+        """Allow each attempt at a message `declared.starts` starts that never finish."""
         self._consumer = declared.name
         self._store = declared.store
         self._most = declared.starts
         self._applying = applying
         self._turns = Turns()
         self._ended: set[str] = set()
-        """Messages whose handler has ended, which the database does not know yet."""
+        """Messages whose handler has finished, but whose count is not yet reset in the database."""
         self._counted = Remembered[str, None]()
-        """Messages of a batch that was divided: their start is counted already.
+        """Messages of a batch that was split, whose start is already counted.
 
-        One that is forgotten is counted again, and so tried alone.
+        One that is evicted is counted again, and therefore tried alone.
         """
 
     async def together(
         self, names: Mapping[int, str], work: Callable[[], Awaitable[int | None]]
     ) -> int | None:
-        """Do the work on these suspects at once, when it is their turn.
+        """Wait for a turn, then run `work` on these suspects as one batch.
 
-        `names` has them by their places. Where a process has begun one of them before nothing is
-        done: returns its place, for it has to be tried alone. Else returns what the work does:
-        None when they are done.
+        `names` maps their indexes in the batch to their names. If one of them was started before,
+        `work` does not run and that index is returned, because the message must be tried alone.
+        Otherwise the result is that of `work`: None if the batch is done.
         """
         if self._most == 1:
-            # The first end of a process would stand against all of them.
+            # A single crash would dead-letter all of them.
             return next(iter(names))
         async with self._turns.next(alone=False):
             if self._applying.stopping:
-                # Not one will begin, and its count would say that it had ended the process.
+                # No handler will start, and a counted start would look like a crash.
                 return next(iter(names))
             fresh = {place: name for place, name in names.items() if name not in self._counted}
             starts = (
@@ -68,7 +68,7 @@ class Starts:
             try:
                 started = await self._applying.write_each(starts) if fresh else 0
             except Exception:
-                return next(iter(names))  # alone, it reports the error
+                return next(iter(names))  # the single-message path reports the error
             self._counted.update(dict.fromkeys(list(fresh.values())[:started]))
             if started < len(fresh):
                 return list(fresh)[started]
@@ -81,9 +81,10 @@ class Starts:
     async def counted(
         self, name: str, attempt: int, work: Callable[[], Awaitable[Tried]], *, marked: bool
     ) -> Tried:
-        """Do the work when it is the turn of this suspect, unless it was begun too often.
+        """Wait for this suspect's turn, then run `work`, unless it was started too often.
 
-        Where it is `marked` under this name that it took effect, the count may stay.
+        `marked` means that the inbox row is written under `name`; the count then needs no reset
+        after a success.
         """
         for alone in (False, True) if self._most > 1 else (True,):
             async with self._turns.next(alone=alone):
@@ -108,14 +109,14 @@ class Starts:
     ) -> Tried:
         self._counted.pop(name, None)
         tried = await work()
-        # A copy of what is done may come often, whenever a process dies before it tells so.
+        # Reset for duplicates too: one is redelivered whenever a process dies before its ack.
         if tried is not Applied.NOW or not marked:
             self._ended.add(name)
             await self._take_back_if_possible()
         return tried
 
     async def _take_back_if_possible(self) -> None:
-        with suppress(Exception):  # repeated before the next start
+        with suppress(Exception):  # retried before the next start
             await self._take_back()
 
     async def _take_back(self) -> None:

@@ -1,8 +1,8 @@
-"""Work off what a consumer has stored in its inbox.
+"""Process the messages that a consumer has stored in its inbox.
 
-The rows stand in the same table as those of an outbox, and a relay moves them: lanes that
-several processes share, fences, backoff, held successors. Where a relay of an outbox has a
-broker, this one has the consumer's handlers.
+The rows are in the outbox table and a relay processes them, which provides lanes shared between
+processes, fencing, backoff and held successors. Instead of publishing to a broker, this relay calls
+the consumer's handlers.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from postroom.outcome import Dead, Retry
 from postroom.relay import Answer
 
 _PATIENCE = 1.0
-"""Seconds after which a batch is settled without those whose handlers still run."""
+"""Seconds after which a batch is settled without the entries whose handlers are still running."""
 _LATER = NotAttempted("its handler has not ended, or not begun")
 STILL_RUNNING = Retry(
     delay=timedelta(milliseconds=500), error="its handler is still running", attempted=False
@@ -37,10 +37,10 @@ STILL_RUNNING = Retry(
 
 
 class Workbench:
-    """Has stored messages handled: each key in order, different keys beside each other.
+    """Handles stored messages: each key in order, and different keys concurrently.
 
-    A handler may take longer than a relay may wait. It goes on then, and the next call that
-    brings its message waits for the same one.
+    A handler may outlast the relay's timeout. It keeps running, and the next `carry` call that
+    includes its message waits for the same task.
     """
 
     stops_key = True
@@ -56,7 +56,7 @@ class Workbench:
         active: ActiveTasks,
         observers: Observers,
     ) -> None:
-        """Run as many handlers at once as there is room."""
+        """Limit concurrent handlers with the semaphore `room`."""
         self._consumer = declared.name
         self._failures = declared.failures
         self._applying = applying
@@ -69,16 +69,16 @@ class Workbench:
         """By seq: when the running handlers began."""
         self._observers = observers
         self._running: dict[tuple[Lane, int], asyncio.Task[Answer]] = {}
-        """By lane and seq: what was begun before a lane went and came back answers for nobody."""
+        """By lane and seq, so that a result from an earlier epoch of the lane is never used."""
         self._known: dict[int, int] = {}
-        """Lanes from which we have worked off a batch, and their epochs then."""
+        """The lanes for which a whole batch has finished, and their epochs at that time."""
 
     async def carry(
         self, entries: Sequence[Entry], lanes: Mapping[int, Lane], *, timeout: timedelta
     ) -> Sequence[Answer]:
-        """Handle them; what is not done in time stays as it is.
+        """Handle the entries; those that do not finish in time are left unchanged.
 
-        The first batch of a lane may have been in the hands of a process that it ended.
+        A lane's first batch is suspect: it may have crashed the lane's previous owner.
         """
         self._forget_answers_of_lost(lanes)
         suspects = {
@@ -114,7 +114,7 @@ class Workbench:
         return [answers.get(entry.seq, _LATER) for entry in entries]
 
     async def ping(self) -> None:
-        """Ask the database; raises BrokerUnavailable where it cannot be used."""
+        """Probe the database; raises BrokerUnavailable if it cannot be used."""
         if (reason := await self._applying.in_time(self._applying.away())) is not None:
             raise BrokerUnavailable(reason)
 
@@ -156,9 +156,10 @@ class Workbench:
                 return
 
     async def _when_there_is_room(self, entry: Entry, *, suspect: bool) -> Answer:
-        """Handle it in its turn, which it keeps from call to call.
+        """Wait for the semaphore, then handle the entry.
 
-        Else what arrives would always be there before it, as long as there is more than enough.
+        The task keeps its place in the queue across `carry` calls. Otherwise, under sustained load,
+        new deliveries would always get ahead of it.
         """
         if (direct := self._active.stored.get(entry.message.id)) is not None:
             await asyncio.wait((direct,))

@@ -1,4 +1,4 @@
-"""Keep a failed message in the inbox, where it waits without a broker."""
+"""Store a failed message in the inbox, so that retries do not involve the broker."""
 
 from datetime import timedelta
 
@@ -21,7 +21,7 @@ from postroom.store import Kept
 
 
 class Storing:
-    """What follows a failure in the mode `direct`."""
+    """Handles failures in the mode `direct`."""
 
     def __init__(
         self,
@@ -31,7 +31,7 @@ class Storing:
         versions: Versions,
         active: ActiveTasks,
     ) -> None:
-        """Decide by the rules of that declaration."""
+        """Apply the consumer's failure policy."""
         self._active = active
         self._failures = declared.failures
         self._applying = applying
@@ -41,10 +41,10 @@ class Storing:
         self._sighting = Sighting(declared, telling)
 
     async def failed(self, delivery: Delivery, error: BaseException, attempt: int) -> Result:
-        """Store the message with what is decided about it, and acknowledge the delivery.
+        """Store the message with its outcome, and acknowledge the delivery.
 
-        A parallel copy that took effect meanwhile makes it a duplicate. What no row can hold is
-        left to the broker.
+        If a concurrent delivery of it took effect meanwhile, it counts as a duplicate. If the
+        database rejects the row, the broker retries or dead-letters the message instead.
         """
         consumer, message = self._telling.consumer, delivery.message
         outcome = self._failures.store(error, attempt)

@@ -27,7 +27,8 @@ def split_keys(declared: Declaration, broker: object) -> Iterator[Problem]:
         return
     split: set[str] = set()
     for one, other in combinations(declared.handlers.keyed(declared.routes or Routes()), 2):
-        # Topics that were chosen are taken for aggregates, unless the key field says otherwise.
+        # Explicit topics count as separate aggregates, unless they share a key field other than
+        # `id`.
         related = not (one.explicit and other.explicit) or one.key == other.key != "id"
         if related and one.topic != other.topic:
             split |= {one.topic, other.topic}
@@ -80,7 +81,7 @@ class SubscriptionChecks:
         return tuple(f"{one.problem} ({one.fix})" for one in found)
 
     def received(self, message: Message) -> None:
-        """Notice a key on two topics; keys that are given to `put` show only here."""
+        """Warn if a key arrives on two topics; keys passed to `put` are only visible here."""
         if self._watching and message.key is not None:
             earlier = self._topic_of.get(message.key, message.topic)
             self._topic_of[message.key] = message.topic

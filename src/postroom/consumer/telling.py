@@ -1,4 +1,4 @@
-"""Tell the broker what became of a delivery; whatever it does not hear, it will send again."""
+"""Report the result of a delivery to the broker, which redelivers it if the report is lost."""
 
 from collections.abc import Coroutine
 from typing import Any
@@ -11,28 +11,28 @@ from postroom.observers import Observers
 
 
 class Telling:
-    """Ends the deliveries of one consumer."""
+    """Acknowledges or requeues the deliveries of one consumer."""
 
     def __init__(self, consumer: str, *, observers: Observers, trouble: Trouble) -> None:
-        """Have the subscription left where the broker could not be told."""
+        """Use `trouble` to end the subscription if the broker is unreachable."""
         self.consumer = consumer
         self.observers = observers
         self.trouble = trouble
 
     async def done(self, delivery: Delivery) -> None:
-        """Acknowledge."""
+        """Acknowledge the delivery."""
         if await self.tell(delivery, delivery.ack()):
             self.observers.emit(
                 events.Acknowledged(consumer=self.consumer, message=delivery.message)
             )
 
     async def give_back(self, delivery: Delivery, reason: str) -> None:
-        """Release it, uncounted, and have the subscription left for this reason."""
+        """Requeue the delivery without counting an attempt, and end the subscription."""
         await self.tell(delivery, delivery.release())
         self.trouble.leave(reason)
 
     async def tell(self, delivery: Delivery, telling: Coroutine[Any, Any, None]) -> bool:
-        """Await one of the delivery's endings; return whether the broker heard it."""
+        """Await an `ack`, `retry`, `release` or `reject`; return whether it succeeded."""
         try:
             await telling
         except (DeliveryLost, BrokerUnavailable) as error:
@@ -41,9 +41,9 @@ class Telling:
         return True
 
     def missed(self, delivery: Delivery, error: PostroomError) -> None:
-        """Note that the broker did not hear of the ending."""
+        """Report that the broker did not receive the result of a delivery."""
         if isinstance(error, BrokerUnavailable):
-            # The broker believes it in our hands, and its key waits, until we leave.
+            # Until we unsubscribe, the broker counts it as in flight and its key is blocked.
             self.trouble.leave(error.reason)
         self.observers.emit(
             events.AcknowledgeFailed(

@@ -1,4 +1,4 @@
-"""Let what has arrived together take effect in one transaction."""
+"""Handle a batch of deliveries in one transaction."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
@@ -17,12 +17,12 @@ _SEEN = "one of them was seen before, or stands behind one that is stored"
 
 
 class Together:
-    """Handles deliveries that are fit for it all at once, or not at all."""
+    """Handles a batch atomically: all of its deliveries take effect, or none."""
 
     def __init__(
         self, declared: Declaration, applying: Applying, trying: Trying, telling: Telling
     ) -> None:
-        """Handle as declared, with or without a look at what is stored of their keys."""
+        """Check for earlier stored messages of each key, except in the mode `broker`."""
         self._handlers = declared.handlers
         self._max_bytes = declared.max_payload_bytes
         self._clock = declared.clock
@@ -32,9 +32,10 @@ class Together:
         self._telling = telling
 
     async def handle(self, deliveries: Sequence[Delivery]) -> int | None:
-        """Handle them and tell the broker.
+        """Handle and acknowledge the deliveries, and return None.
 
-        Else nothing has happened: returns the place of the one that has to be handled alone.
+        If the batch fails, nothing has taken effect, and the result is the index of the delivery
+        that must be handled alone.
         """
         trouble = self._telling.trouble
         with trouble.watching():
@@ -64,7 +65,7 @@ class Together:
     async def _begun(
         self, deliveries: Sequence[Delivery], work: Callable[[], Awaitable[int | None]]
     ) -> int | None:
-        """Do the work, once it is written down which of them may end the process."""
+        """Run `work` after recording a start for each delivery that may crash the process."""
         suspects = {
             place: delivery.message.id
             for place, delivery in enumerate(deliveries)
@@ -73,15 +74,15 @@ class Together:
         return await (self._trying.starts.together(suspects, work) if suspects else work())
 
     def _fit(self, delivery: Delivery) -> Call | None:
-        """Return what to call for it; None for what may fail, and would take others with it."""
+        """Return the call for a delivery; None if it is likely to fail the whole batch."""
         if refused(delivery) is not None:
             return None
         if delivery.redelivered and (
-            # It may have failed before: where failures stay with the broker, or once did.
+            # It may have failed before, if the broker does the retries or once did.
             self._in_turn or delivery.attempt not in {None, 1} or lasting_name(delivery)
         ):
             return None
-        # Whether it may take effect at all is known only when its turn has come.
+        # Its version can only be checked when it is handled alone.
         if self._trying.versions.minds(delivery.message):
             return None
         try:

@@ -1,4 +1,4 @@
-"""Why a subscription must be left."""
+"""Signal that the current subscription must end, and why."""
 
 import asyncio
 from collections.abc import Iterator
@@ -6,32 +6,32 @@ from contextlib import contextmanager
 
 
 class Trouble:
-    """What went wrong during the present subscription; the first reason counts."""
+    """Records what went wrong during the current subscription; the first reason wins."""
 
     def __init__(self) -> None:
         self.told: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        """Has the reason once there is one."""
+        """Resolves to the reason, or fails with a permanent error."""
         self.worked = False
-        """Whether any delivery was ended meanwhile."""
+        """Whether any delivery was processed during this subscription."""
 
     def over(self) -> None:
-        """Begin anew, with the next subscription."""
+        """Reset for the next subscription."""
         self.told = asyncio.get_running_loop().create_future()
         self.worked = False
 
     def leave(self, reason: str) -> None:
-        """Have it left, for something that passes."""
+        """End the subscription because of a transient problem."""
         if not self.told.done():
             self.told.set_result(reason)
 
     def fail(self, error: BaseException) -> None:
-        """Have it left, for something that no waiting cures."""
+        """End the subscription because of a permanent error."""
         if not self.told.done() and not isinstance(error, asyncio.CancelledError):
             self.told.set_exception(error)
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Have it left for whatever the block raises, which goes on to the caller."""
+        """End the subscription if the block raises, and re-raise the error."""
         try:
             yield
         except BaseException as error:

@@ -1,4 +1,4 @@
-"""One try at a message, wherever it came from: a broker's delivery or a row of the inbox."""
+"""Make one attempt at a message, whether it was delivered by a broker or stored in the inbox."""
 
 import asyncio
 from collections.abc import Awaitable
@@ -19,7 +19,7 @@ from postroom.observers import Observers
 
 
 class Trying:
-    """Runs the handler of a message in a transaction, and tells failures from outages."""
+    """Runs a message's handler in a transaction, and distinguishes failures from outages."""
 
     def __init__(
         self,
@@ -30,7 +30,7 @@ class Trying:
         active: ActiveTasks,
         observers: Observers,
     ) -> None:
-        """Try the handlers of that declaration."""
+        """Use the consumer's handlers and failure policy."""
         self._consumer = declared.name
         self._handlers = declared.handlers
         self._max_bytes = declared.max_payload_bytes
@@ -52,11 +52,11 @@ class Trying:
         name: str | None = None,
         in_turn: bool = True,
     ) -> Tried:
-        """Let the message take effect, if it has not yet; return what became of it.
+        """Apply the message unless it already took effect, and return the outcome.
 
-        A suspect may have ended a process before; `name` is what it is known by from one process
-        to the next, if that is not its id. Without `in_turn` an earlier message of its key
-        may be stored in the inbox; then this one is stored behind it.
+        A `suspect` message may have crashed a process before; `name` identifies it across processes
+        if its id does not. Unless `in_turn` is true, an earlier message of its key may be stored in
+        the inbox, in which case this one is stored behind it.
         """
         if not suspect:
             return await self._once(message, attempt, in_turn)
@@ -70,7 +70,7 @@ class Trying:
     async def _once(self, message: Message, attempt: int, in_turn: bool) -> Tried:
         began = self._clock.elapsed()
         tried = await self._apply(message, attempt, in_turn)
-        # Not what is Away: to pass over an outage would lose the effect.
+        # `ignore` never applies to Away: ignoring an outage would lose the effect.
         if isinstance(tried, Failed) and self._failures.action(tried.error) == "ignore":
             tried = await self._apply(message, attempt, in_turn, ignored=True)
         if tried is Applied.BEFORE and message.id in self._active.stored:
@@ -80,7 +80,7 @@ class Trying:
         return tried
 
     def forget(self, message: Message) -> None:
-        """Note that the message is given up."""
+        """Drop the error history of a message that will not be retried."""
         self._excuses.forget(message.id)
 
     async def _apply(
@@ -104,7 +104,7 @@ class Trying:
             return await self._judged(message, error)
 
     def committed(self, applied: Applied, message: Message, seconds: float) -> None:
-        """Tell of a transaction that is committed."""
+        """Record that the message's transaction committed, and emit its event."""
         self._excuses.forget(message.id)
         self.versions.committed(message)
         match applied:
@@ -123,7 +123,7 @@ class Trying:
     async def _judged(self, message: Message, error: BaseException) -> Failed | Away:
         looks = _why_away(error)
         if isinstance(error, NotBegunError):
-            # A handler that has not run cannot have provoked what looks like an outage.
+            # The handler has not run, so it cannot have caused this outage error.
             if looks is not None and outage(error) is not None:
                 return Away(printable(looks))
             said, error = False, error.__cause__ or error
@@ -142,7 +142,7 @@ class Trying:
         return Failed(error)
 
     async def _in_time(self, asking: Awaitable[str | None]) -> str | None:
-        """Return why the database cannot be used now, whether waiting helps or not."""
+        """Return why the database cannot be used now, whether the error is transient or not."""
         try:
             return await self._applying.in_time(asking)
         except Exception as error:
@@ -150,13 +150,13 @@ class Trying:
 
 
 def _why_away(error: BaseException) -> str | None:
-    """Return why the database cannot be used, or None where the handler has failed."""
+    """Return why the database cannot be used, or None if the error is the handler's."""
     if isinstance(error, NotBegunError) and error.__cause__ is not None:
         return outage(error.__cause__) or reason_of(error.__cause__)
     return outage(error)
 
 
 def is_cancelled() -> bool:
-    """Whether it is this task that is cancelled, and not something that the handler awaited."""
+    """Return whether this task was cancelled, rather than something that the handler awaited."""
     task = asyncio.current_task()
     return task is not None and task.cancelling() > 0

@@ -1,27 +1,27 @@
-"""Let one begin after the other, and nobody wait for who takes long."""
+"""Run tasks one at a time; start the next anyway after one second."""
 
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 _PATIENCE = 1.0
-"""Seconds after which the next one begins beside one that has not ended."""
+"""Seconds after which the next task starts even if the current one is still running."""
 
 
 class Turns:
-    """Gives a turn to one at a time."""
+    """A lock that passes to the next waiter if its holder is slow."""
 
     def __init__(self) -> None:
-        """Begin with nobody at work."""
+        """Start unlocked."""
         self._turn = asyncio.Lock()
         self._long = set[object]()
-        """Who had a turn and is still at work."""
+        """The tasks that exceeded their turn and are still running."""
         self._none_long = asyncio.Event()
         self._none_long.set()
 
     @asynccontextmanager
     async def next(self, *, alone: bool) -> AsyncIterator[None]:
-        """Wait for a turn, to begin in it; `alone` waits also for those that take long."""
+        """Wait for a turn; with `alone`, also wait until all slow tasks have finished."""
         await self._acquire(alone)
         me = object()
         passing = asyncio.get_running_loop().call_later(_PATIENCE, self._pass_on, me)

@@ -1,4 +1,4 @@
-"""Apply messages: inbox row, handler and commit in the user's own transaction."""
+"""Write the inbox row and run the handler in one transaction from the user's `begin`."""
 
 from postroom.consumer.applying.applying import Applied, Applying, NotBegunError
 from postroom.consumer.applying.calls import AtFault, Call

@@ -1,4 +1,4 @@
-"""Let messages take effect, once."""
+"""Commit each message's effect together with its inbox row, so that it takes effect once."""
 
 import asyncio
 import time
@@ -55,16 +55,16 @@ _UNANSWERED = (
 
 
 class Applied(StrEnum):
-    """What became of a message in a committed transaction."""
+    """The result for a message in a committed transaction."""
 
     NOW = "now"
     """It took effect."""
     BEFORE = "before"
-    """It had taken effect, or was stored, before."""
+    """It is a duplicate: it had already taken effect or been stored."""
     STORED = "stored"
-    """It stands in the inbox now, behind an earlier one of its key."""
+    """It was stored in the inbox, behind an earlier message of its key."""
     STALE = "stale"
-    """It is remembered without an effect: one of its key that is as new or newer had one."""
+    """It was recorded without an effect: its key already applied the same or a newer version."""
 
 
 class NotBegunError(Exception):
@@ -72,7 +72,7 @@ class NotBegunError(Exception):
 
 
 class _Undo(Exception):
-    """Rolls a transaction back that did what it was for."""
+    """Raised to roll back a successful probe transaction."""
 
 
 @dataclass(slots=True)
@@ -81,14 +81,14 @@ class _Progress:
 
     started: list[tuple[Standing | None, Sequence[Message]]] = field(default_factory=list)
     place: int = 0
-    """Which message to take out of a batch that fails now."""
+    """The index of the message to take out of the batch if it fails now."""
 
 
 class Applying:
-    """Writes inbox row and effect in one transaction of the user's."""
+    """Writes the inbox row and the handler's effect in one transaction from the user's `begin`."""
 
     def __init__(self, declared: Declaration, versions: Versions, *, observers: Observers) -> None:
-        """Begin the transactions of that declaration, for its handlers."""
+        """Use the consumer's `begin`, store and handlers."""
         self._begin = declared.begin
         self._way = way_of(declared)
         self._consumer = declared.name
@@ -97,16 +97,16 @@ class Applying:
         self._versions = versions
         self._observers = observers
         self._store = declared.store
-        # Before the patience of the inbox's relay is over, which could not say what is silent.
+        # Shorter than the inbox relay's timeout, whose error could not name the cause.
         self._patience = declared.lease.total_seconds() / 4
         self._left = Remembered[str, Statement]()
-        """By message: what may stand in the inbox although the handler has failed."""
+        """By message id: the INSERT of an inbox row that a failed handler may have committed."""
         self._handlers = declared.handlers
         self._timeout = declared.timeout
         self._has_worked = False
         self._warned_of_commit = False
         self.stopping = False
-        """Whether no handler is to be called any more; set it at any time."""
+        """Once true, no further handlers are called; it may be set at any time."""
 
     async def apply(
         self,
@@ -117,12 +117,12 @@ class Applying:
         *,
         in_turn: bool = True,
     ) -> Applied:
-        """Commit effect and inbox row together, once; without a handler there is no effect.
+        """Commit the effect and the inbox row together, once; without a handler, only the row.
 
-        Where it is not `in_turn`, the message is stored instead while an earlier one of its key
-        is. Raises what the handler or the commit raised, EarlyError where the version before it
-        is missing, or NotBegunError from what else was raised before the handler ran; then
-        nothing is committed.
+        Unless `in_turn` is true, the message is stored instead if an earlier message of its key is
+        stored. Raises the handler's or the commit's error, EarlyError if the previous version is
+        missing, or NotBegunError for any other error before the handler ran. In these cases nothing
+        is committed.
         """
         progress = _Progress()
 
@@ -139,10 +139,10 @@ class Applying:
         return await self._tracked(self._way.run(work), progress)
 
     async def take_back(self, message: Message) -> None:
-        """Forget that a message was seen if its handler committed that, and then failed.
+        """Delete the message's inbox row if its handler committed it and then failed.
 
-        Else what the handler had still to do would be lost: the message would look like a copy.
-        Raises what means an outage; the next try begins with it then.
+        Otherwise the retry would look like a duplicate, and the handler's remaining work would be
+        lost. Raises during an outage; the next attempt then repeats this step first.
         """
         if (mark := self._left.get(message.id)) is None:
             return
@@ -161,8 +161,8 @@ class Applying:
     async def apply_all(self, calls: Sequence[Call], *, in_turn: bool = True) -> bool:
         """Commit all effects and inbox rows together.
 
-        Returns False, with nothing done, where `apply` would not have run every handler. Raises
-        AtFault from what was raised; then nothing is committed.
+        Returns False, with nothing done, if `apply` would have skipped any of the handlers. Any
+        error is raised as the cause of an AtFault, and nothing is committed.
         """
         progress = _Progress()
         try:
@@ -175,7 +175,7 @@ class Applying:
         return True
 
     async def _tracked(self, transaction: Awaitable[T], progress: _Progress) -> T:
-        """Await it; if it fails, remember the inbox rows that a handler may have committed."""
+        """Await the transaction; on failure, record inbox rows that handlers may have committed."""
         try:
             result = await transaction
         except BaseException:
@@ -220,7 +220,7 @@ class Applying:
                 raise
 
     async def write(self, statement: Statement) -> int:
-        """Run a statement in a transaction of its own; return the rows affected."""
+        """Run a statement in its own transaction; return the number of affected rows."""
 
         async def work() -> int:
             async with self._transaction() as connection:
@@ -231,7 +231,8 @@ class Applying:
     async def store_messages(self, kept: Sequence[Kept]) -> int:
         """Store messages in the inbox; return how many were new.
 
-        An error that is no outage is about the messages: it came again after a successful probe.
+        An error other than an outage is caused by the messages: it recurred after a successful
+        probe.
         """
         try:
             return await self.write(self._store.keep(kept))
@@ -243,9 +244,9 @@ class Applying:
         return await self.write(self._store.keep(kept))
 
     async def write_each(self, statements: Iterable[Statement]) -> int:
-        """Run statements in one transaction, up to the first that affects no row.
+        """Run statements in one transaction, stopping at the first that affects no row.
 
-        Returns how many did.
+        Returns the number of statements that affected a row.
         """
 
         async def work() -> int:
@@ -262,7 +263,7 @@ class Applying:
     async def away(self) -> str | None:
         """Return why the database cannot be used now, or None if it can.
 
-        Until the database has worked once, a wrong schema or `begin` is raised instead.
+        Until the database has worked once, a wrong schema or `begin` raises an error instead.
         """
         try:
             await self._probe()
@@ -280,7 +281,7 @@ class Applying:
         return None
 
     async def in_time(self, asking: Awaitable[str | None]) -> str | None:
-        """Return what that returns, or a reason where the database does not answer for long."""
+        """Return the result of `asking`, or a reason if the database does not respond in time."""
         try:
             async with asyncio.timeout(self._patience):
                 return await asking
@@ -288,7 +289,7 @@ class Applying:
             return _SILENT
 
     async def _probe(self) -> None:
-        """Write what every message needs and roll it back; raises what the database raises."""
+        """Do the writes that every message needs and roll back; raises the database's errors."""
 
         async def work() -> None:
             with suppress(_Undo):
@@ -310,7 +311,7 @@ class Applying:
                     raise
 
     def close(self) -> None:
-        """End the threads, if there are any."""
+        """Stop the handler threads, if there are any."""
         self._way.close()
 
     async def _apply(
@@ -365,12 +366,12 @@ class Applying:
                 for turn in turns(calls, contexts):
                     standing = None
                     if not whole:
-                        # A handler that commits must not take the marks of others along.
+                        # A handler that commits must not commit other messages' inbox rows.
                         standing = await mark(transaction, turn.messages, in_turn=in_turn)
                     progress.place = turn.place
                     with turn.tied():
                         await self._call(turn, connection, standing, progress)
-                    # Before the next one writes outside of any transaction.
+                    # Check now, or the next handler could write outside any transaction.
                     await transaction.require()
                 progress.place = len(calls) // 2
                 self._tell(Handled, messages)
@@ -395,7 +396,7 @@ class Applying:
         self._observers.emit(Warned(about=f"consumer {self._consumer}", problem=problem, cure=cure))
 
     def _require_time(self) -> None:
-        """Give up, before anything is done, what has waited for its transaction until the end."""
+        """Abort before any write if the consumer began to stop while waiting for a connection."""
         if self.stopping:
             raise StoreUnavailable("the consumer is stopping")
 

@@ -1,4 +1,4 @@
-"""Several messages of one transaction, and in which order their handlers run."""
+"""Group the messages of a batch by handler, and order the handler calls."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -11,10 +11,10 @@ from postroom.message import Message
 
 
 class AtFault(Exception):
-    """Something kept all messages of a transaction from taking effect; the cause says what."""
+    """A batch transaction failed as a whole; `__cause__` is the error."""
 
     def __init__(self, place: int) -> None:
-        """Name the place of the message to take out: the one at fault, as far as one can know."""
+        """Record the index of the message to take out: the one at fault, as far as is known."""
         super().__init__(place)
         self.place = place
 
@@ -34,19 +34,19 @@ class Turn:
     """One run of a handler, for one message or for several."""
 
     place: int
-    """Which call to take out if it fails."""
+    """The index of the call to take out of the batch if this run fails."""
     messages: Sequence[Message]
     handler: Handler
     event: object
     context: object
 
     def tied(self) -> AbstractContextManager[None]:
-        """Tie what is put meanwhile to the message, if it is one alone."""
+        """Record the message as the cause of the handler's puts, if this run has only one."""
         return caused_by(self.messages[0]) if len(self.messages) == 1 else nullcontext()
 
 
 def turns(calls: Sequence[Call], contexts: Sequence[object]) -> Iterator[Turn]:
-    """Go through the runs of the handlers, each key in order."""
+    """Yield the handler runs, preserving the order of each key."""
     for group in _grouped(calls):
         handler = calls[group[0]].handler
         if isinstance(handler, ForMany):
@@ -64,9 +64,9 @@ def turns(calls: Sequence[Call], contexts: Sequence[object]) -> Iterator[Turn]:
 
 
 def _grouped(calls: Sequence[Call]) -> list[list[int]]:
-    """Return the places of the calls, those of one handler together as far as order allows.
+    """Return the indexes of the calls, grouped by handler as far as key order allows.
 
-    A message joins the last group of its handler unless one of its key is in a later group.
+    A message joins its handler's last group, unless a message of its key is in a later group.
     """
     groups: list[list[int]] = []
     of_key: dict[str | None, int] = {}

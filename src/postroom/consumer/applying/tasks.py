@@ -41,7 +41,7 @@ async def _caught(
 
 @types.coroutine
 def in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, None]:
-    """Await it in this task, but hide the context variables that it sets from later code."""
+    """Await the coroutine in this task, but hide the context variables it sets from later code."""
     context = copy_context()
     resume: Callable[[Any], Any] = steps.send
     value = None

@@ -118,11 +118,11 @@ class HandlerThreads:
         self._threads: list[threading.Thread] = []
         self._awaited = 0
         self._unfinished: dict[_Job, bool] = {}
-        """Jobs that nobody awaits any more, and whether they are stuck in a handler."""
+        """Jobs that are no longer awaited, and whether each is stuck in a handler."""
         self._stop = weakref.finalize(self, self._queue.put, None)
 
     async def run(self, work: Callable[[], T]) -> T:
-        """Return what the work returns. Cancelling this rolls back a running handler."""
+        """Run the work in a thread and return its result; cancelling rolls back its handler."""
         job, in_handler = _Job(work), True
         self._awaited += 1
         try:
@@ -145,7 +145,7 @@ class HandlerThreads:
         return value
 
     def close(self) -> None:
-        """End the threads; those with unfinished jobs end when these do."""
+        """Stop the threads; those with unfinished jobs exit when the jobs finish."""
         self._stop()
         deadline = time.monotonic() + _RETURN_WITHIN
         for thread in self._threads:

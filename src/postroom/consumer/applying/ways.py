@@ -1,7 +1,8 @@
-"""The two ways of calling handlers: plain functions in threads, coroutine functions on the loop.
+"""Run handlers: sync functions in threads, coroutine functions on the event loop.
 
-What differs between them is here; what they have in common is written once, as a coroutine. That
-of a plain function runs `at_once`, in one thread from the first statement to the commit.
+This module holds what differs between the two. The shared logic is written once, as a coroutine.
+For sync handlers, `at_once` runs that coroutine in one thread, from the first statement to the
+commit.
 """
 
 from collections.abc import Callable, Coroutine
@@ -24,22 +25,22 @@ T = TypeVar("T")
 
 
 class Way(Protocol):
-    """Where the handlers of one consumer run, and what they are given."""
+    """Executes the handlers of one consumer, and builds their contexts."""
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Do what awaits nothing but the handlers and their transaction."""
+        """Run `work`, which may await only the handlers and their transaction."""
         ...
 
     def entered(self, transaction: Any) -> AbstractAsyncContextManager[Any]:
-        """Return what begins the transaction; raises SettingsError if it is of the other kind."""
+        """Adapt the result of `begin` to `async with`; raises SettingsError for the wrong kind."""
         ...
 
     def join(self, connection: Any) -> Joined:
-        """Return the transaction, for our own statements."""
+        """Wrap the open transaction so that Postroom can run its own statements in it."""
         ...
 
     def context(self, connection: Any, message: Message, attempt: int | None) -> object:
-        """Return what a handler is given beside the event."""
+        """Return the context that a handler receives with the event."""
         ...
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
@@ -51,24 +52,24 @@ class Way(Protocol):
         ...
 
     def close(self) -> None:
-        """End the threads, if there are any."""
+        """Stop the handler threads, if there are any."""
         ...
 
 
 class OnLoop:
-    """Awaits coroutine functions on the loop."""
+    """Runs async handlers on the event loop."""
 
     def __init__(self, consumer: str, outbox: Outbox) -> None:
-        """Let them put into that outbox."""
+        """Use `outbox` for the messages that handlers put."""
         self._consumer = consumer
         self._outbox = outbox
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Do it in a task of its own."""
+        """Run the work in its own task."""
         return await tasks.run(work)
 
     def entered(self, transaction: Any) -> AbstractAsyncContextManager[Any]:
-        """Return it as it is."""
+        """Return the async context manager unchanged."""
         if not hasattr(transaction, "__aenter__"):
             raise SettingsError(
                 f"begin() of consumer {self._consumer} gives a {type(transaction).__name__}, which "
@@ -78,11 +79,11 @@ class OnLoop:
         return entered
 
     def join(self, connection: Any) -> Joined:
-        """Join that of an asynchronous client."""
+        """Wrap an async client's transaction."""
         return joined_async(connection)
 
     def context(self, connection: Any, message: Message, attempt: int | None) -> AsyncContext[Any]:
-        """Return the context of a coroutine function."""
+        """Return the context for an async handler."""
         return AsyncContext(
             consumer=self._consumer,
             message=message,
@@ -100,24 +101,24 @@ class OnLoop:
         return tasks.guard(connection, timeout)
 
     def close(self) -> None:
-        """Nothing to end."""
+        """Do nothing: there are no threads."""
 
 
 class InThreads:
-    """Calls plain functions in threads, each from the begin of its transaction to the commit."""
+    """Runs sync handlers in threads; each transaction stays in one thread until its commit."""
 
     def __init__(self, consumer: str, outbox: SyncOutbox, *, threads: int) -> None:
-        """Let them put into that outbox."""
+        """Use `outbox` for the messages that handlers put."""
         self._consumer = consumer
         self._outbox = outbox
         self._threads = HandlerThreads(threads, f"postroom-{consumer}")
 
     async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Do it in a thread."""
+        """Run the work in a thread."""
         return await self._threads.run(lambda: at_once(work()))
 
     def entered(self, transaction: Any) -> AbstractAsyncContextManager[Any]:
-        """Return what enters it at once."""
+        """Wrap the sync context manager for `async with`."""
         if not hasattr(transaction, "__enter__"):
             raise SettingsError(
                 f"begin() of consumer {self._consumer} gives a {type(transaction).__name__}, which "
@@ -126,11 +127,11 @@ class InThreads:
         return Awaited(transaction)
 
     def join(self, connection: Any) -> Joined:
-        """Join that of a plain client."""
+        """Wrap a sync client's transaction."""
         return joined(connection)
 
     def context(self, connection: Any, message: Message, attempt: int | None) -> Context[Any]:
-        """Return the context of a plain function."""
+        """Return the context for a sync handler."""
         return Context(
             consumer=self._consumer,
             message=message,
@@ -144,7 +145,7 @@ class InThreads:
         try:
             require_run(handler(event, context))
         except StopIteration as error:
-            # Python would say that a coroutine has raised it, and the user has written none.
+            # Python would report "coroutine raised StopIteration", but the handler is sync.
             raise RuntimeError("the handler raised StopIteration") from error
 
     def guard(self, connection: Any, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
@@ -152,7 +153,7 @@ class InThreads:
         return Awaited(guard(connection, timeout))
 
     def close(self) -> None:
-        """End the threads."""
+        """Stop the handler threads."""
         self._threads.close()
 
 
@@ -161,7 +162,7 @@ async def _call_async(handler: Handler, event: object, context: object) -> None:
 
 
 def way_of(declared: Declaration) -> Way:
-    """Return the way in which the handlers of a consumer are called."""
+    """Return the executor for a consumer's handlers; raises SettingsError if they mix kinds."""
     name, store, routes = declared.name, declared.store, declared.routes
     awaits = {is_async(handler) for handler in declared.handlers}
     if len(awaits) > 1:
@@ -171,7 +172,7 @@ def way_of(declared: Declaration) -> Way:
         )
     if True in awaits:
         return OnLoop(name, Outbox(store, routes=routes, limits=declared.limits))
-    # Beside the handlers, however long they take, something may have to be written down.
+    # Spare threads for the consumer's own writes, which must not wait for slow handlers.
     threads = declared.concurrency + 2
     return InThreads(
         name, SyncOutbox(store, routes=routes, limits=declared.limits), threads=threads
