@@ -1,4 +1,4 @@
-"""`audit`: what people changed, and who."""
+"""The `audit` command: list the changes that operators made."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""Changes: count exactly, ask, do, tell; the same way for every command that changes rows."""
+"""The shared flow of commands that change rows: count, confirm, apply and report."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -9,39 +9,39 @@ from postroom.cli.screen import confirm, document, show
 ALL = 1_000_000_000
 """A limit that no database reaches."""
 _CHUNK = 1000
-"""Rows of one transaction: nobody has to wait long for its locks."""
+"""Rows per transaction, which keeps locks short."""
 
 
 class Act(Protocol):
-    """Does it, or only counts what it would do."""
+    """Applies a change or, in a dry run, only counts the affected messages."""
 
     async def __call__(self, *, limit: int, dry_run: bool) -> int:
-        """Return how many."""
+        """Return the number of affected messages."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Change:
-    """One change that a person asked for, and how."""
+    """A change that the user requested, with its options."""
 
     action: str
-    """As the JSON document names it: `replay`."""
+    """The action's name in the JSON output, such as `replay`."""
     what: tuple[str, str]
-    """What it changes: one, and several."""
+    """The singular and plural noun for what is changed."""
     question: str
-    """With `{what}`: `Send {what} again?`"""
+    """The confirmation prompt, with a `{what}` placeholder: `Send {what} again?`"""
     told: str
-    """What was done to it: `made ready to be sent again`."""
+    """The end of the result line, such as `made ready to be sent again`."""
     limit: int | None
-    """None: all that match."""
+    """The maximum number to change; None for all that match."""
     dry_run: bool
     yes: bool
     as_json: bool
     whole: bool = False
-    """In one call, because it matters what is changed together."""
+    """Whether to apply the change in one call instead of in chunks, if the grouping matters."""
 
     async def make(self, act: Act) -> int:
-        """Show what would be changed, or ask and change it; return how many."""
+        """Report a dry run, or confirm and apply the change; return the count."""
         count = await act(limit=self.limit or ALL, dry_run=True)
         if count and not self.dry_run:
             confirm(self.question.format(what=self._counted(count)), yes=self.yes)
@@ -59,7 +59,7 @@ class Change:
 
 
 def in_turn(acts: Sequence[Act]) -> Act:
-    """Return one act of several: each takes what the limit has left by then."""
+    """Combine several actions into one; they run in order and share the limit."""
 
     async def act(*, limit: int, dry_run: bool) -> int:
         done = 0
@@ -72,7 +72,7 @@ def in_turn(acts: Sequence[Act]) -> Act:
 
 
 async def _in_chunks(act: Act, count: int, chunk: int) -> int:
-    """Change so many and no more: what comes back meanwhile is not changed a second time."""
+    """Change at most `count` rows, so that a row that matches again is not changed twice."""
     done = 0
     while done < count:
         changed = await act(limit=min(chunk, count - done), dry_run=False)

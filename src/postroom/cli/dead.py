@@ -1,4 +1,4 @@
-"""`dead`: what was given up, by the relay or by consumers."""
+"""The `dead` commands: list, show, replay and discard dead messages."""
 
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta
@@ -60,7 +60,7 @@ def _of(group: str | None) -> str:
 
 
 async def _piles(postroom: Postroom, group: str | None, selection: Selection) -> Piles:
-    """Return the piles; a group that is not found may still exist in Kafka, which is not asked."""
+    """Return the dead letter sources; a missing group may exist in Kafka, which is not queried."""
     try:
         return await piles_of(postroom, group, selection)
     except CommandFailed as error:
@@ -127,7 +127,7 @@ def list_dead(
 
 
 def _show_list(found: Sequence[dict[str, Any]]) -> None:
-    # Two dead letters of one message have one id: a position names one of them.
+    # Two dead letters can share an id; the position identifies one.
     numbered = any("position" in each for each in found)
     fields = [*(["position"] if numbered else []), "id", "type", "key", "where", "attempts"]
     found = [_with_broker_position(each) for each in found]
@@ -147,7 +147,7 @@ def _with_broker_position(message: dict[str, Any]) -> dict[str, Any]:
 
 
 def _end(*, incomplete: bool) -> None:
-    """End as `status` does where a part of the answer is missing."""
+    """Exit with the same code as `status` if a broker was unreachable."""
     if incomplete:
         raise typer.Exit(int(Exit.UNREACHABLE))
 
@@ -275,9 +275,10 @@ def _make(
     act: Callable[[Piles, Selection], Act],
     window: timedelta | None = None,
 ) -> None:
-    """Count, ask and change, wherever the messages are.
+    """Count, confirm and apply the change in every source.
 
-    With a window, refuse what is older: consumers may have forgotten that they handled a copy.
+    With `window`, refuse older messages: consumers may have pruned their ids and would not detect a
+    duplicate.
     """
 
     async def work() -> bool:
@@ -319,7 +320,7 @@ async def _refuse_forgotten(piles: Piles, wanted: Selection, window: timedelta) 
 
 
 async def _all_named(piles: Piles, group: str | None, wanted: Selection) -> Selection:
-    """Return the selection with the ids as they are stored; fail if one is not there."""
+    """Return the selection with the ids as they are stored; fail if one is missing."""
     if not wanted.ids:
         return wanted
     found = await piles.find(wanted.widened(), limit=ALL)

@@ -1,4 +1,4 @@
-"""`doctor`: ask every server, and say what will go wrong though everything runs."""
+"""The `doctor` command: check the stores and brokers for latent problems."""
 
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -64,7 +64,7 @@ def doctor(
 async def _examined(
     context: typer.Context, consumers: Sequence[Consumer]
 ) -> tuple[list[str], list[Finding]]:
-    """Return who was asked, and what is wrong."""
+    """Return the names of the checked stores and brokers, and the findings."""
     settings = common(context).settings()
     name = f"store {redacted(settings.store)}"
     asked: list[str] = []
@@ -76,14 +76,14 @@ async def _examined(
             found += [one async for one in _findings(postroom, ready, stores, asked)]
             found += await _of_status(postroom, ready.reached, found)
     except StoreUnavailable as error:
-        # Raised by the opening alone. The others are asked with an empty store in its place.
+        # Only opening the store raises this. Check the rest with an empty in-memory store.
         asked.append(name)
         found.append(_away(name, error))
         async with Postroom(replace(settings, store=f"{MEMORY}:"), observers=()) as postroom:
             stores = {}
             ready = await _prepared(postroom, consumers, stores, asked, found)
             found += [one async for one in _findings(postroom, ready, stores, asked)]
-    # The store of a consumer may be the one of the settings, opened a second time.
+    # A consumer's store may be the configured one opened again, so drop duplicate findings.
     return asked, list(dict.fromkeys(found))
 
 
@@ -93,7 +93,7 @@ class _Ready:
 
     every: Sequence[Consumer]
     reached: Sequence[Consumer]
-    """Those whose store answers."""
+    """The consumers whose store is reachable."""
 
 
 async def _prepared(
@@ -103,7 +103,7 @@ async def _prepared(
     asked: list[str],
     found: list[Finding],
 ) -> _Ready:
-    """Add the stores of the consumers to the others, and tell which are away."""
+    """Prepare the consumers, add their stores to `stores`, and report the unreachable ones."""
     every, reached = [], []
     for consumer in consumers:
         name = f"store of {consumer.name}"
@@ -127,7 +127,7 @@ def _away(name: str, error: StoreUnavailable) -> Finding:
 async def _findings(
     postroom: Postroom, ready: _Ready, stores: Mapping[str, Store], asked: list[str]
 ) -> AsyncIterator[Finding]:
-    """Go through what is wrong; where a server does not answer, the next is asked."""
+    """Yield the findings; an unreachable server does not stop the other checks."""
     postroom.know(consumer.name for consumer in ready.every)
     for name, store in stores.items():
         async for one in _asked(name, _of_store(postroom, store), asked):
@@ -147,12 +147,12 @@ async def _findings(
 async def _of_status(
     postroom: Postroom, prepared: Sequence[Consumer], said: Collection[Finding]
 ) -> list[Finding]:
-    """Return what `status` counts as a problem, but for what is said already."""
+    """Return the problems that `status` reports, except those already in `said`."""
     try:
         problems = (await overview(postroom, prepared)).problems()
     except PostroomError as error:
         if prepared:
-            # The database of one of them may be away, and not the one of the settings.
+            # A consumer's database may be down while the configured one is up.
             return await _of_status(postroom, (), said)
         problems = [error.reason]
     return [

@@ -16,19 +16,19 @@ class Exit(IntEnum):
     """What the exit code of a command means; scripts may rely on it."""
 
     DONE = 0
-    """Done; also a relay or consumer that was asked to stop."""
+    """Success, including a relay or consumer that was asked to stop."""
     WRONG = 1
-    """The check or the lab found something wrong, or a time-out passed."""
+    """A check or the lab found a problem, or a timeout expired."""
     USAGE = 2
-    """Wrong use: an option, a setting, or a path to a consumer."""
+    """Usage error: an invalid option, setting, or consumer path."""
     UNREACHABLE = 3
-    """The store or the broker cannot be used: away, locked, read-only, or its tables missing."""
+    """The store or the broker is unusable: down, locked, read-only, or missing its tables."""
     NOT_FOUND = 4
     """There is no such message, or no such consumer group."""
     NOT_CONFIRMED = 5
-    """Nothing was changed, because nobody said yes."""
+    """Nothing was changed, because the change was not confirmed."""
     FAULT = 70
-    """A fault in Postroom or in the imported code; `--debug` shows where."""
+    """A bug in Postroom or in the imported code; `--debug` shows the traceback."""
 
 
 MEANINGS = {
@@ -46,7 +46,7 @@ class CommandFailed(Exception):
     """Ends the command with one line and an exit code."""
 
     def __init__(self, code: Exit, reason: str, *, cure: str = "") -> None:
-        """Say what is wrong, and what to do about it."""
+        """Take the exit code, the problem (`reason`) and the suggested fix (`cure`)."""
         super().__init__(reason)
         self.code = code
         self.reason = reason
@@ -54,7 +54,7 @@ class CommandFailed(Exception):
 
 
 def code_of(error: PostroomError) -> Exit:
-    """Return the exit code that an error of the library stands for."""
+    """Return the exit code for a library error."""
     match error:
         case SettingsError():
             return Exit.USAGE
@@ -65,9 +65,9 @@ def code_of(error: PostroomError) -> Exit:
 
 
 def cure_of(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
-    """Return what to do about it; empty where the reason says it all.
+    """Return the suggested fix for an error; empty if its reason is enough.
 
-    `broker` is the variable that has the address of the broker in question.
+    `broker` is the environment variable that holds the URL of the broker in question.
     """
     match error:
         case StoreUnavailable():

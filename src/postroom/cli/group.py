@@ -1,4 +1,4 @@
-"""The root of the command line: global options anywhere, and one place that ends on errors."""
+"""The root command group: accept global options anywhere, and turn errors into exit codes."""
 
 import traceback
 from collections.abc import Sequence
@@ -21,7 +21,7 @@ class Commands(TyperGroup):
     """Takes `--config` and `--debug` before and after the command, and prints errors."""
 
     def __init__(self, **options: Any) -> None:
-        """Take the commands; their flags take no value, so help must not show a kind of one."""
+        """Build the group, and hide the value placeholder of flags in the help."""
         super().__init__(**options)
         _without_kinds(self)
 
@@ -35,7 +35,7 @@ class Commands(TyperGroup):
         return super().parse_args(ctx, _globals_first(args))
 
     def invoke(self, ctx: Any) -> Any:
-        """Run the command; an error becomes one line, what to do, and its exit code."""
+        """Run the command; on an error, print it with its fix and exit with its code."""
         try:
             return super().invoke(ctx)
         except Exception as error:

@@ -1,4 +1,4 @@
-"""`held`: keys whose messages wait behind a head that is not sent."""
+"""The `held` commands: list and release keys that are blocked by an unsent head."""
 
 from collections.abc import AsyncIterator, Sequence
 from functools import partial
@@ -132,7 +132,7 @@ def release(  # noqa: PLR0913 - its parameters are its options
 
 
 async def _tell_why_none(desk: Desk, wanted: Selection) -> None:
-    """Say why nothing was found, and which command helps."""
+    """Explain why nothing was released, and suggest a command."""
     found = await desk.find(wanted.query(State.WAITING), limit=_PAGE)
     if any(one.blocks and one.message.key for one in found):
         say("note: a head waits for its next try; `postroom retry` tries it now")
@@ -141,7 +141,7 @@ async def _tell_why_none(desk: Desk, wanted: Selection) -> None:
 
 
 async def _all_blocking(desk: Desk, wanted: Selection) -> Selection:
-    """Refuse the whole command where an id was named that is no dead head of a key."""
+    """Return the selection with the ids as they are stored; fail if one is not a parked head."""
     if not wanted.ids:
         return wanted
     found = await desk.find(wanted.widened().query(State.DEAD), limit=ALL)
@@ -152,7 +152,7 @@ async def _all_blocking(desk: Desk, wanted: Selection) -> Selection:
 
 
 async def _heads(desk: Desk, wanted: Selection, limit: int) -> AsyncIterator[Entry]:
-    """Go through the rows that keep others back, or wait for another version, page by page."""
+    """Yield the rows that block their key or wait for another version, reading page by page."""
     found = after = 0
     while True:
         query = wanted.query(State.WAITING, State.DEAD, after_seq=after)
@@ -174,7 +174,7 @@ async def _blocked(desk: Desk, head: Entry) -> dict[str, Any]:
     return {
         "route": head.route,
         "key": head.message.key,
-        # What a discard would delete is an exact count that reads no payload.
+        # A dry-run discard gives an exact count without reading payloads.
         "held": await desk.discard(behind, limit=ALL, dry_run=True),
         "head": head.message.id,
         "type": head.message.type,

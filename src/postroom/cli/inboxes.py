@@ -1,4 +1,4 @@
-"""What the commands tell of consumers: the messages that wait in their inboxes."""
+"""Report on consumers and the messages stored in their inboxes."""
 
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
@@ -23,12 +23,12 @@ _ELSEWHERE = "if that is in a database of its own, POSTROOM_STORE=... names it"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InboxSeen:
-    """One consumer at one moment, as the database knows it."""
+    """A snapshot of one consumer's inbox."""
 
     consumer: str
     stats: Stats
     reasons: Sequence[str] = ()
-    """Why messages wait for another try, or for a handler."""
+    """Why messages are waiting for a retry or for a handler."""
 
     def count(self, *states: State) -> int:
         """Return how many messages it has stored in these states."""
@@ -37,21 +37,21 @@ class InboxSeen:
 
     @property
     def stored(self) -> int:
-        """How many messages it has still to handle."""
+        """The number of stored messages that are still to be handled."""
         return self.count(State.READY, State.WAITING, State.HELD, State.SCHEDULED)
 
     @property
     def oldest_at(self) -> datetime | None:
-        """When the oldest message was stored that is not handled."""
+        """When the oldest unhandled message was stored."""
         return self.stats.oldest_unsent_at.get(inbox_route(self.consumer))
 
     @property
     def running(self) -> int:
-        """How many processes work off what it has stored."""
+        """The number of live processes that serve its stored messages."""
         return len(self._processes(paused=False))
 
     def problems(self, now: datetime, max_age: timedelta) -> list[str]:
-        """Return what a person should look at, as sentences."""
+        """Return the problems that need attention, as sentences."""
         name, found = self.consumer, []
         if dead := self.count(State.DEAD):
             found.append(f"consumer {name}: {dead} dead (postroom dead list --from {name})")
@@ -67,7 +67,7 @@ class InboxSeen:
         return found
 
     def document(self, now: datetime) -> dict[str, Any]:
-        """Return it as JSON holds it."""
+        """Return the snapshot as a JSON document."""
         return {
             **{state.value: self.count(state) for state in State},
             "oldest_at": self.oldest_at,
@@ -90,7 +90,7 @@ class InboxSeen:
 async def inboxes_seen(
     postroom: Postroom, stats: Stats, consumers: Iterable[Consumer] = ()
 ) -> Sequence[InboxSeen]:
-    """Look at every consumer that has an inbox in this database, and at these in their own."""
+    """Return a snapshot of each inbox in this database, and of `consumers` in their own stores."""
     found = {name: await _seen(postroom.store, stats, name) for name in known_in(stats)}
     for one in consumers:
         if isinstance(one.store, Store):
@@ -101,9 +101,9 @@ async def inboxes_seen(
 async def require_inbox(
     postroom: Postroom, consumer: str, groups: Collection[str] | None = None
 ) -> None:
-    """Refuse a consumer that this database does not know, nor a broker if its groups are given.
+    """Fail if the consumer is neither in this database nor among the brokers' `groups`.
 
-    Where only a broker knows it, say that its inbox is elsewhere: what it stored is not seen here.
+    If only a broker has it, print a note that its inbox is in another database and is not shown.
     """
     if await postroom.desk.find(Query(route=inbox_route(consumer)), limit=1):
         return
@@ -124,7 +124,7 @@ async def require_inbox(
 
 
 def inbox_table(inboxes: Sequence[InboxSeen], now: datetime) -> RenderableType:
-    """Return the inboxes as a person reads them."""
+    """Return the inboxes as a table."""
     states = (State.READY, State.WAITING, State.HELD, State.DEAD)
     rows = [
         (
@@ -140,15 +140,15 @@ def inbox_table(inboxes: Sequence[InboxSeen], now: datetime) -> RenderableType:
 
 
 def known_in(stats: Stats) -> Sequence[str]:
-    """Return the consumers that a database knows: by what they handled or stored, or as running."""
+    """Return the consumers that have inbox ids, stored messages or a heartbeat in a database."""
     routes = {*stats.counts, *(route for relay in stats.relays for route in relay.routes)}
     stored = {name for name in map(consumer_of, routes) if name is not None}
     return sorted({*stats.inbox, *stored})
 
 
 async def _seen(store: Store, stats: Stats, consumer: str) -> InboxSeen:
-    # One that waits for an earlier version does not block, and ends by itself: no problem yet. Nor
-    # is a first failure, which is what retries are for.
+    # Waiting for an earlier version blocks nothing and resolves itself, so it is not a problem yet.
+    # Nor is a first failure, which is what retries are for.
     reasons = await waiting_because(
         store, stats, inbox_route(consumer), lambda one: one.blocks and one.attempts != 1
     )

@@ -1,4 +1,4 @@
-"""`lab`: a small shop in real processes, killed at every point, and judged by its files."""
+"""The `lab` command: run a sample shop in real processes, inject faults, and check the results."""
 
 import asyncio
 import random
@@ -131,7 +131,7 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
 
 
 def _check(plan: Plan) -> None:
-    """Refuse what cannot be run, and say what can."""
+    """Reject a plan that cannot run, and suggest valid options."""
     if not re.fullmatch("sqlite|postgresql|postgres(ql)?://.+", plan.store):
         raise CommandFailed(
             Exit.USAGE,
@@ -171,7 +171,7 @@ def _check(plan: Plan) -> None:
 
 
 def _elsewhere(plan: Plan) -> str:
-    """Say with which choice something catches the variant."""
+    """Return the options with which a scenario catches the planted bug."""
     for broker in (EMBEDDED, *brokers.KINDS):
         for store in ("sqlite", "postgresql"):
             if replace(plan, store=store, broker=broker).chosen():
@@ -186,7 +186,7 @@ def _writable(path: Path | None) -> None:
 
 @contextmanager
 def _folder(keep: Path | None) -> Iterator[Path]:
-    """Give a new folder for the shops' files; it goes away at the end unless it is kept."""
+    """Yield a folder for the run's files: `keep`, or a temporary one that is removed afterwards."""
     if keep is not None:
         if keep.exists() and (not keep.is_dir() or any(keep.iterdir())):
             raise CommandFailed(Exit.USAGE, f"{keep} is not an empty folder")
@@ -221,7 +221,7 @@ def _run(plan: Plan, root: Path, screen: Screen, *, keep: bool) -> Report:
 
 
 def _tell(report: Report, screen: Screen, *, json: Path | None, html: Path | None) -> None:
-    """Show what was found, and write it where it is wanted."""
+    """Print the report, and write the requested JSON and HTML files."""
     screen.tell(report, err() if json == _STDOUT else out())
     if json == _STDOUT:
         document(report.to_dict())

@@ -1,4 +1,4 @@
-"""What the lab shows: progress while it runs, then the table."""
+"""Display the lab's progress while it runs, and then the results table."""
 
 import time
 from types import TracebackType
@@ -18,15 +18,15 @@ _HEADS = {
     "duplicate_effects": "duplicate\neffects",
     "out_of_order": "out of\norder",
 }
-"""Names of figures that are too long for one line at the head of a column."""
+"""Column headers that are too long for one line."""
 _NAIVE = "naive (save, then\npublish): to compare,\nnot judged"
 
 
 class Screen:
-    """Shows a run: live on a terminal, else one line for each scenario that ends."""
+    """Shows a run: one line per finished scenario, plus live progress on a terminal."""
 
     def __init__(self, plan: Plan) -> None:
-        """Name the seed, by which the storm can be repeated."""
+        """Print the header, with the seed that reproduces the storm."""
         self._console = err()
         self._running: dict[str, float] = {}
         self._live: Live | None = None
@@ -38,7 +38,7 @@ class Screen:
         self._console.print(Text(text, style="bold"), soft_wrap=True)
 
     def __enter__(self) -> Self:
-        """Begin to draw."""
+        """Start the live display."""
         if self._console.is_terminal:
             self._live = Live(
                 get_renderable=self._now,
@@ -55,12 +55,12 @@ class Screen:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """Stop drawing."""
+        """Stop the live display."""
         if self._live is not None:
             self._live.stop()
 
     def note(self, news: Started | Skipped | Result) -> None:
-        """Take note of a scenario's beginning or end."""
+        """Report a scenario that started, was skipped or finished."""
         if isinstance(news, Skipped):
             line = Text(f"-- {news.name}: SKIPPED, {news.why}", style="yellow")
             self._console.print(line, soft_wrap=True)
@@ -74,7 +74,7 @@ class Screen:
         self._console.print(_line(news), soft_wrap=True)
 
     def tell(self, report: Report, console: Console) -> None:
-        """Write the table, and what did not hold."""
+        """Print the results table and the failed checks."""
         console.print(_table(report))
         for result in report.scenarios:
             for what in result.failed:

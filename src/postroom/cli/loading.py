@@ -1,4 +1,4 @@
-"""From `MODULE:CONSUMER` on the command line to the consumer that it names."""
+"""Import the consumer that a `MODULE:CONSUMER` argument names."""
 
 import sys
 from collections.abc import Iterable, Sequence
@@ -25,7 +25,7 @@ def consumers_at(paths: Iterable[str] | None) -> Sequence[Consumer]:
 
 
 def consumer_at(path: str) -> Consumer:
-    """Import the module, the working directory included, and return the consumer in it."""
+    """Import the module, also searching the working directory, and return its consumer."""
     module_name, colon, names = path.partition(":")
     named = all(part.isidentifier() for part in module_name.split("."))
     if not named or (colon and not names):

@@ -1,4 +1,4 @@
-"""What `status` tells: one document, the problems in it, and how it looks on a screen."""
+"""Collect the data for `status`, find problems in it, and render it as JSON or text."""
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -30,27 +30,28 @@ _UNSENT = (State.READY, State.WAITING, State.HELD)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overview:
-    """The state of everything at one moment."""
+    """A snapshot of the store, the relays, the consumers and the brokers."""
 
     at: datetime
     store: str
     brokers: Sequence[BrokerSeen]
-    """The default one first."""
+    """The brokers, with the default one first."""
     stats: Stats
     routes: frozenset[str]
-    """Those of the settings."""
+    """The names of the configured routes."""
     inboxes: Sequence[InboxSeen] = ()
     refusals: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    """Why messages wait for another try, by route."""
+    """Why messages are waiting for a retry, by route."""
     apart: Sequence[Finding] = ()
     """Consumers whose transactions are not in the database of their store."""
     warnings: Sequence[str] = ()
     """Shown like problems, but `--check` does not fail for them."""
 
     def problems(self, max_age: timedelta | None = None) -> list[str]:
-        """Return what a person should look at, as sentences.
+        """Return the problems that need attention, as sentences.
 
-        Without an age, a queue is given longer than the outbox: consumers try again later.
+        Without `max_age`, queues are allowed a higher age than the outbox, because consumers retry
+        after a delay.
         """
         unsent, queued = (max_age, max_age) if max_age is not None else (_UNSENT_AGE, _QUEUED_AGE)
         found = [*self._outbox_problems(unsent), *map(told, self.apart)]
@@ -79,7 +80,7 @@ class Overview:
         if unsent and not alive:
             found.append(f"{unsent} unsent and no relay alive (postroom relay)")
         elif self.relays and not alive:
-            # One that is stopped leaves no trace: this one was killed, or cannot use the database.
+            # A clean stop removes the heartbeat, so this relay was killed or lost the database.
             last = max(self.relays, key=lambda relay: relay.seen_at)
             found.append(
                 f"relay {last.name}: gone for {age(last.seen_at, self.at)} without having stopped, "
@@ -95,13 +96,13 @@ class Overview:
 
     @property
     def outbox(self) -> Mapping[str, Mapping[State, int]]:
-        """Messages to be sent, by route and state: without those that consumers have stored."""
+        """Outbox counts by route and state, excluding consumers' stored messages."""
         counts = self.stats.counts
         return {route: counts[route] for route in counts if consumer_of(route) is None}
 
     @property
     def relays(self) -> Sequence[RelayStatus]:
-        """Those that send; what moves a consumer's stored messages is a part of the consumer."""
+        """The relays that publish, excluding those that only serve a consumer's inbox."""
         return [
             one
             for one in self.stats.relays
@@ -120,10 +121,10 @@ class Overview:
 
 
 def unserved(stats: Stats, served: Collection[str]) -> Mapping[str, int]:
-    """Return how many messages are not sent, by route, of all routes but those that are served.
+    """Return the number of unsent messages for each route that is not in `served`.
 
-    What consumers have stored is not to be sent.
-    Scheduled ones count: when they are due, there is nobody to see it.
+    Consumers' stored messages are excluded. Scheduled messages are included, because no relay will
+    send them when they are due.
     """
     found = {
         route: sum(counts.get(state, 0) for state in (*_UNSENT, State.SCHEDULED))
@@ -134,7 +135,7 @@ def unserved(stats: Stats, served: Collection[str]) -> Mapping[str, int]:
 
 
 def told_unserved(found: Mapping[str, int]) -> list[str]:
-    """Return what `unserved` found as sentences."""
+    """Return the result of `unserved` as sentences."""
     return [
         f"no relay serves route {route}: {count} unsent row{'s' if count > 1 else ''} "
         "(is it in the settings of the relays?)"
@@ -145,7 +146,7 @@ def told_unserved(found: Mapping[str, int]) -> list[str]:
 async def overview(
     postroom: Postroom, consumers: Sequence[Consumer] = (), apart: Sequence[Finding] = ()
 ) -> Overview:
-    """Look at the store, which must answer, at the brokers, which may be away, and at these."""
+    """Inspect the store, the brokers and these consumers; an unreachable broker is not an error."""
     stats = await postroom.desk.stats()
     postroom.know([*known_in(stats), *(one.name for one in consumers)])
     brokers = await brokers_seen(postroom, consumers)
@@ -167,7 +168,7 @@ async def overview(
 
 
 def as_document(seen: Overview, problems: Sequence[str]) -> dict[str, Any]:
-    """Return the overview as JSON holds it."""
+    """Return the overview as a JSON document."""
     stats = seen.stats
     return {
         "at": seen.at,
@@ -199,7 +200,7 @@ def as_document(seen: Overview, problems: Sequence[str]) -> dict[str, Any]:
 
 
 def as_screen(seen: Overview, problems: Sequence[str]) -> RenderableType:
-    """Return the overview as a person reads it."""
+    """Render the overview for the terminal."""
     stats = seen.stats
     parts: list[RenderableType] = [
         Text(f"store   {seen.store}, schema version {stats.schema_version}"),

@@ -1,4 +1,4 @@
-"""Dead messages, wherever they are: rows of the database, or dead letters that a broker keeps."""
+"""Access dead messages uniformly, whether they are database rows or a broker's dead letters."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -20,10 +20,10 @@ from postroom.store import Query, inbox_route
 
 
 class Pile(Protocol):
-    """What the `dead` commands do, for one place."""
+    """One source of dead messages for the `dead` commands."""
 
     async def find(self, selection: Selection, *, limit: int) -> Sequence[dict[str, Any]]:
-        """Return what matches, the oldest first, as JSON holds it."""
+        """Return the matching messages as JSON documents, oldest first."""
         ...
 
     async def count(self, selection: Selection) -> int:
@@ -31,21 +31,21 @@ class Pile(Protocol):
         ...
 
     async def older(self, selection: Selection, moment: datetime) -> int:
-        """Return how many of what matches were made before that moment."""
+        """Return how many matching messages were created before `moment`."""
         ...
 
     async def replay(self, selection: Selection, *, limit: int, dry_run: bool) -> int:
-        """Send what matches again; return how many."""
+        """Replay the matching messages; return how many."""
         ...
 
     async def discard(self, selection: Selection, *, limit: int, dry_run: bool) -> int:
-        """Delete what matches; return how many."""
+        """Delete the matching messages; return how many."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class DeadRows:
-    """What relays gave up and, in their inboxes, consumers; or what one consumer did."""
+    """The dead rows in the database: those of the outbox and all inboxes, or of one consumer."""
 
     postroom: Postroom
     consumer: str | None = None
@@ -59,13 +59,14 @@ class DeadRows:
         ]
 
     async def count(self, selection: Selection) -> int:
-        """Count the rows, without reading payloads: as many as a discard would delete."""
+        """Count the rows with a dry-run discard, which reads no payloads."""
         return await self.discard(selection, limit=ALL, dry_run=True)
 
     async def older(self, selection: Selection, moment: datetime) -> int:
-        """Count by when the rows were put, without reading payloads.
+        """Count by the rows' creation time, without reading payloads.
 
-        None of a consumer's own: what it gave up, it has never handled.
+        Returns 0 for a single consumer: it never handled its dead messages, so a replay cannot
+        repeat an effect.
         """
         if self.consumer is not None:
             return 0
@@ -89,11 +90,11 @@ class DeadRows:
 
 @dataclass(slots=True)
 class DeadLetters:
-    """What one consumer group gave up and a broker keeps."""
+    """The dead letters of one consumer group in one broker."""
 
     broker: Keeper
     name: str
-    """By which the settings know the broker."""
+    """The broker's name in the settings."""
     group: str
     _letters: Sequence[DeadLetter] | None = field(default=None, init=False)
     """Read once per command: it is costly, and a change should apply to what was confirmed."""
@@ -108,7 +109,7 @@ class DeadLetters:
         return len(await self._matching(selection, ALL))
 
     async def older(self, selection: Selection, moment: datetime) -> int:
-        """Count by when the messages were made, or else given up."""
+        """Count by the creation time in the id or, failing that, the time of dead-lettering."""
         letters = await self._matching(selection, ALL)
         return sum((made_at(one.message.id) or one.died_at) < moment for one in letters)
 
@@ -117,7 +118,7 @@ class DeadLetters:
         if dry_run:
             return len(await self._matching(selection, limit))
         done = 0
-        # A broker skips what it cannot replay, and the caller takes 0 for the end.
+        # A broker skips letters that it cannot replay, and the caller treats 0 as the end.
         while done < limit and (letters := await self._matching(selection, limit - done)):
             done += await self.broker.replay_dead(
                 self.group, self._pop(letters), limit=limit - done
@@ -145,42 +146,42 @@ class DeadLetters:
 
 @dataclass(frozen=True, slots=True)
 class Piles:
-    """Several places as one."""
+    """Several sources of dead messages, combined."""
 
     parts: Sequence[Pile]
     incomplete: bool = False
-    """Whether a broker could not be asked."""
+    """Whether a broker was unreachable."""
     unread: Sequence[str] = ()
     """Brokers whose driver cannot list dead letters."""
 
     async def find(self, selection: Selection, *, limit: int) -> Sequence[dict[str, Any]]:
-        """Return what matches in any of them, the oldest first."""
+        """Return the matching messages of all sources, oldest first."""
         found = [one for part in self.parts for one in await part.find(selection, limit=limit)]
         if len(self.parts) > 1:
             found.sort(key=lambda one: one["settled_at"])
         return found[:limit]
 
     async def count(self, selection: Selection) -> int:
-        """Count in all of them."""
+        """Count the matching messages in all sources."""
         return sum([await part.count(selection) for part in self.parts])
 
     async def older(self, selection: Selection, moment: datetime) -> int:
-        """Count in all of them."""
+        """Count the matching messages created before `moment` in all sources."""
         return sum([await part.older(selection, moment) for part in self.parts])
 
     def replay(self, selection: Selection) -> Act:
-        """Return what sends again from one after the other."""
+        """Return an action that replays from each source in turn."""
         return in_turn([partial(part.replay, selection) for part in self.parts])
 
     def discard(self, selection: Selection) -> Act:
-        """Return what deletes in one after the other."""
+        """Return an action that deletes from each source in turn."""
         return in_turn([partial(part.discard, selection) for part in self.parts])
 
 
 async def piles_of(postroom: Postroom, group: str | None, selection: Selection) -> Piles:
-    """Return all dead rows of the database, or whatever that consumer gave up, wherever it is.
+    """Return the sources: all dead rows, or one consumer's dead rows and dead letters.
 
-    `audit:billing` means what the broker `audit` keeps for it, and nothing else.
+    The group `audit:billing` selects only the dead letters of `billing` in the broker `audit`.
     """
     if group is None:
         return Piles([DeadRows(postroom)])
@@ -195,7 +196,7 @@ async def piles_of(postroom: Postroom, group: str | None, selection: Selection) 
         rows = [DeadRows(postroom, consumer)]
     letters = [one for one in found.letters if one.group == consumer]
     if rows or not letters:
-        # A broker that is away may know it.
+        # An unreachable broker may have this group.
         unsure = [consumer] if found.incomplete else []
         await require_inbox(postroom, consumer, [*unsure, *(one.group for one in found.letters)])
     if len(letters) > 1 and any(each.isdecimal() for each in selection.ids):
@@ -212,12 +213,12 @@ async def piles_of(postroom: Postroom, group: str | None, selection: Selection) 
 @dataclass(frozen=True, slots=True)
 class _Kept:
     letters: Sequence[DeadLetters]
-    """One for each group that a broker knows."""
+    """One source for each group in each broker."""
     incomplete: bool
 
 
 async def _kept(brokers: Mapping[str, Broker]) -> _Kept:
-    """Ask the brokers for their groups; one that is away is told and left out."""
+    """List the groups of each broker; an unreachable one is skipped with a warning."""
     letters: list[DeadLetters] = []
     incomplete = False
     for name, broker in brokers.items():

@@ -1,4 +1,4 @@
-"""`prune`: delete what is finished and old."""
+"""The `prune` command: delete old sent messages and inbox ids."""
 
 from datetime import UTC, datetime, timedelta
 from typing import Annotated
@@ -71,7 +71,7 @@ def prune(
 async def _by_settings(
     postroom: Postroom, retention: Retention, *, dry_run: bool
 ) -> tuple[int, int]:
-    """Prune, and say whose ids are kept although they are old by the calendar."""
+    """Prune by the settings, and name the idle consumers whose old ids are kept."""
     done = await postroom.desk.prune_old(
         sent=retention.sent, inbox=retention.inbox, dry_run=dry_run
     )
@@ -87,7 +87,7 @@ async def _by_settings(
 def _ages(
     sent: str | None, inbox: str | None, retention: Retention, *, force: bool
 ) -> tuple[timedelta | None, timedelta | None] | None:
-    """Return the ages that were given; refuse to forget ids of what can still be replayed."""
+    """Return the given ages; refuse to prune the ids of messages that can still be replayed."""
     if sent is None and inbox is None:
         return None
     sent_age = None if sent is None else older_than(sent, "--sent-older-than")

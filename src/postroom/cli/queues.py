@@ -1,4 +1,4 @@
-"""What `status` tells of one broker: whether it answers, its queues, and what is wrong there."""
+"""Collect a broker's reachability, queues and problems for `status`."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -20,25 +20,25 @@ from postroom.route import DEFAULT_BROKER
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BrokerSeen:
-    """One broker at one moment."""
+    """A snapshot of one broker."""
 
     name: str
-    """By which the settings know it."""
+    """The broker's name in the settings."""
     address: str
     queues: Sequence[QueueStatus] | None = None
-    """None where the broker does not show its queues, or is away."""
+    """None if the broker cannot list its queues or is unreachable."""
     error: str | None = None
     """Why it cannot be used."""
     answers: bool = True
-    """Whether it is there at all."""
+    """Whether the broker is reachable, even if its topology is missing."""
     unseen: str = ""
-    """What is not seen of it, and how it would be."""
+    """A note on what cannot be shown for this broker, and how to see it."""
     missing: Sequence[Finding] = ()
-    """Consumers that were named and have no queue there."""
+    """Findings for the named consumers that have no queue in this broker."""
 
     @property
     def title(self) -> str:
-        """How sentences call it."""
+        """The broker's name in messages to the user."""
         return title_of(self.name)
 
     @property
@@ -51,7 +51,7 @@ class BrokerSeen:
         return found
 
     def problems(self, now: datetime, max_age: timedelta) -> list[str]:
-        """Return what a person should look at, as sentences."""
+        """Return the problems that need attention, as sentences."""
         if self.error:
             return [f"{self.title}: {self.error}"]
         found = [
@@ -64,7 +64,7 @@ class BrokerSeen:
                 number = counted(queue.ready, "message")
                 found.append(f"topic {queue.topic}: {number}, nobody subscribes")
             elif queue.ready and queue.consumers == 0 and queue.oldest_at is None:
-                # Where nobody tells their age, they may have waited for long.
+                # The broker reports no age, so the messages may be old.
                 number = counted(queue.ready, "message")
                 found.append(f"group {queue.group}: {number} and no consumer is alive")
             elif queue.oldest_at and now - queue.oldest_at > max_age:
@@ -76,7 +76,7 @@ class BrokerSeen:
         return found
 
     def document(self) -> dict[str, Any]:
-        """Return it as JSON holds it."""
+        """Return the snapshot as a JSON document."""
         return {
             "address": self.address,
             "reachable": self.answers,
@@ -87,19 +87,19 @@ class BrokerSeen:
 
 
 def title_of(broker: str) -> str:
-    """Return how sentences call the broker that the settings know by this name."""
+    """Return `broker` for the default broker, and `broker NAME` for any other."""
     return "broker" if broker == DEFAULT_BROKER else f"broker {broker}"
 
 
 def told(finding: Finding) -> str:
-    """Return what the doctor finds as one of the sentences of `status`."""
+    """Format a `doctor` finding as a sentence for `status`."""
     return f"{finding.about}: {finding.problem} ({finding.cure})"
 
 
 async def brokers_seen(
     postroom: Postroom, consumers: Sequence[Consumer] = ()
 ) -> Sequence[BrokerSeen]:
-    """Look at all brokers at once, and for the queues of these consumers; each may be away."""
+    """Inspect all brokers concurrently, and check these consumers' queues; any may be down."""
     addresses = postroom.settings.by_broker
     looks = (
         _look(
@@ -133,7 +133,7 @@ async def _look(name: str, address: str, broker: Broker, groups: Sequence[str]) 
 
 
 def _unseen(name: str, broker: Broker) -> str:
-    """Return why nothing is shown of a broker in which there may be much."""
+    """Return why no queues are shown for a broker that may still hold messages."""
     if not isinstance(broker, Keeper):
         return f"{title_of(name)}: what waits in {broker.name} itself is seen with its own tools"
     if isinstance(broker, Introduced):
@@ -146,7 +146,7 @@ def _unseen(name: str, broker: Broker) -> str:
 
 
 def queue_table(queues: Sequence[QueueStatus]) -> RenderableType:
-    """Return the queues as a person reads them."""
+    """Return the queues as a table."""
     rows = [
         (
             q.group or "(nobody)",

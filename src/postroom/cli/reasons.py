@@ -1,4 +1,4 @@
-"""Why messages wait for another try."""
+"""Collect the reasons why messages are waiting for a retry."""
 
 from collections.abc import Callable, Sequence
 
@@ -8,14 +8,14 @@ from postroom.status import Stats
 from postroom.store import Query, Store
 
 _LOOKED_AT = 100
-"""Waiting messages of a route that are asked for their reason."""
+"""How many waiting messages of a route are sampled."""
 _REASONS = 3
 
 
 async def waiting_because(
     store: Store, stats: Stats, route: str, wanted: Callable[[Entry], bool]
 ) -> Sequence[str]:
-    """Return the reasons of such messages of a route, a few at most."""
+    """Return a few distinct errors of the route's waiting messages that match `wanted`."""
     if not stats.counts.get(route, {}).get(State.WAITING):
         return ()
     waiting = Query(states=(State.WAITING,), route=route)

@@ -1,4 +1,4 @@
-"""`replay`: what was sent or handled already, once more."""
+"""The `replay` command: send or handle finished messages again."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -86,7 +86,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         dry_run=dry_run,
         yes=yes,
         as_json=as_json,
-        # The versions of a key go back only where its newest message is replayed with the others.
+        # A key's version is rewound only if its newest message is replayed in the same call.
         whole=consumer is not None,
     )
     window = common(context).settings().retention.inbox
@@ -109,7 +109,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
 
 
 async def _sent(postroom: Postroom, wanted: Selection) -> Sequence[Query]:
-    """Return what means sent messages alone: handled ones have the same state."""
+    """Return queries for sent messages only; handled inbox rows have the same state."""
     query = wanted.query(State.SENT)
     routes = [query.route] if query.route else (await postroom.desk.stats()).counts
     return [replace(query, route=route) for route in routes if consumer_of(route) is None]
@@ -118,7 +118,7 @@ async def _sent(postroom: Postroom, wanted: Selection) -> Sequence[Query]:
 async def _refuse_forgotten(
     postroom: Postroom, queries: Sequence[Query], window: timedelta
 ) -> None:
-    """Refuse copies of what consumers may have forgotten that they handled."""
+    """Refuse to replay messages whose ids consumers may already have pruned."""
     before = datetime.now(UTC) - window
     for query in queries:
         if query.settled_before is not None and query.settled_before < before:
@@ -136,7 +136,7 @@ async def _refuse_forgotten(
 async def _all_named(
     postroom: Postroom, wanted: Selection, queries: Sequence[Query]
 ) -> Sequence[Query]:
-    """Return the queries with the ids as they are stored; fail if one is not there."""
+    """Return the queries with the ids as they are stored; fail if one is missing."""
     if not wanted.ids:
         return queries
     wide = [replace(each, ids=wanted.widened().ids) for each in queries]

@@ -1,4 +1,4 @@
-"""`relay` and `consume`: the two commands that run until they are told to stop."""
+"""The long-running commands `relay` and `consume`."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -41,7 +41,7 @@ from postroom.store import Query, Store, inbox_route
 app = typer.Typer()
 
 _LOOK = 0.1
-"""Seconds between two looks whether anything is left."""
+"""The poll interval of `--until-empty`, in seconds."""
 _NOTHING_TO_SEND = (
     "note: all routes lead to consumers of this database, so there is nothing to send: "
     "`postroom consume MODULE:CONSUMER` is enough"
@@ -177,7 +177,7 @@ def consume(
 
 
 def _look_at_routes(postroom: Postroom) -> None:
-    """Say what is odd about where the messages are to go."""
+    """Warn if no route uses a broker, or if the default broker is a new, unconfigured file."""
     used = {route.broker for route in postroom.routes if not route.consumers}
     if not used:
         say(_NOTHING_TO_SEND)
@@ -197,7 +197,7 @@ async def _once(relay: Relay, tally: Tally) -> None:
 async def _until(
     postroom: Postroom, runs: Runs, empty: Empty | None, timeout: str | None, tally: Tally
 ) -> None:
-    """Run until a signal comes, or until there is nothing left if that is wanted."""
+    """Run until a signal arrives or, if `empty` is given, until nothing is left."""
     if timeout is not None and empty is None:
         raise CommandFailed(Exit.USAGE, "--timeout goes with --until-empty")
     limit = None if timeout is None else older_than(timeout, "--timeout").total_seconds()
@@ -221,7 +221,7 @@ async def _until(
 
 
 async def _stopping(runs: Runs, stop: asyncio.Event) -> None:
-    """Run; an end that nobody asked for ends the wait as well."""
+    """Run, and set `stop` afterwards so that an unexpected exit also ends the wait."""
     try:
         await runs(stop)
     finally:
@@ -239,7 +239,7 @@ async def _wait_until(empty: Empty, stop: asyncio.Event) -> None:
 
 
 def _outbox_empty(postroom: Postroom) -> Empty:
-    """Only of routes that this relay serves: of others nobody may ever send any."""
+    """Return an emptiness check for this relay's routes only; others might never drain."""
 
     async def empty() -> bool:
         return not any([await _to_do(postroom.store, route.name) for route in postroom.routes])
@@ -248,21 +248,21 @@ def _outbox_empty(postroom: Postroom) -> Empty:
 
 
 async def _to_do(store: Store, route: str) -> bool:
-    """Whether a route has messages for now; others wait for their time, or behind one that does.
+    """Return whether a route has messages that are ready or due; later and held ones do not count.
 
-    A row is ready until it is settled, in flight too.
+    A row stays ready until it is settled, including while it is in flight.
     """
     ready = Query(states=(State.READY,), route=route)
     timed = (State.WAITING, State.SCHEDULED)
     due = Query(states=timed, route=route, due_before=await store.now())
-    # In this order: what is due becomes ready, maybe between the two questions.
+    # Order matters: a due row can become ready between the two queries.
     return bool(await store.find(due, limit=1) or await store.find(ready, limit=1))
 
 
 async def _left(postroom: Postroom) -> Mapping[str, Any]:
-    """Return how many messages wait for their time, and what nobody sends.
+    """Return the number of waiting messages, and the unsent counts of unserved routes.
 
-    That is what is left of routes that neither this relay serves nor one that is alive.
+    A route is unserved if neither this relay nor any live one serves it.
     """
     stats = await postroom.desk.stats()
     served = {route.name for route in postroom.routes}
@@ -286,11 +286,11 @@ def _queues_empty(postroom: Postroom, consumers: Sequence[Consumer]) -> Empty:
         for name, keeper in keepers.items():
             if not await _nothing_for([one for one in consumers if one.broker == name], keeper):
                 return False
-        # After the queues: what fails goes from there into the inbox, and never back.
+        # Check the inboxes last: failed messages move from a queue to an inbox, never back.
         return not any([await _left_now(consumer) for consumer in consumers])
 
     async def surely() -> bool:
-        """Look twice: one look may miss a message that moves between two places meanwhile."""
+        """Check twice, because one check can miss a message that is moving between two places."""
         if not await empty():
             return False
         await asyncio.sleep(_LOOK)
@@ -300,7 +300,7 @@ def _queues_empty(postroom: Postroom, consumers: Sequence[Consumer]) -> Empty:
 
 
 async def _left_now(consumer: Consumer) -> bool:
-    """Whether it has messages in its inbox that it can handle now; others wait for their time."""
+    """Return whether the consumer has stored messages that are ready, due or being handled."""
     store = consumer.store
     if not isinstance(store, Store):
         return False
@@ -331,7 +331,7 @@ async def _nothing_for(consumers: Sequence[Consumer], broker: Keeper) -> bool:
     ours = [queue for queue in queues if (queue.group, queue.topic) in wanted | whole]
     if any(one.mode == "broker" for one in consumers) and any(q.delayed is None for q in ours):
         return False
-    # A group is listed from its subscription on; before that nobody knows what waits for it.
+    # A group is listed only once it has subscribed; until then its backlog is unknown.
     listed = {(queue.group, queue.topic) for queue in ours}
     complete = all({one, (one[0], ALL_TOPICS)} & listed for one in wanted)
     return complete and not any(q.ready + q.out + (q.delayed or 0) for q in ours)

@@ -1,4 +1,4 @@
-"""What commands show: results on standard output, everything else on standard error."""
+"""Write command output: results to standard output, everything else to standard error."""
 
 import json
 import sys
@@ -19,11 +19,11 @@ from postroom.message import Entry, Message
 from postroom.store import consumer_of
 
 _ENDLESS = 100_000
-"""Columns of what is not a terminal: a pipe to grep must not find cut lines."""
+"""The width when the output is not a terminal, so that piped lines are not wrapped."""
 _COPIED = ("id", "head")
-"""Columns that stay in one line on a narrow terminal: people copy them into the next command."""
+"""Columns that never wrap, because users copy their values into the next command."""
 _MAX_CELL = 5_000
-"""Characters of a table cell. Every row is padded to the widest, and a Kafka key can be huge."""
+"""The maximum length of a cell. Rows are padded to the widest, and a Kafka key can be huge."""
 
 
 def out() -> Console:
@@ -37,10 +37,10 @@ def err() -> Console:
 
 
 class _Heard(Console):
-    """Standard error ends nobody's work because its reader is gone."""
+    """A console for standard error that does not end the command on a broken pipe."""
 
     def on_broken_pipe(self) -> None:
-        """Say nothing more."""
+        """Discard all further output."""
         self.quiet = True
 
 
@@ -77,7 +77,7 @@ def _expand_payloads(value: object, found: list[Payload]) -> object:
 
 
 def say(text: str, style: str = "") -> None:
-    """Write one line of news to standard error, if that is possible: its disk may be full."""
+    """Write one line to standard error, ignoring I/O errors such as a full disk."""
     with suppress(OSError):
         err().print(Text(printable(text), style=style))
 
@@ -93,7 +93,7 @@ def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
 
 
 def made_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Table:
-    """Return a table without lines around it; numbers stand to the right."""
+    """Return a borderless table, with numbers right-aligned."""
     lines = [tuple(row) for row in rows]
     made = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     for number, name in enumerate(columns):
@@ -121,7 +121,7 @@ def show_entry(entry: Entry) -> None:
 
 
 def show_fields(fields: Mapping[str, Any]) -> None:
-    """Write named values, one a line, and the payload last."""
+    """Write the fields one per line, with the payload last."""
     plain = {key: value for key, value in fields.items() if not key.startswith("payload")}
     width = max(map(len, plain))
     for key, value in plain.items():
@@ -140,7 +140,7 @@ def _write(text: str) -> None:
 
 
 def printable(text: str, kept: str = "\n\t") -> str:
-    """Keep what a stranger wrote into a message from steering the terminal."""
+    """Escape control characters, so that untrusted message content cannot control the terminal."""
     escapes = {
         ord(c): f"\\x{ord(c):02x}" if c.isascii() else ascii(c)[1:-1]
         for c in set(text)
@@ -150,7 +150,7 @@ def printable(text: str, kept: str = "\n\t") -> str:
 
 
 def confirm(question: str, *, yes: bool) -> None:
-    """Go on only if a person says yes, or said so by `--yes`."""
+    """Ask for confirmation unless `--yes` was given; raises CommandFailed without it."""
     if yes:
         return
     if not sys.stdin.isatty():
@@ -175,12 +175,12 @@ def age(moment: datetime | None, now: datetime | None = None) -> str:
 
 
 def first_line(text: str | None) -> str:
-    """Return what a table has room for: below the reason of a consumer stands the traceback."""
+    """Return the first line of an error, without the traceback that a consumer appends."""
     return (text or "").partition("\n")[0]
 
 
 def place_of(route: str) -> str:
-    """Return how sentences call the place of a row."""
+    """Return `route NAME` or `consumer NAME` for a row's route."""
     consumer = consumer_of(route)
     return f"route {route}" if consumer is None else f"consumer {consumer}"
 
@@ -191,12 +191,12 @@ def counted(number: int, what: str) -> str:
 
 
 def local(moment: datetime | None) -> str:
-    """Return a moment for people: UTC, to the second."""
+    """Format a time for display: UTC, to the second."""
     return "" if moment is None else f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%SZ}"
 
 
 def entry_document(entry: Entry) -> dict[str, Any]:
-    """Return a row of the outbox as JSON holds it."""
+    """Return an outbox row as a JSON document."""
     return {
         **message_document(entry.message),
         "state": entry.state.value,

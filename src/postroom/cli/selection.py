@@ -1,4 +1,4 @@
-"""Which rows a person means: the filters that several commands share."""
+"""Parse the message filters that several commands share."""
 
 import re
 from collections.abc import Collection
@@ -50,10 +50,10 @@ class Selection:
     route: str | None = None
     since: datetime | None = None
     until: datetime | None = None
-    """When the messages were sent, handled or given up."""
+    """With `since`, the range in which the messages were sent, handled or dead-lettered."""
 
     def query(self, *states: State, after_seq: int = 0) -> Query:
-        """Return the rows of the outbox in these states that are meant."""
+        """Return the query for the selected rows in these states."""
         return Query(
             states=states,
             ids=self.ids,
@@ -70,7 +70,7 @@ class Selection:
         return replace(self, ids=tuple(one for typed in self.ids for one in spellings(typed)))
 
     def require(self, there: Collection[str], problem: str, *, cure: str) -> Self:
-        """Return the selection with its ids as they are stored; fail if one is not there."""
+        """Return the selection with its ids as they are stored; fail if one is missing."""
         stored = {typed: [one for one in spellings(typed) if one in there] for typed in self.ids}
         if missing := sorted(typed for typed, found in stored.items() if not found):
             raise CommandFailed(Exit.NOT_FOUND, f"{problem}: {', '.join(missing)}", cure=cure)
@@ -110,7 +110,7 @@ def selected(
 
 
 def route_of(route: str | None, consumer: str | None) -> str | None:
-    """Return the route whose rows are meant: that one, or what the consumer has stored."""
+    """Return the selected route: `route`, or the consumer's inbox route."""
     if consumer is None:
         return route
     if route is not None:
@@ -119,7 +119,7 @@ def route_of(route: str | None, consumer: str | None) -> str | None:
 
 
 def moment(text: str, option: str) -> datetime:
-    """Read a moment: a duration before now, or a date with a time zone."""
+    """Parse a time: a duration before now, or a date (UTC unless it has a time zone)."""
     written = text.strip()
     if written.lower() == "now":
         return datetime.now(UTC)
@@ -141,7 +141,7 @@ def moment(text: str, option: str) -> datetime:
 
 
 def older_than(text: str, option: str) -> timedelta:
-    """Read the age of an option such as `--sent-older-than 7d`."""
+    """Parse the duration of an option such as `--sent-older-than 7d`."""
     try:
         return duration(text)
     except ValueError as error:

@@ -1,4 +1,4 @@
-"""`init` and `schema`: what must be there before the first message."""
+"""The `init` and `schema` commands: create the settings file and the tables."""
 
 import os
 from collections.abc import Callable
@@ -43,7 +43,7 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
     config = common(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
     written = _write_config(config)
 
-    # Said as it goes: where the broker fails, a person knows that the store is done.
+    # Report each step as it finishes, so that a broker failure still shows that the store is ready.
     tell = (lambda _: None) if as_json else show
     tell(f"{config}: {'written' if written else 'was there, left as it is'}")
 
@@ -55,7 +55,7 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
         done = run(work())
     except BaseException:
         if written:
-            # It has the address that did not answer, and would stay when that is mended.
+            # The file contains the URL that failed, and a rerun would not overwrite it.
             config.unlink(missing_ok=True)
             tell(f"{config}: removed again")
         raise
@@ -92,15 +92,15 @@ def _write_config(path: Path) -> bool:
 
 
 def _addresses(file: Path) -> tuple[str, str]:
-    """Return store and broker of the environment, else the defaults; refuse what cannot be used.
+    """Return the store and broker URLs from the environment or the defaults; reject invalid ones.
 
-    A file with an address that does not work would stay when the variable is mended.
+    An invalid URL would stay in the file after the variable is corrected.
     """
     names = {name: f"{PREFIX}{name.upper()}" for name in ("store", "broker")}
     given = {name: os.environ.get(variable, "").strip() for name, variable in names.items()}
     found = {name: text for name, text in given.items() if text}
     if file.parent.resolve() != Path.cwd():
-        # In the file a relative path would mean another database.
+        # In the file, a relative path would resolve to another database.
         found = {name: anchored(text, Path.cwd()) for name, text in found.items()}
     defaults = Settings(origins={name: names[name] for name in found})
     settings = replace(

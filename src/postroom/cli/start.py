@@ -1,4 +1,4 @@
-"""What every command begins with: settings, logs, an opened Postroom, and a clean stop."""
+"""Shared setup for commands: settings, logging, an open Postroom, and signal handling."""
 
 import asyncio
 import contextlib
@@ -85,9 +85,10 @@ async def opened(
     patient: bool = False,
     health: str | None = None,
 ) -> AsyncIterator[Postroom]:
-    """Open what the settings name, in the name of the person at the keyboard.
+    """Open the configured store and brokers, with the current user as the audit actor.
 
-    With an address for its health, probes are answered from the beginning, also while it waits.
+    If `health` is an address, probes are served from the start, even while waiting for the
+    database.
     """
     if context.command.name in _SERVICES:
         _Interruption.uninstall()
@@ -108,9 +109,10 @@ async def opened(
 
 
 def warn_of_new_broker(postroom: Postroom, used: Container[str | None]) -> None:
-    """Say so where one of the brokers that are used is a file that nobody named, still to be made.
+    """Warn if the default broker is used, is not configured, and its file does not exist yet.
 
-    Messages would go into it, or be looked for there, while those who wait read another.
+    Messages would be published to or consumed from a new file, while other services use another
+    broker.
     """
     path = file_of(postroom.broker)
     named = DEFAULT_BROKER not in used or "broker" in postroom.settings.origins
@@ -120,7 +122,7 @@ def warn_of_new_broker(postroom: Postroom, used: Container[str | None]) -> None:
 
 @contextmanager
 def logging_to_stderr(settings: Settings) -> Iterator[LogObserver]:
-    """Write everything that is logged meanwhile to standard error, as the settings say."""
+    """Send the `postroom` log to standard error during the block, as the settings specify."""
     logger, written = logging.getLogger("postroom"), handler(sys.stderr, style=settings.log.format)
     before = logger.level
     logger.setLevel(settings.log.level.upper())
@@ -136,9 +138,9 @@ def logging_to_stderr(settings: Settings) -> Iterator[LogObserver]:
 
 @contextmanager
 def stopped_by_signals(stop: asyncio.Event, postroom: Postroom | None = None) -> Iterator[None]:
-    """Set `stop` on SIGTERM or Ctrl-C and say so; a later second one ends the process at once.
+    """Set `stop` on SIGTERM or Ctrl-C and report it; a later second signal kills the process.
 
-    Before that the observers and the health of what runs are told.
+    The observers and the health status of `postroom` are notified before `stop` is set.
     """
 
     def tell(kind: signal.Signals) -> None:
@@ -152,7 +154,7 @@ def stopped_by_signals(stop: asyncio.Event, postroom: Postroom | None = None) ->
 
 @asynccontextmanager
 async def answering_probes(postroom: Postroom, address: str | None) -> AsyncIterator[None]:
-    """Serve the health of what runs at that address, if there is one."""
+    """Serve health probes at the address, if one is given."""
     if address is None:
         yield
         return
@@ -163,7 +165,7 @@ async def answering_probes(postroom: Postroom, address: str | None) -> AsyncIter
 
 @asynccontextmanager
 async def ticking(observer: LogObserver) -> AsyncIterator[None]:
-    """Have sums logged in time, also when nothing happens any more."""
+    """Log periodic summaries on time, even when no events arrive."""
 
     async def tick() -> None:
         while True:
@@ -236,7 +238,7 @@ class _Interruption:
 
 
 def fail_if(problem: object) -> None:
-    """End with the code of something wrong, after the result was shown."""
+    """Exit with code 1 if there is a problem; call this after printing the result."""
     if problem:
         raise typer.Exit(int(Exit.WRONG))
 

@@ -1,4 +1,4 @@
-"""`status` and `show`: look, without changing anything."""
+"""The read-only commands `status` and `show`."""
 
 import asyncio
 import re
@@ -68,7 +68,7 @@ def status(
             doubted = list(prepared)
 
             async def look() -> Overview:
-                # Not again once it was right: on SQLite the question takes the write lock.
+                # Stop checking once it passes: on SQLite the check takes the write lock.
                 apart = [(each, one) for each in doubted if (one := await doctors.apart(each))]
                 doubted[:] = [each for each, _ in apart]
                 return await overview(postroom, prepared, [one for _, one in apart])
@@ -93,7 +93,7 @@ def status(
 async def _watch(
     look: Callable[[], Awaitable[Overview]], limit: timedelta | None, seconds: float
 ) -> None:
-    """Show the state again and again, until SIGTERM or Ctrl-C."""
+    """Refresh the status periodically, until SIGTERM or Ctrl-C."""
     stop = asyncio.Event()
     console = out()
     with stopped_by_signals(stop), Live(console=console, auto_refresh=False) as live:
@@ -138,7 +138,7 @@ def show(
                     f"no message {message_id} in the outbox",
                     cure=_WHOLE if _is_shortened(message_id) else _DELETED,
                 )
-            # What consumers have stored of it comes after the message itself.
+            # Sort the outbox row before the consumers' stored rows.
             first, *others = sorted(found, key=lambda one: consumer_of(one.route) is not None)
             if as_json:
                 document(entry_document(first))
@@ -151,5 +151,5 @@ def show(
 
 
 def _is_shortened(message_id: str) -> bool:
-    """Whether it looks like the beginning of an id that Postroom has made."""
+    """Return whether this looks like a prefix of an id that Postroom generated."""
     return _SHORTENED.fullmatch(message_id) is not None

@@ -1,4 +1,4 @@
-"""An observer that counts, for what a command says at its end."""
+"""Count events for the summary that a command prints when it exits."""
 
 from collections import Counter
 
@@ -6,10 +6,10 @@ from postroom import events
 
 
 class Tally:
-    """Counts what happened, and remembers whether the broker is away."""
+    """Counts events by type, and tracks which routes and consumers are paused."""
 
     def __init__(self) -> None:
-        """Begin at nothing."""
+        """Start with all counts at zero."""
         self._counts: Counter[type[events.Event]] = Counter()
         self._paused: dict[str, str] = {}
 
@@ -27,10 +27,10 @@ class Tally:
                 pass
 
     def of(self, kind: type[events.Event]) -> int:
-        """Return how many there were of one kind."""
+        """Return the number of events of this type."""
         return self._counts[kind]
 
     @property
     def paused(self) -> str | None:
-        """Why something waits for its broker or database now, if anything does."""
+        """Why a route or consumer is currently paused; None if none is."""
         return next(iter(self._paused.values()), None)

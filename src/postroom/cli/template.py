@@ -12,7 +12,7 @@ _USER = re.compile(r"[^:/]+://[^\s:/@?'\"]+@(?=[^@]*$)")
 
 
 def template(store: str, broker: str) -> str:
-    """Return the file for these addresses; their passwords are left out."""
+    """Return the file's text for these URLs, without their passwords."""
     broker_line = _line("broker", broker)
     if Settings(broker=broker).broker_is_implicit and scheme_of(store) != "sqlite":
         broker_line = f"{_NO_BROKER}# {broker_line}"
@@ -20,7 +20,7 @@ def template(store: str, broker: str) -> str:
 
 
 def _line(name: str, url: str) -> str:
-    # Printing hides a lone user too, for it might be a token; here the address has to work.
+    # `redacted` also hides a user without a password, which might be a token; this URL needs it.
     user = _USER.match(url)
     at = user.end() if user else 0
     safe = url[:at] + redacted(f"//{url[at:]}").removeprefix("//")

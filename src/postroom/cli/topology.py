@@ -1,4 +1,4 @@
-"""`topology`: what has to exist in the brokers, shown or made."""
+"""The `topology` command: show or create what must exist in the brokers."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -28,7 +28,7 @@ Groups = Mapping[str, Sequence[str]]
 
 @dataclass(frozen=True, slots=True)
 class _Site:
-    """A broker, and what these groups need in it."""
+    """A broker, and the topology that these groups need in it."""
 
     name: str
     address: str
@@ -81,7 +81,7 @@ def topology(
 
 
 def _sites(settings: Settings, wanted: Mapping[str, Groups]) -> Sequence[_Site]:
-    """Return the brokers in which something has to be made, with what that is."""
+    """Return the brokers that need a topology, each with its parts."""
     sites = []
     for name, address in settings.by_broker.items():
         broker = broker_of(settings, name)

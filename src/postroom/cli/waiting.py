@@ -1,4 +1,4 @@
-"""`retry` and `discard`: what waits is tried now, or never."""
+"""The `retry` and `discard` commands: retry waiting messages now, or delete them."""
 
 from functools import partial
 from typing import Annotated
@@ -109,7 +109,7 @@ def _make(
     change: Change,
     *states: State,
 ) -> None:
-    """Refuse what is not there; count, ask and change the rest."""
+    """Fail on an unknown consumer or id; otherwise count, confirm and apply the change."""
 
     async def work() -> None:
         async with opened(context) as postroom:
