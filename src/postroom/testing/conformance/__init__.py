@@ -1,4 +1,4 @@
-"""What every driver must satisfy: subclass a suite once, give it your driver, run pytest.
+"""Conformance tests for drivers: subclass a suite, define its hooks, and run pytest.
 
 Needs pytest and pytest-asyncio.
 """

@@ -1,4 +1,4 @@
-"""What a delivery promises: the four ways to end it, and what leaving and dying do to it."""
+"""Test the four ways to settle a delivery, and redelivery after a consumer leaves or dies."""
 
 import asyncio
 import time
@@ -13,7 +13,7 @@ from postroom.testing.conformance.broker_stage import SOON, BrokerHooks, Stage, 
 
 
 class AnswerTests(BrokerHooks):
-    """ack, retry, release, reject."""
+    """`ack`, `retry`, `release` and `reject`."""
 
     async def test_the_first_delivery_says_that_it_is_the_first(self, stage: Stage) -> None:
         async with stage.subscribe() as box:
@@ -195,7 +195,7 @@ class LosingTests(BrokerHooks):
             async with stage.subscribe() as box:
                 again, behind = await receive(box), ["b"]
                 if again.message.id == "b" and not stage.features.ordered_by_key:
-                    # Nobody had it, and a broker may take its time to see who is frozen.
+                    # "b" was not in flight, and the broker may be slow to detect the freeze.
                     await again.ack()
                     again, behind = await receive(box), []
                 assert again.message.id == "a"
@@ -229,7 +229,7 @@ class LosingTests(BrokerHooks):
             assert (await receive(box)).message.id == "a"
 
     async def test_a_cancelled_wait_loses_nothing(self, stage: Stage) -> None:
-        """Whatever was on its way to the wait that ended is received by the next one."""
+        """A message in transit to a cancelled wait is received by the next one."""
         names = [str(number) for number in range(20)]
         received: list[str] = []
         async with stage.subscribe(prefetch=3) as box:

@@ -1,4 +1,4 @@
-"""Dead letters stay whole and in order, and a deploy loses no topic."""
+"""Test that dead letters stay intact and in order, and that a deploy loses no topic."""
 
 import random
 from dataclasses import replace

@@ -1,4 +1,4 @@
-"""What `publish` promises: confirms, order, limits, and messages that arrive unchanged."""
+"""Test `publish`: confirms, ordering, limits, and that messages arrive unchanged."""
 
 import asyncio
 from dataclasses import replace
@@ -51,7 +51,7 @@ class PublishingTests(BrokerHooks):
             assert await drain(box, 30) == names
 
     async def test_the_same_message_twice_is_received_twice(self, stage: Stage) -> None:
-        """A broker that drops copies by their id may deliver one; the id never changes."""
+        """A broker that deduplicates by id may deliver only one; the id never changes."""
         await stage.found()
 
         await stage.publish(stage.message("a"))
@@ -98,7 +98,7 @@ class PublishingTests(BrokerHooks):
 
 
 class LimitTests(BrokerHooks):
-    """Messages that the broker cannot take."""
+    """Messages at and above the broker's size limit."""
 
     async def test_a_payload_as_large_as_allowed_arrives(self, stage: Stage) -> None:
         await stage.found()
@@ -177,7 +177,7 @@ _AWKWARD: dict[str, dict[str, Any]] = {
 
 
 class RoundTripTests(BrokerHooks):
-    """A message never changes on the way."""
+    """A message arrives unchanged."""
 
     @pytest.mark.parametrize("case", _AWKWARD)
     async def test_every_field_arrives_unchanged(self, stage: Stage, case: str) -> None:

@@ -1,4 +1,4 @@
-"""What groups promise: every group receives everything, its consumers share it."""
+"""Test consumer groups: every group receives each message, and its consumers share them."""
 
 import asyncio
 from datetime import timedelta
@@ -98,7 +98,7 @@ class GroupTests(BrokerHooks):
 
 
 class PrefetchTests(BrokerHooks):
-    """How much is out at once."""
+    """The limit on unacknowledged deliveries."""
 
     async def test_no_more_than_prefetch_are_out(self, stage: Stage) -> None:
         await stage.found("billing", "audit")
@@ -139,7 +139,7 @@ class PrefetchTests(BrokerHooks):
 
 
 async def _first(one: Box, two: Box) -> tuple[Delivery, Box]:
-    """Return the next delivery of either box, and the other box."""
+    """Return the next delivery of either subscription, and the other subscription."""
     waits = {asyncio.ensure_future(anext(box)): box for box in (one, two)}
     done, pending = await asyncio.wait(waits, timeout=15, return_when=asyncio.FIRST_COMPLETED)
     for wait in pending:

@@ -1,4 +1,4 @@
-"""What the tests of a broker act on, and how a broker is given to them."""
+"""Hooks, fixtures and helpers for the broker tests."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -15,7 +15,7 @@ from postroom.errors import BrokerError
 from postroom.message import Message
 
 PATIENCE = 15.0
-"""Seconds after which the suite gives up waiting for something that must come."""
+"""The timeout for an expected delivery, in seconds."""
 TIMEOUT = timedelta(seconds=10)
 SOON = timedelta(milliseconds=50)
 
@@ -23,24 +23,23 @@ Box = AsyncIterator[Delivery]
 
 
 class BrokerHooks:
-    """What a suite needs to know of the broker that it tests."""
+    """The hooks that connect the suite to the broker under test."""
 
     pytestmark = pytest.mark.asyncio
 
     def make_broker(self, directory: Path) -> Broker:
-        """Return a client of the server under test, not open yet.
+        """Return an unopened client of the server under test.
 
-        `directory` is empty at the start of every test. Called again in the same test it must
-        return another client of the same server; a broker that lives in its own process's
-        memory may return the same object.
+        `directory` is empty at the start of every test. A second call in the same test must return
+        another client of the same server; an in-memory broker may return the same object.
         """
         raise NotImplementedError
 
     async def sever(self, broker: Broker) -> None:
         """Make the consumers of this client look dead, as if their process were frozen.
 
-        What they have out must come to others within some seconds. The tests have as many
-        messages out as their prefetch allows.
+        Their unacknowledged messages must be redelivered to other consumers within a few seconds.
+        When the tests call this, the prefetch window is full.
         """
         raise NotImplementedError
 
@@ -52,7 +51,7 @@ class BrokerHooks:
 
     @pytest_asyncio.fixture
     async def stage(self, tmp_path: Path) -> AsyncIterator["Stage"]:
-        """An open broker, and more clients when asked; all are closed after the test."""
+        """An open broker, with more clients on request; all are closed after the test."""
         stage = Stage(self, tmp_path)
         await stage.start()
         yield stage
@@ -60,15 +59,15 @@ class BrokerHooks:
 
 
 class Stage:
-    """A broker, and short words for what the tests do with it."""
+    """A broker, with helpers for common test steps."""
 
     def __init__(self, hooks: BrokerHooks, directory: Path) -> None:
-        """Make the first client."""
+        """Create the first client."""
         self.hooks = hooks
         self.directory = directory
         self.broker = hooks.make_broker(directory)
         self.topic = f"orders-{uuid4().hex}"
-        """A topic of this test alone."""
+        """A topic that is unique to this test."""
         self._clients = [self.broker]
 
     @property
@@ -86,7 +85,7 @@ class Stage:
             await client.close()
 
     async def another(self) -> Broker:
-        """Return one more client of the same server, open."""
+        """Open and return another client of the same server."""
         client = self.hooks.make_broker(self.directory)
         self._clients.append(client)
         await client.open()
@@ -98,18 +97,18 @@ class Stage:
         self.broker = await self.another()
 
     def message(self, name: str, *, key: str | None = None, topic: str | None = None) -> Message:
-        """Return a message of this name."""
+        """Return a test message with `name` as its id."""
         return Message(
             id=name, type="shop.order-placed", payload=b"{}", key=key, topic=topic or self.topic
         )
 
     async def publish(self, *messages: Message, by: Broker | None = None) -> None:
-        """Publish, and insist on every confirm."""
+        """Publish, and assert that every message is confirmed."""
         results = await (by or self.broker).publish(messages, timeout=TIMEOUT)
         assert list(results) == [None] * len(messages)
 
     async def attempt(self, *messages: Message) -> list[type[BrokerError] | None]:
-        """Publish; return the kinds of the results."""
+        """Publish; return each message's error class, or None if it was confirmed."""
         results = await self.broker.publish(messages, timeout=TIMEOUT)
         return [None if result is None else type(result) for result in results]
 
@@ -126,20 +125,20 @@ class Stage:
         return client.subscribe(topics or [self.topic], group=group, prefetch=prefetch)
 
     async def found(self, *groups: str, topics: Sequence[str] | None = None) -> None:
-        """Make the groups known to the broker, so that they miss nothing from now on."""
+        """Create the groups in the broker, so that they receive every message from now on."""
         for group in groups or ("billing",):
             async with self.subscribe(group, topics=topics):
                 pass
 
 
 async def receive(box: Box) -> Delivery:
-    """Return the next delivery; fail when none comes."""
+    """Return the next delivery; fail if none arrives in time."""
     async with asyncio.timeout(PATIENCE):
         return await anext(box)
 
 
 async def drain(box: Box, count: int) -> list[str]:
-    """Receive and acknowledge that many; return their ids."""
+    """Receive and acknowledge `count` deliveries; return their ids."""
     names: list[str] = []
     for _ in range(count):
         delivery = await receive(box)

@@ -31,5 +31,5 @@ class BrokerSuite(
 ):
     """Every test that a broker must pass; subclass it once and define its two hooks.
 
-    Tests are skipped by the broker's `features` and optional protocols, and by nothing else.
+    Tests are skipped based only on the broker's `features` and optional protocols.
     """

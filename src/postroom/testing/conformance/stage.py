@@ -1,4 +1,4 @@
-"""What the tests of a store act on, and how a store is given to them."""
+"""Hooks, fixtures and helpers for the store tests."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -23,36 +23,36 @@ SECOND = timedelta(seconds=1)
 ALL = 1_000_000
 
 Run = Callable[[Statement], Awaitable[int]]
-"""Runs a statement in the caller's transaction; returns the affected rows, summed."""
+"""Runs a statement in the caller's transaction; returns the total number of affected rows."""
 
 
 class Rollback(Exception):
-    """Raised by a test to leave its transaction."""
+    """Raised by a test to roll back its transaction."""
 
 
 class StoreHooks:
-    """What a suite needs to know of the store that it tests."""
+    """The hooks that connect the suite to the store under test."""
 
     pytestmark = pytest.mark.asyncio
     looks_twice = False
-    """Whether a wait that heard a commit is followed by one that asks for another look, at once."""
+    """Whether a commit that ends a `wait` also ends the next one at once, for a second poll."""
 
     def make_store(self, clock: Clock, directory: Path) -> Store:
-        """Return a store, not open yet, whose database is empty or has no tables.
+        """Return an unopened store whose database is empty or has no tables.
 
-        `directory` is empty at the start of every test. Called again in the same test it must
-        return another store on the same data, as another process would have it (asked only of
-        stores whose features say `many_processes`).
+        `directory` is empty at the start of every test. A second call in the same test must return
+        another store on the same data, as a second process would open it. That only happens if the
+        store's features include `many_processes`.
         """
         raise NotImplementedError
 
     def transaction(self, store: Store) -> AbstractAsyncContextManager[Run]:
-        """Open a transaction of the caller's own; commit at the end, roll back on an error."""
+        """Open an application transaction; commit on exit, and roll back on an error."""
         raise NotImplementedError
 
     @pytest.fixture
     def clock(self) -> ManualClock:
-        """The time that store and test share."""
+        """The clock that the store and the test share."""
         return ManualClock()
 
     @pytest_asyncio.fixture
@@ -67,32 +67,32 @@ class StoreHooks:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stage:
-    """A store with its clock, and short words for what the tests do."""
+    """A store and its clock, with helpers for common test steps."""
 
     hooks: StoreHooks
     store: Store
     clock: ManualClock
 
     async def put(self, *messages: Message, route: str = "default") -> None:
-        """Commit these messages, one statement in one transaction."""
+        """Insert these messages with one statement, and commit."""
         async with self.hooks.transaction(self.store) as run:
             assert await run(self.insert(*messages, route=route)) == len(messages)
 
     def insert(self, *messages: Message, route: str = "default") -> Statement:
-        """Return the statement that inserts these."""
+        """Return the statement that inserts these messages."""
         return self.store.insert([Addressed(route, one) for one in messages])
 
     async def run(self, statement: Statement) -> int:
-        """Run the statement in a transaction of its own; return the affected rows."""
+        """Run the statement in its own transaction; return the number of affected rows."""
         async with self.hooks.transaction(self.store) as run:
             return await run(statement)
 
     async def mark(self, consumer: str, message_id: str) -> int:
-        """Mark in a transaction of its own; return the affected rows."""
+        """Insert an inbox row in its own transaction; return the number of affected rows."""
         return await self.run(self.store.mark(consumer, message_id))
 
     async def replay(self, query: Query, *, dry_run: bool = False) -> int:
-        """Replay all that matches, as somebody; return how many rows."""
+        """Replay all matching rows as a test actor; return how many."""
         return await self.store.replay(query, limit=ALL, actor="ada", dry_run=dry_run)
 
     async def lease(
@@ -102,30 +102,30 @@ class Stage:
         routes: Mapping[str, bool] | None = None,
         busy: Collection[Lane] = (),
     ) -> Sequence[Lane]:
-        """Renew with the usual times and return the owned lanes."""
+        """Renew the lease with the default durations, and return the owned lanes."""
         return await self.store.lease(
             relay, routes=routes or {"default": True}, lease=LEASE, renewal=RENEWAL, busy=busy
         )
 
     async def settled_shares(self, *relays: str) -> dict[str, Sequence[Lane]]:
-        """Let the relays renew in turn until nothing moves any more."""
+        """Renew the relays' leases in turn, for enough rounds to rebalance the lanes."""
         owned: dict[str, Sequence[Lane]] = {}
         for _ in range(4):
             owned = {relay: await self.lease(relay) for relay in relays}
         return owned
 
     async def read(self, lanes: Sequence[Lane], *, limit: int = ALL) -> Sequence[Entry]:
-        """Read without limits of bytes."""
+        """Read with no byte limit."""
         return await self.store.read(lanes, limit=limit, per_lane=limit, max_bytes=2**40)
 
     async def settle(
         self, lanes: Sequence[Lane], *settled: Settled, keep: bool = True
     ) -> frozenset[int]:
-        """Settle these."""
+        """Settle these entries; return the `seq` of each row that was settled."""
         return await self.store.settle(lanes, settled, keep=keep)
 
     async def send_all(self, lanes: Sequence[Lane]) -> list[str]:
-        """Do as a relay would whose broker takes everything; return the ids in order."""
+        """Act as a relay whose broker confirms everything; return the sent ids in order."""
         ids: list[str] = []
         while entries := await self.read(lanes):
             behind = [entry for entry in entries if entry.behind]
@@ -137,7 +137,7 @@ class Stage:
         return ids
 
     async def hold_all_behind(self, lanes: Sequence[Lane]) -> int:
-        """Hold what a read finds behind a blocked head."""
+        """Read the lanes, and hold the rows that are behind a blocked head."""
         entries = await self.read(lanes)
         return await self.store.hold(lanes, [entry for entry in entries if entry.behind])
 
@@ -169,7 +169,7 @@ def message(
     deliver_at: datetime | None = None,
     expires_at: datetime | None = None,
 ) -> Message:
-    """Return a message that is told by its id."""
+    """Return a test message with this id."""
     return Message(
         id=message_id,
         key=key,
@@ -182,15 +182,15 @@ def message(
 
 
 def sent(entry: Entry) -> Settled:
-    """Settle as confirmed."""
+    """Return the entry with the outcome `Sent`."""
     return Settled(entry, Sent())
 
 
 def retry(entry: Entry, delay: timedelta = SECOND, error: str = "refused") -> Settled:
-    """Settle as refused for now."""
+    """Return the entry with the outcome `Retry`."""
     return Settled(entry, Retry(delay=delay, error=error))
 
 
 def dead(entry: Entry, *, blocks: bool = False, error: str = "given up") -> Settled:
-    """Settle as given up."""
+    """Return the entry with the outcome `Dead`."""
     return Settled(entry, Dead(error=error, blocks=blocks))

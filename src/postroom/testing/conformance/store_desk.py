@@ -1,4 +1,4 @@
-"""What people are promised: to find rows, and to change exactly those at rest that they mean."""
+"""Test the desk methods: finding rows, and changing only matching rows that are not in flight."""
 
 from datetime import timedelta
 from typing import Protocol
@@ -27,27 +27,27 @@ class Act(Protocol):
     async def __call__(
         self, stage: Stage, query: Query, *, limit: int = ALL, dry_run: bool = False
     ) -> int:
-        """Do it as somebody; return how many rows."""
+        """Apply the change as a test actor; return the number of rows."""
         ...
 
 
 async def replay(stage: Stage, query: Query, *, limit: int = ALL, dry_run: bool = False) -> int:
-    """Replay as somebody."""
+    """Replay as a test actor."""
     return await stage.store.replay(query, limit=limit, actor="ada", dry_run=dry_run)
 
 
 async def discard(stage: Stage, query: Query, *, limit: int = ALL, dry_run: bool = False) -> int:
-    """Discard as somebody."""
+    """Discard as a test actor."""
     return await stage.store.discard(query, limit=limit, actor="ada", dry_run=dry_run)
 
 
 async def release(stage: Stage, query: Query, *, limit: int = ALL, dry_run: bool = False) -> int:
-    """Release as somebody."""
+    """Release as a test actor."""
     return await stage.store.release(query, limit=limit, actor="ada", dry_run=dry_run)
 
 
 async def one_of_each(stage: Stage) -> None:
-    """Bring about one row in every state, named after it, and a parked one."""
+    """Create one row in each state, with the state as its id, and one parked row."""
     lanes = await stage.lease()
     names = ("sent", "waiting", "dead", "parked")
     await stage.put(*(message(name, key=f"key of {name}") for name in names))
@@ -270,7 +270,7 @@ class ChangingTests(StoreHooks):
     async def test_waiting_rows_are_replayed_only_if_named_and_in_their_place(
         self, stage: Stage
     ) -> None:
-        """A person who knows that the cause is gone need not wait for the backoff."""
+        """An operator who has fixed the cause need not wait for the backoff."""
         lanes = await stage.lease()
         await stage.put(*(message(str(n), key="k") for n in range(3)), message("alone"))
         first, *_, alone = await stage.read(lanes)

@@ -1,4 +1,4 @@
-"""What a consumer is promised of the messages that it stores in its own database."""
+"""Test the messages that a consumer stores in its own database."""
 
 import asyncio
 from collections.abc import Sequence
@@ -30,17 +30,17 @@ BURIED = Dead(error="given up", blocks=False)
 
 
 async def keep(stage: Stage, *kept: Message, outcome: Retry | Dead | None = None) -> int:
-    """Store these for one consumer, in a transaction of their own."""
+    """Store these messages for the consumer `shipping`, in their own transaction."""
     return await stage.run(stage.store.keep([Kept("shipping", one, outcome) for one in kept]))
 
 
 async def lanes_of(stage: Stage) -> Sequence[Lane]:
-    """Return the lanes of what that consumer has stored."""
+    """Lease and return the lanes of that consumer's inbox route."""
     return await stage.lease(routes={SHIPPING: True})
 
 
 class KeepingTests(StoreHooks):
-    """`keep`, and how stored messages go on from there."""
+    """`keep`, and the later processing of stored messages."""
 
     async def test_stored_rows_tell_what_became_of_them(self, stage: Stage) -> None:
         now = stage.clock.now()
@@ -83,7 +83,7 @@ class KeepingTests(StoreHooks):
     async def test_a_message_is_stored_once_by_each_that_has_not_seen_it(
         self, stage: Stage
     ) -> None:
-        """Beside the row of the outbox, where that is in the same database."""
+        """A stored row coexists with the message's outbox row in the same database."""
         await stage.put(message("seen"), message("new"))
         await stage.mark("shipping", "seen")
 
@@ -121,7 +121,7 @@ class KeepingTests(StoreHooks):
         assert await stage.run(store.mark("shipping", "b", key="k")) == 1
 
     async def test_stored_messages_keep_the_order_of_their_key(self, stage: Stage) -> None:
-        """The first has failed, and what comes after it is ready until its owner holds it."""
+        """The first has failed; later ones stay ready until the lane's owner holds them."""
         lanes = await lanes_of(stage)
         await keep(stage, message("1", key="k"), outcome=WAITS)
         await keep(stage, message("2", key="k"), message("other", key="o"), message("3", key="k"))
@@ -169,7 +169,7 @@ class KeepingTests(StoreHooks):
     async def test_what_waits_for_a_consumer_that_is_gone_can_be_discarded(
         self, stage: Stage
     ) -> None:
-        """Ready rows of the outbox stay: they are sent in a moment."""
+        """Ready outbox rows are kept, because they are about to be sent."""
         await keep(stage, message("stored"))
         await stage.put(message("put"))
         discard = partial(stage.store.discard, limit=ALL, actor="ada", dry_run=False)
@@ -184,7 +184,7 @@ class KeepingTests(StoreHooks):
     async def test_another_copy_of_what_was_discarded_has_no_effect(
         self, stage: Stage, outcome: Retry | Dead | None
     ) -> None:
-        """The consumer has seen the message from then on; the other consumers have not."""
+        """Discarding marks the message as handled for this consumer only."""
         await keep(stage, message("a"), outcome=outcome)
         query = Query(states=list(State), route=SHIPPING)
         discard = partial(stage.store.discard, query, limit=ALL, actor="ada")
@@ -198,7 +198,7 @@ class KeepingTests(StoreHooks):
         assert await keep(stage, message("a")) == 0
 
     async def test_replaying_what_took_effect_lets_it_happen_again(self, stage: Stage) -> None:
-        """The mark is forgotten; that of another consumer, and those of the outbox, are not."""
+        """Only this consumer's inbox id is deleted; replaying the outbox deletes none."""
         lanes = await lanes_of(stage)
         await keep(stage, message("a"), message("b"))
         for consumer in ("shipping", "billing"):
@@ -230,7 +230,7 @@ class KeepingTests(StoreHooks):
         replayed: tuple[int, ...],
         taken: tuple[int, ...],
     ) -> None:
-        """An old one alone stays stale: it would take back what came after it."""
+        """An old version replayed alone stays stale, because it would undo newer ones."""
         advance = partial(stage.store.advance, "shipping", "k", gapless_from=gapless_from)
         lanes = await lanes_of(stage)
         versions = range(1, 6)

@@ -1,4 +1,4 @@
-"""What `lease`, `give` and `leave` promise: one owner, fair shares, and no robbery."""
+"""Test `lease`, `give` and `leave`: one owner per lane, fair shares, and no early takeover."""
 
 from collections import Counter
 from collections.abc import Iterable, Sequence

@@ -1,4 +1,4 @@
-"""Opening, closing, the schema, several processes, and waiting for commits."""
+"""Test opening, closing, the schema, multiple processes, and waiting for commits."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -170,19 +170,19 @@ class WaitingTests(StoreHooks):
 
 
 def wakes(stage: Stage) -> None:
-    """Skip where nobody says that somebody committed."""
+    """Skip the test if the store has no commit notifications."""
     if not stage.store.features.wakes:
         pytest.skip("a store that does not wake")
 
 
 async def quiet(stage: Stage) -> None:
-    """Let the store forget the commits that went before."""
+    """Consume the wake-ups of earlier commits."""
     for _ in range(2):
         await passing(stage, stage.store.wait(MOMENT))
 
 
 async def passing(stage: Stage, waiting: Coroutine[object, object, None]) -> None:
-    """Let time pass until this is done, by the test's clock and by the real one."""
+    """Advance both the test clock and real time until the coroutine finishes."""
     task = asyncio.ensure_future(waiting)
     while not task.done():
         stage.clock.advance(MOMENT)
@@ -191,7 +191,7 @@ async def passing(stage: Stage, waiting: Coroutine[object, object, None]) -> Non
 
 
 async def another(stage: Stage, directory: Path) -> Store:
-    """Return the same database as another process has it, open."""
+    """Open a second store on the same database, as another process would."""
     if not stage.store.features.many_processes:
         pytest.skip("a store of one process")
     store = stage.hooks.make_store(stage.clock, directory)

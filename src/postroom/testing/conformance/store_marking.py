@@ -1,4 +1,4 @@
-"""What a consumer is promised of what it remembers: messages seen, begun, and versions."""
+"""Test a consumer's records: handled ids, handler starts, and versions."""
 
 import asyncio
 from functools import partial
@@ -17,7 +17,7 @@ STORED = {
     "early": Retry(delay=SECOND, error="", blocks=False),
     "buried": Dead(error="", blocks=False),
 }
-"""What became of the stored message of a key, by the name of the key."""
+"""The outcome of each key's stored message, by key."""
 
 
 class MarkingTests(StoreHooks):
@@ -126,7 +126,7 @@ class MarkingTests(StoreHooks):
     async def test_pruning_forgets_what_can_be_missed(
         self, stage: Stage, gapless_from: int | None
     ) -> None:
-        """After that an old version is taken for a new one; without gaps none would ever be."""
+        """A pruned key accepts old versions again. Gapless keys are kept, or they would stall."""
         store = stage.store
         advance = store.advance("shipping", "k", 1, gapless_from=gapless_from)
         start = store.start("shipping", "a", 0, most=1)

@@ -1,4 +1,4 @@
-"""The order of a key: rows are held behind their head, and follow it in order."""
+"""Test key order: rows are held behind their head, and follow it in order."""
 
 from datetime import timedelta
 
@@ -81,7 +81,7 @@ class OrderTests(StoreHooks):
         assert await stage.send_all(lanes) == ["1", "2", "3", "new"]
 
     async def test_a_long_queue_drains_without_a_sweep(self, stage: Stage) -> None:
-        """Chunk after chunk, each released by what the one before it settled."""
+        """Settling each chunk releases the next one."""
         lanes, head = await blocked(stage, 1_300)
         await make_ready_again(stage)
         await stage.settle(lanes, sent(head))
@@ -131,7 +131,7 @@ class OrderTests(StoreHooks):
 
 
 async def blocked(stage: Stage, count: int) -> tuple[list[Lane], Entry]:
-    """Put that many rows of one key, refuse the first and hold the rest."""
+    """Put `count` rows of one key, settle the first for a retry, and hold the rest."""
     lanes = list(await stage.lease())
     await stage.put(*(message(str(n), key="k") for n in range(count)))
     head = (await stage.read(lanes, limit=1))[0]
@@ -141,7 +141,7 @@ async def blocked(stage: Stage, count: int) -> tuple[list[Lane], Entry]:
 
 
 async def make_ready_again(stage: Stage) -> None:
-    """Let backoffs of a second end."""
+    """Advance the clock past a one-second backoff, and sweep."""
     stage.clock.advance(timedelta(seconds=2))
     lanes = await stage.lease()
     await stage.store.sweep(lanes, limit=100, orphans=False)

@@ -1,4 +1,4 @@
-"""What may be deleted: rows that were sent, and what consumers need no longer remember."""
+"""Test the pruning of sent rows and old inbox ids."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -9,7 +9,7 @@ from postroom.testing.conformance.store_desk import one_of_each
 
 
 class PruningTests(StoreHooks):
-    """Deleting what is old."""
+    """`prune` and `inboxes`."""
 
     async def test_prune_takes_what_is_older_and_was_sent(self, stage: Stage) -> None:
         await one_of_each(stage)
@@ -65,7 +65,7 @@ class PruningTests(StoreHooks):
     async def test_time_in_which_a_consumer_did_nothing_does_not_make_its_rows_old(
         self, stage: Stage
     ) -> None:
-        """One works on while the other is down: what comes back then must still be known."""
+        """One consumer works while the other is down, which must still detect duplicates later."""
         window = 100 * SECOND
         began = stage.clock.now()
         await work(stage, 105, "busy", "down")
@@ -98,7 +98,7 @@ class PruningTests(StoreHooks):
 
 
 async def work(stage: Stage, seconds: int, *consumers: str) -> None:
-    """Let these consumers handle a message each, a little more than a second apart."""
+    """Mark one message per consumer, `seconds` times, a little over a second apart."""
     async with stage.hooks.transaction(stage.store) as run:
         for _ in range(seconds):
             for consumer in consumers:
@@ -113,7 +113,7 @@ async def prune(
     *,
     dry_run: bool = False,
 ) -> tuple[int, int]:
-    """Prune ten rows at a time, as somebody."""
+    """Prune ten rows at a time, as a test actor."""
     return await stage.store.prune(
         sent_before=sent_before,
         inbox_before=inbox_before,

@@ -1,4 +1,4 @@
-"""What `read` promises: order, limits, and which rows must wait."""
+"""Test `read`: ordering, limits, and which rows must wait."""
 
 from postroom.lane import LANES, Lane, lane_of
 from postroom.store import Query
@@ -107,7 +107,7 @@ class ReadingTests(StoreHooks):
         assert behind == {"next": True, "other": False, "no key": False}
 
     async def test_a_held_row_has_later_ones_behind(self, stage: Stage) -> None:
-        """Also after a takeover: the table alone decides."""
+        """This also holds after a takeover, because it depends only on the table."""
         lanes = await stage.lease()
         await stage.put(message("1", key="k"), message("2", key="k"))
         first, second = await stage.read(lanes)

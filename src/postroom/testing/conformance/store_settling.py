@@ -1,4 +1,4 @@
-"""What `settle` and `hold` promise: outcomes, fences, and the order of a key."""
+"""Test `settle` and `hold`: outcomes, fencing, and key order."""
 
 from dataclasses import replace
 
@@ -134,7 +134,7 @@ class SettlingTests(StoreHooks):
 
 
 class FenceTests(StoreHooks):
-    """Whose rows they are."""
+    """Fencing: only a lane's current owner can change its rows."""
 
     async def test_a_late_owner_settles_nothing(self, stage: Stage) -> None:
         old = await stage.lease("a")
@@ -164,7 +164,7 @@ class FenceTests(StoreHooks):
         assert (row.state, row.attempts) == (State.WAITING, 1)
 
     async def test_a_lane_that_came_back_does_not_revive_old_claims(self, stage: Stage) -> None:
-        """The same relay owns the lane again, but what it read before is not its any more."""
+        """The same relay owns the lane again, but its earlier epoch is no longer valid."""
         old = await stage.lease("a")
         await stage.put(message("1", key="k"))
         (entry,) = await stage.read(old)
@@ -213,7 +213,7 @@ class FenceTests(StoreHooks):
         assert await stage.state("1") is State.SENT
 
     async def test_only_the_very_message_is_settled(self, stage: Stage) -> None:
-        """A number alone is not enough: the id must match too."""
+        """A matching `seq` is not enough: the id must match too."""
         lanes = await stage.lease()
         await stage.put(message("1", key="k"))
         (entry,) = await stage.read(lanes)

@@ -37,5 +37,5 @@ class StoreSuite(
 ):
     """Every test that a store must pass; subclass it once and define its two hooks.
 
-    Tests are skipped by the store's `features` and by nothing else.
+    Tests are skipped based only on the store's `features`.
     """

@@ -1,4 +1,4 @@
-"""What `sweep` promises: what is due becomes ready, and nothing stays held for nothing."""
+"""Test `sweep`: due rows become ready, and held rows are freed once nothing blocks them."""
 
 from datetime import timedelta
 

@@ -1,4 +1,4 @@
-"""What `insert` and `mark` promise in the caller's transaction."""
+"""Test `insert` and `mark` in the caller's transaction."""
 
 from contextlib import suppress
 from datetime import timedelta
@@ -130,7 +130,7 @@ class WritingTests(StoreHooks):
         }
 
     async def test_scheduled_messages_are_cancelled_and_moved(self, stage: Stage) -> None:
-        """Not one that is ready: the relay may be sending it."""
+        """Ready messages are not affected, because the relay may be sending them."""
         now, store = stage.clock.now(), stage.store
         lanes = await stage.lease()
         later = [message(one, deliver_at=now + 60 * SECOND) for one in ("a", "b", "c", "d")]
@@ -156,7 +156,7 @@ class WritingTests(StoreHooks):
         assert await stage.run(store.cancel(["c"])) == 0
 
     async def test_nothing_is_moved_past_its_expiry(self, stage: Stage) -> None:
-        """A put refuses such times: it could never be sent."""
+        """`put` rejects such times too, because the message could never be sent."""
         now, store = stage.clock.now(), stage.store
         ends = message("ends", deliver_at=now + SECOND, expires_at=now + 9 * SECOND)
         await stage.put(ends, message("stays", deliver_at=now + SECOND))
@@ -212,7 +212,7 @@ class WritingTests(StoreHooks):
 
     @pytest.mark.parametrize("pair", _PAIRS[:4], ids=range(4))
     async def test_keys_are_compared_as_bytes(self, stage: Stage, pair: tuple[str, str]) -> None:
-        """A blocked key does not hold back another that only looks alike."""
+        """A blocked key does not block another key that only looks the same."""
         first, second = pair
         lanes = await stage.lease()
         await stage.put(message("head", key=first))
