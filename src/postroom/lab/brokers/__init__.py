@@ -1,4 +1,4 @@
-"""The shop's broker: which kinds there are, and how `--broker` names them."""
+"""List the supported brokers and resolve the `--broker` option."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -22,16 +22,16 @@ from postroom.lab.brokers.embedded import EmbeddedShop
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class About:
-    """What is known of a kind of broker without its client library."""
+    """Facts about a kind of broker that are available without importing its client library."""
 
     scheme: str
-    """How the address of a server begins that somebody names."""
+    """The URL scheme."""
     package: str
     """The client library."""
     offers: frozenset[str]
-    """What scenarios get from every server."""
+    """The capabilities of any server."""
     own: frozenset[str]
-    """What they get besides from one that the lab has started."""
+    """The additional capabilities of a server that the lab started."""
 
 
 KINDS: Mapping[str, About] = {
@@ -45,9 +45,8 @@ KINDS: Mapping[str, About] = {
         scheme="kafka",
         package="confluent_kafka",
         offers=frozenset({BARE, LIMIT}),
-        # Clients of Kafka go where the server says that it is: past every proxy that it
-        # does not know.
-        # Nor is it ours to say what may be done on a server of somebody else's.
+        # Kafka clients connect to the advertised address, bypassing a proxy that the server does
+        # not advertise. The lab also must not change ACLs on a user's server.
         own=frozenset({SERVER, WIRE, ROUTES}),
     ),
     "nats": About(
@@ -63,11 +62,11 @@ KINDS: Mapping[str, About] = {
         own=frozenset({SERVER, ALARM}),
     ),
 }
-"""Brokers that are servers, by the names that start one."""
+"""The broker servers, by their `--broker` name."""
 
 
 def name_of(choice: str) -> str:
-    """Return which of `KINDS` a choice is, by name or by address; empty where it is none."""
+    """Return the key in `KINDS` for a broker name or URL; empty if there is none."""
     scheme, colon, rest = choice.partition("://")
     for name, about in KINDS.items():
         if choice == name or (colon and rest and scheme == about.scheme):
@@ -76,7 +75,7 @@ def name_of(choice: str) -> str:
 
 
 def offers(choice: str) -> frozenset[str]:
-    """Return what scenarios get from a choice; nothing from one that there is not."""
+    """Return the capabilities of a `--broker` value; none for an unknown one."""
     if choice == EMBEDDED:
         return frozenset({FILE})
     about = KINDS.get(name_of(choice))
@@ -86,7 +85,7 @@ def offers(choice: str) -> frozenset[str]:
 
 
 def offered_by(need: str) -> str:
-    """Return who offers something, for people."""
+    """Describe which brokers have a capability, for display."""
     if need == FILE:
         return "the embedded broker"
     every = [name for name, about in KINDS.items() if need in about.offers]
@@ -99,11 +98,11 @@ def offered_by(need: str) -> str:
 
 
 def kind(name: str) -> Kind:
-    """Return what the lab knows to do with one of `KINDS`; its client library is there."""
+    """Import and return the `Kind` for a key in `KINDS`. Its client library must be installed."""
     found: Kind = import_module(f"{__name__}.{name}").KIND
     return found
 
 
 def shop_broker(address: str, file: Path) -> ShopBroker:
-    """Return the broker of a shop: the embedded one in that file where there is no address."""
+    """Return a shop's broker; if `address` is empty, the embedded broker in `file`."""
     return kind(name_of(address)).shop(address) if address else EmbeddedShop(file)

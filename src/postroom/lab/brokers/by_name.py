@@ -1,4 +1,4 @@
-"""Brokers in which a name is all that a shop needs to have a part for itself."""
+"""A base class for brokers on which a unique name is enough to isolate a shop."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
@@ -10,31 +10,31 @@ from postroom.lab.servers.process import PID_FILE
 
 
 class Greeted(ShopBroker, Protocol):
-    """One that can be asked whether it would work with us."""
+    """A `ShopBroker` with a connection check."""
 
     def greet(self) -> None:
-        """Return if we may ask it. Raises Unusable."""
+        """Raise Unusable if the server is unreachable or denies access."""
         ...
 
 
 class ByName(ABC):
-    """What such brokers have in common as a `Kind`."""
+    """The part of `Kind` that these brokers share."""
 
     pid_files = (PID_FILE,)
 
     @abstractmethod
     def shop(self, address: str) -> Greeted:
-        """Return what a shop needs of it."""
+        """Return the `ShopBroker` for this URL."""
 
     def place(self, url: str) -> Place:
-        """Return how parts are named there; what a server says of itself goes with the name."""
+        """Return a `Place` that adds the name to the URL and keeps the server's options."""
         server, options = parted(url)
         return lambda name, shared: address(
             server, name=name, shared="1" if shared else "", **options
         )
 
     def visit(self, url: str) -> tuple[Place, Sequence[str]]:
-        """Use names of our own there."""
+        """Check access to a user's server, and return a `Place` for it."""
         place = self.place(parted(url)[0])
-        self.shop(place("postroom-lab", False)).greet()  # noqa: FBT003 - as `Place` is
+        self.shop(place("postroom-lab", False)).greet()  # noqa: FBT003 - `Place` is positional
         return place, ()

@@ -1,4 +1,4 @@
-"""The embedded broker in one shop: a file, read by SQL."""
+"""The embedded broker as a shop's broker, inspected with SQL."""
 
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -18,14 +18,14 @@ BEGIN INSERT INTO lab_arrival (id) VALUES (new.id); END;
 
 
 class EmbeddedShop:
-    """What the shop needs of the embedded broker."""
+    """The `ShopBroker` for the embedded broker."""
 
     topic = TOPIC
     tells_hands = True
     lease = LEASE
 
     def __init__(self, path: Path) -> None:
-        """Name the file; its folder is there."""
+        """Use this file, whose folder must exist."""
         self._path = path
         self._database = SqliteDatabase(path)
 
@@ -39,11 +39,11 @@ class EmbeddedShop:
         )
 
     async def create(self, groups: Sequence[str]) -> None:
-        """Make the file, with the groups; a trigger notes what arrives."""
+        """Create the file, the groups, and a trigger that records arrivals."""
         broker = self.client()
         await broker.open()
         try:
-            # Who only looks makes no file, and there may be no groups: this writes.
+            # Only a write creates the file, and `groups` may be empty.
             await broker.drop_group("nobody")
             for group in groups:
                 async with broker.subscribe([TOPIC], group=group, prefetch=1):
@@ -53,7 +53,7 @@ class EmbeddedShop:
         self._database.create(_ARRIVALS)
 
     def arrivals(self) -> Sequence[str]:
-        """Return what the trigger noted."""
+        """Return the ids that the trigger recorded."""
         rows = self._database.read("SELECT id FROM lab_arrival ORDER BY rowid")
         return [id_ for (id_,) in rows]
 
@@ -65,7 +65,7 @@ class EmbeddedShop:
         return count, str(tried)
 
     def waiting(self) -> Mapping[str, Collection[str]]:
-        """Return the deliveries."""
+        """Return the ids of the remaining deliveries, by group."""
         groups: dict[str, set[str]] = {}
         for group, id_ in self._database.read(
             "SELECT grp, id FROM delivery JOIN message USING (position)"
@@ -83,19 +83,19 @@ class EmbeddedShop:
         ]
 
     def remove(self) -> None:
-        """Leave the file: it goes with its folder."""
+        """Do nothing: the file is removed with its folder."""
 
     def close(self) -> None:
         """Do nothing: nothing is kept open."""
 
 
 class Folders:
-    """Every shop has the broker in its own folder."""
+    """Provides each shop with an embedded broker in its own folder."""
 
     name = EMBEDDED
 
     @asynccontextmanager
     async def berth(self, root: Path, *, alone: bool, shared: bool) -> AsyncIterator[Berth]:
-        """Give nothing: the file is made by its first use, and gives keys to many processes."""
+        """Yield an empty `Berth`: the embedded broker needs no server and is always shared."""
         del root, alone, shared
         yield Berth()

@@ -1,4 +1,4 @@
-"""Where the shops of a run have their broker: servers of the lab's own, or one with a name."""
+"""Provide each shop's broker, on servers that the lab starts or on a user's server."""
 
 import asyncio
 import secrets
@@ -18,10 +18,10 @@ from postroom.lab.will import Will
 
 
 class OwnServers:
-    """Servers that the lab starts when they are needed: one for all, one for who must be alone."""
+    """Broker servers started on demand: one shared, and dedicated ones on request."""
 
     def __init__(self, name: str, kind: Kind, will: Will, stack: AsyncExitStack) -> None:
-        """Start servers on that stack, which ends them."""
+        """Register the servers on `stack`, which removes them."""
         self.name = name
         self._kind = kind
         self._will = will
@@ -32,11 +32,11 @@ class OwnServers:
 
     @asynccontextmanager
     async def berth(self, root: Path, *, alone: bool, shared: bool) -> AsyncIterator[Berth]:
-        """Give a place in a server."""
+        """Provide an isolated namespace on a server."""
         async with self._spare_one() if alone else self._common_one() as server:
             place = self._kind.place(server.url)(f"lab-{root.name}", shared)
             yield Berth(address=place, server=server)
-            with suppress(Unusable):  # the server itself goes at the end
+            with suppress(Unusable):  # the server is removed at the end anyway
                 # In a thread: it can take seconds, and other scenarios share the event loop.
                 await to_its_end(self._kind.shop(place).remove)
 
@@ -50,7 +50,7 @@ class OwnServers:
     async def _spare_one(self) -> AsyncIterator[Server]:
         server, self._spare = self._spare or await self._started(), None
         yield server
-        # Whoever ended badly may have left it in any state.
+        # Not reached after an exception, which may have left the server in any state.
         self._spare = server
 
     async def _started(self) -> Server:
@@ -58,7 +58,7 @@ class OwnServers:
 
     @asynccontextmanager
     async def _running(self) -> AsyncIterator[Server]:
-        """Give a server that runs; it is removed at the end."""
+        """Yield a running server, and remove it afterwards."""
         home = new_home(self.name)
         self._will.add_server(home, *self._kind.pid_files)
         server = self._kind.server(home)
@@ -71,10 +71,10 @@ class OwnServers:
 
 
 class Named:
-    """A server that somebody named; it is left as it was."""
+    """A server that the user supplied. Everything created on it is removed afterwards."""
 
     def __init__(self, name: str, kind: Kind, will: Will, place: Place) -> None:
-        """Let shops have these places there."""
+        """Use `place` to isolate the shops."""
         self.name = name
         self._kind = kind
         self._will = will
@@ -83,7 +83,7 @@ class Named:
 
     @asynccontextmanager
     async def berth(self, root: Path, *, alone: bool, shared: bool) -> AsyncIterator[Berth]:
-        """Give a place in it; `alone` cannot be had here."""
+        """Provide an isolated namespace on the server; `alone` is ignored."""
         del alone
         place = self._place(f"{self._prefix}-{root.name}", shared)
         with _removed(self._kind, self._will, place):
@@ -92,7 +92,7 @@ class Named:
 
 @contextmanager
 def _removed(kind: Kind, will: Will, place: str) -> Iterator[None]:
-    """Remove what is made at that address, whatever happens."""
+    """Remove what was created at this URL after the block, even if the lab is killed."""
     will.add_broker(place)
     try:
         yield
@@ -103,10 +103,10 @@ def _removed(kind: Kind, will: Will, place: str) -> Iterator[None]:
 
 @asynccontextmanager
 async def harbour(choice: str, will: Will) -> AsyncIterator[Harbour]:
-    """Give what the shops of a run use, by what `--broker` says.
+    """Yield the broker provider for a `--broker` value.
 
-    Raises DriverMissing, ServerMissing where no server can be started, and NoBroker where nobody
-    answers at the address.
+    Raises DriverMissing, ServerMissing if no server is installed, and NoBroker if the URL is
+    unreachable or denies access.
     """
     if choice == EMBEDDED:
         yield Folders()
@@ -118,7 +118,7 @@ async def harbour(choice: str, will: Will) -> AsyncIterator[Harbour]:
     found = kind(name)
     async with AsyncExitStack() as stack:
         if choice == name:
-            found.server()  # says at once if there is none
+            found.server()  # fail early if none is installed
             yield OwnServers(name, found, will, stack)
             return
         try:

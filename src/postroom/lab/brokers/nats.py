@@ -1,4 +1,4 @@
-"""NATS in one shop: the driver for its processes, nats-py alone for the judge."""
+"""NATS as a shop's broker, inspected with nats-py."""
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import replace
@@ -24,23 +24,23 @@ from postroom.lab.servers.nats import NatsServer, any_server
 T = TypeVar("T")
 _PORT = 4222
 _LIMIT = 400_000
-"""More than most scenarios send, and less than the largest message that an outbox takes."""
+"""The stream's size limit in bytes: above most scenarios' messages, below the outbox's limit."""
 _WINDOW = timedelta(seconds=0.1)
-"""The shortest: copies that the stream drops would not show what the inbox does."""
+"""The shortest duplicate window, so that duplicates reach the inbox."""
 _AT_ONCE = 500
 _PATIENCE = 5.0
 Headers = Mapping[str, str]
 
 
 class NatsShop:
-    """What the shop needs of NATS."""
+    """The `ShopBroker` for NATS."""
 
     tells_hands = True
     lease = LEASE
     proxy_port = 0
 
     def __init__(self, address: str) -> None:
-        """Use the server at that address, and a stream of the name that it says."""
+        """Use the server and stream name in this URL."""
         self.url, options = parted(address)
         self._address = address
         self._name = options["name"]
@@ -52,11 +52,11 @@ class NatsShop:
         self._client: Client | None = None
 
     def greet(self) -> None:
-        """Return if we may ask its JetStream. Raises Unusable."""
+        """Raise Unusable if JetStream is unreachable or denies access."""
         self._ask(lambda stream: stream.account_info())
 
     def through(self, port: int) -> str:
-        """Return the address of it behind a proxy on that port."""
+        """Return the URL through a proxy on this port."""
         return behind(self._address, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> NatsBroker:
@@ -72,7 +72,7 @@ class NatsShop:
         )
 
     async def create(self, groups: Sequence[str]) -> None:
-        """Make it as a user would; the stream takes no larger messages than it says."""
+        """Apply the topology with the driver, and set the stream's size limit."""
         broker = self.client()
         await broker.open()
         try:
@@ -91,12 +91,12 @@ class NatsShop:
         return [id_ for _, id_ in self._arrived]
 
     def left(self) -> tuple[int, str]:
-        """Count what each group has not got, and what it has in its hands."""
+        """Count each group's undelivered and unacknowledged messages."""
         states = [self._state(group) for group in self._groups]
         return sum(map(_left, states)), repr([(one.delivered, one.ack_floor) for one in states])
 
     def waiting(self) -> Mapping[str, Collection[str]]:
-        """Return the ids above what a group has done without a gap, if anything is left to it."""
+        """Return the ids above each group's ack floor, or none if it has nothing pending."""
         self.arrivals()
         found = {}
         for group in self._groups:
@@ -107,7 +107,7 @@ class NatsShop:
         return found
 
     def graves(self) -> Sequence[Grave]:
-        """Return the stream of dead letters."""
+        """Return the messages of the dead-letter stream."""
         dead = f"{self._name}-dead"
         return [
             Grave(
@@ -122,11 +122,11 @@ class NatsShop:
         ]
 
     def unbind(self) -> None:
-        """Let no stream take the topic."""
+        """Remove the topic from the stream's subjects."""
         self._change(lambda config: replace(config, subjects=self._others(config)))
 
     def bind(self) -> None:
-        """Let the stream take it."""
+        """Add the topic to the stream's subjects."""
         self._change(lambda config: replace(config, subjects=[*self._others(config), self.topic]))
 
     def remove(self) -> None:
@@ -158,7 +158,7 @@ class NatsShop:
         self._ask(change)
 
     def _ask(self, work: Callable[[JetStreamContext], Awaitable[T]]) -> T:
-        """Return what JetStream answers. Raises Unusable."""
+        """Run a JetStream request, connecting if necessary. Raises Unusable."""
 
         async def ask() -> T:
             if self._client is None or not self._client.is_connected:
@@ -174,13 +174,13 @@ class NatsShop:
 
 
 async def _heard(_: Exception) -> None:
-    """Let it be: what is asked next fails, and says so."""
+    """Ignore a connection error: the next request fails and reports it."""
 
 
 async def _read(
     stream: JetStreamContext, name: str, subject: str, after: int
 ) -> Sequence[tuple[int, Headers]]:
-    """Return what is behind that number, as nobody's consumer."""
+    """Return the messages after sequence number `after`, using an ephemeral consumer."""
     config = ConsumerConfig(
         ack_policy=AckPolicy.NONE,
         deliver_policy=DeliverPolicy.BY_START_SEQUENCE,
@@ -223,14 +223,14 @@ def _id(headers: Headers) -> str:
 
 
 class NatsKind(ByName):
-    """A stream for each shop."""
+    """Isolates each shop with its own stream."""
 
     def server(self, home: Path | None = None) -> NatsServer:
         """Return a server, not started."""
         return any_server(home=home)
 
     def shop(self, address: str) -> NatsShop:
-        """Return what a shop needs of it."""
+        """Return the `ShopBroker` for this URL."""
         return NatsShop(address)
 
 

@@ -1,4 +1,4 @@
-"""Redis in one shop: the driver for its processes, plain commands for the judge."""
+"""Redis as a shop's broker, inspected with plain commands."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -19,15 +19,15 @@ from postroom.lab.shop import TOPIC
 
 _PORT = 6379
 _LIMIT = 400_000
-"""No Redis can be told a limit below a MiB, which is what an outbox takes: it is the driver's."""
+"""The driver's size limit in bytes. Redis cannot be limited to less than the outbox's 1 MiB."""
 _NOBODY = "nobody"
-"""A group that never receives: with it there is a stream also where nobody consumes."""
+"""An unused group, so that the stream is created even without consumers."""
 _LEASE = timedelta(seconds=2)
 Fields = Mapping[bytes, bytes]
 
 
 class RedisShop:
-    """What the shop needs of Redis."""
+    """The `ShopBroker` for Redis."""
 
     topic = TOPIC
     tells_hands = True
@@ -35,7 +35,7 @@ class RedisShop:
     proxy_port = 0
 
     def __init__(self, address: str) -> None:
-        """Use the server at that address, and keys that begin as it says."""
+        """Use the server and key prefix in this URL."""
         self.url, options = parted(address)
         self._address = address
         self._prefix = options["name"]
@@ -47,12 +47,12 @@ class RedisShop:
         self._client = Redis.from_url(self.url, socket_timeout=5, socket_connect_timeout=2)
 
     def greet(self) -> None:
-        """Return if we may ask it. Raises Unusable."""
+        """Raise Unusable if the server is unreachable or denies access."""
         with self._asking() as redis:
             redis.ping()
 
     def through(self, port: int) -> str:
-        """Return the address of it behind a proxy on that port."""
+        """Return the URL through a proxy on this port."""
         return behind(self._address, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> RedisBroker:
@@ -67,7 +67,7 @@ class RedisShop:
         )
 
     async def create(self, groups: Sequence[str]) -> None:
-        """Make it as a user would."""
+        """Apply the topology with the driver."""
         broker = self.client()
         await broker.open()
         try:
@@ -83,13 +83,13 @@ class RedisShop:
         return [id_ for _, id_ in self._arrived]
 
     def left(self) -> tuple[int, str]:
-        """Count what each group has not read, and what is pending in it."""
+        """Count each group's unread and pending entries."""
         states = [self._state(group) for group in self._groups]
         left = sum(int(one["lag"] or 0) + int(one["pending"]) for one in states)
         return left, repr(states)
 
     def waiting(self) -> Mapping[str, Collection[str]]:
-        """Return the ids of both."""
+        """Return the ids of each group's unread and pending entries."""
         ids = dict(self._arrived) if self.arrivals() else {}
         found = {}
         for group in self._groups:
@@ -102,7 +102,7 @@ class RedisShop:
         return found
 
     def graves(self) -> Sequence[Grave]:
-        """Return the streams of dead letters."""
+        """Return the entries of the dead-letter streams."""
         return [
             Grave(
                 group=group,
@@ -116,17 +116,17 @@ class RedisShop:
         ]
 
     def starve(self) -> None:
-        """Let it have less memory than it uses: it takes no more data."""
+        """Set `maxmemory` below current usage, so that the server refuses new data."""
         with self._asking() as redis:
             redis.config_set("maxmemory", 1)
 
     def feed(self) -> None:
-        """Let it have what it needs."""
+        """Remove the memory limit."""
         with self._asking() as redis:
             redis.config_set("maxmemory", 0)
 
     def remove(self) -> None:
-        """Delete all our keys."""
+        """Delete all keys with the shop's prefix."""
         with self._asking() as redis:
             for key in redis.scan_iter(f"{self._prefix}[.:]*", count=1000):
                 redis.delete(key)
@@ -160,14 +160,14 @@ def _text(fields: Fields, name: str) -> str:
 
 
 class RedisKind(ByName):
-    """Keys with names of their own for each shop."""
+    """Isolates each shop with a key prefix."""
 
     def server(self, home: Path | None = None) -> RedisServer:
-        """Return a server, not started, which writes down what it has confirmed."""
+        """Return a server with `appendonly` enabled, not started."""
         return any_server(home=home, persistent=True)
 
     def shop(self, address: str) -> RedisShop:
-        """Return what a shop needs of it."""
+        """Return the `ShopBroker` for this URL."""
         return RedisShop(address)
 
 

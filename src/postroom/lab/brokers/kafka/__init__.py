@@ -11,13 +11,13 @@ from postroom.lab.servers.kafka import KafkaServer, libraries
 from postroom.lab.servers.postgresql import free_port
 
 _SETTINGS: Mapping[str, str] = {"super.users": "User:admin"}
-"""Who may do everything: not the shop, whose rights are taken away for a while."""
+"""Excludes the anonymous user, so that the shop's write permission can be revoked."""
 _SESSION = "2"
-"""Seconds until a silent consumer is given up; other servers do not allow so few."""
+"""The consumer session timeout in seconds; below the minimum of a default server."""
 
 
 class ProxiedServer(KafkaServer):
-    """A server that knows of the one proxy that may stand before it."""
+    """A Kafka server with a listener that advertises a proxy's port."""
 
     def __init__(self, home: Path | None) -> None:
         """Choose the proxy's port."""
@@ -27,20 +27,20 @@ class ProxiedServer(KafkaServer):
 
     @property
     def url(self) -> str:
-        """Its address; the options say where the proxy listens, and where it leads."""
+        """The URL, with options for the proxy's port and its target port."""
         ports = {"proxied": str(self.proxied_port), "proxy": str(self._proxy)}
         return address(super().url, session=_SESSION, **ports)
 
 
 class KafkaKind(ByName):
-    """A topic and groups with names of their own for each shop."""
+    """Isolates each shop with a uniquely named topic and groups."""
 
     def server(self, home: Path | None = None) -> ProxiedServer:
         """Return a server, not started."""
         return ProxiedServer(home)
 
     def shop(self, address: str) -> KafkaShop:
-        """Return what a shop needs of it."""
+        """Return the `ShopBroker` for this URL."""
         return KafkaShop(address)
 
 

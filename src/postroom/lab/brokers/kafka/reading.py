@@ -1,4 +1,4 @@
-"""Reading a Kafka for the judge: by the client library alone, as a member of no group."""
+"""Inspect Kafka with the client library alone, without joining a consumer group."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
@@ -33,7 +33,7 @@ PORT = 9092
 
 
 class Line(NamedTuple):
-    """A record, as it lies in its topic."""
+    """A record in a topic."""
 
     partition: int
     offset: int
@@ -42,17 +42,17 @@ class Line(NamedTuple):
 
 
 class Reader:
-    """Reads and asks at one address. Everything raises Unusable."""
+    """Admin access to one Kafka server. All requests raise Unusable on failure."""
 
     def __init__(self, url: str) -> None:
-        """Connect when something is asked."""
+        """Prepare the client, which connects on first use."""
         self._host, self._port = host_and_port(url, port=PORT)
         self._config = _config(url, f"{self._host}:{self._port}")
         self._admin: AdminClient | None = None
 
     @contextmanager
     def asking(self) -> Iterator[AdminClient]:
-        """Give who asks and changes things; says at once where no server is."""
+        """Yield the admin client; fail fast if the server is unreachable."""
         if not answers(self._host, self._port):
             raise Unusable(f"Kafka: nobody answers at port {self._port}")
         try:
@@ -64,7 +64,7 @@ class Reader:
     def committed(
         self, groups: Sequence[str], topic: str, partitions: int
     ) -> Sequence[Mapping[int, int]]:
-        """Return for each group up to where it has done each partition."""
+        """Return each group's committed offsets, by partition."""
         asked = [TopicPartition(topic, number) for number in range(partitions)]
         with self.asking() as admin:
             answers = [
@@ -91,7 +91,7 @@ class Reader:
                 done(answer)
 
     def tail(self, topic: str, partitions: int) -> "Tail":
-        """Return what reads a topic from its beginning."""
+        """Return a reader that starts at the beginning of a topic."""
         return Tail(self, self._config, topic, partitions)
 
     def close(self) -> None:
@@ -100,12 +100,12 @@ class Reader:
 
 
 class Tail:
-    """A topic as far as it was read; it goes on where it was."""
+    """Reads a topic incrementally and keeps the records."""
 
     def __init__(
         self, reader: Reader, config: Mapping[str, Any], topic: str, partitions: int
     ) -> None:
-        """Read nothing yet."""
+        """Prepare the reader, which connects on first use."""
         self._reader = reader
         self._config = {**config, "group.id": "postroom-lab", "enable.auto.commit": "false"}
         self._places = [
@@ -116,14 +116,14 @@ class Tail:
         self._lines: list[Line] = []
 
     def ends(self) -> dict[int, int]:
-        """Return the offset behind the last record of each partition."""
+        """Return the end offset of each partition."""
         latest: Callable[[], OffsetSpec] = OffsetSpec.latest
         with self._reader.asking() as admin:
             answers = admin.list_offsets({place: latest() for place in self._places})
             return {place.partition: done(answer).offset for place, answer in answers.items()}
 
     def lines(self) -> Sequence[Line]:
-        """Return every record that is there by now."""
+        """Return all records up to the current end offsets."""
         ends = self.ends()
         with self._reader.asking():
             if self._consumer is None:
@@ -139,7 +139,7 @@ class Tail:
         return self._lines
 
     def close(self) -> None:
-        """Disconnect; what was read stays."""
+        """Disconnect, keeping the records read so far."""
         consumer, self._consumer = self._consumer, None
         if consumer is not None:
             self._places = [
@@ -160,7 +160,7 @@ class Tail:
 
 
 def done(answer: "Future[T]") -> T:
-    """Return what the server answers. Raises KafkaException and TimeoutError."""
+    """Wait for the server's reply. Raises KafkaException or TimeoutError."""
     return answer.result(PATIENCE)
 
 

@@ -1,4 +1,4 @@
-"""Kafka in one shop: the driver for its processes, the client library for the judge."""
+"""Kafka as a shop's broker, inspected with the client library."""
 
 from collections.abc import Collection, Mapping, Sequence
 from datetime import timedelta
@@ -21,27 +21,27 @@ from postroom.lab.shop import CONSUMERS
 
 _PARTITIONS = 4
 _LIMIT = "400000"
-"""More than most scenarios send, and less than the largest message that an outbox takes."""
+"""The topic's size limit in bytes: above most scenarios' messages, below the outbox's limit."""
 _NOBODY = "nobody"
-"""A group that never receives: with it there is a topic also where nobody consumes."""
+"""An unused group, so that the topic is created even without consumers."""
 _SESSION = 6
-"""Seconds until a silent consumer is given up: the fewest that a server allows by itself."""
+"""The consumer session timeout in seconds: the minimum of a default server."""
 _CONNECT = timedelta(seconds=3)
 
 
 class KafkaShop:
-    """What the shop needs of Kafka."""
+    """The `ShopBroker` for Kafka."""
 
     tells_hands = True
     lease = 4.0
 
     def __init__(self, address: str) -> None:
-        """Use the server at that address, and names that begin as it says."""
+        """Use the server and name prefix in this URL."""
         self.url, options = parted(address)
         self._address = address
         self._prefix = f"{options.get('name', '')}."
         self._session = timedelta(seconds=float(options.get("session", _SESSION)))
-        # Its clients go to the port that it tells them: a proxy has to listen there.
+        # Clients connect to the advertised port, so a proxy must listen there.
         self.host, port = host_and_port(self.url, port=PORT)
         self.port = int(options.get("proxied", port))
         self.proxy_port = int(options.get("proxy", port))
@@ -52,12 +52,12 @@ class KafkaShop:
         self._dead: dict[str, Tail] = {}
 
     def greet(self) -> None:
-        """Return if we may ask it. Raises Unusable."""
+        """Raise Unusable if the server is unreachable or denies access."""
         with self._reader.asking() as admin:
             admin.list_topics(timeout=5)
 
     def through(self, port: int) -> str:
-        """Return the address of it behind a proxy on that port, which the server knows of."""
+        """Return the URL through a proxy on this port, which the server must advertise."""
         return behind(self._address, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> KafkaBroker:
@@ -72,7 +72,7 @@ class KafkaShop:
         )
 
     async def create(self, groups: Sequence[str]) -> None:
-        """Make it as a user would; the topic takes no larger messages than it says."""
+        """Apply the topology with the driver, and set the topic's size limit."""
         broker = self.client()
         await broker.open()
         try:
@@ -86,11 +86,11 @@ class KafkaShop:
         }
 
     def arrivals(self) -> Sequence[str]:
-        """Return the ids of all records of the topic; those of a key are in their order."""
+        """Return the ids of all records in the topic, in order per key."""
         return [line.headers.get("postroom-id", "") for line in self._orders.lines()]
 
     def left(self) -> tuple[int, str]:
-        """Count the records behind what each group has committed."""
+        """Count the records past each group's committed offsets."""
         if not self._groups:
             return 0, ""
         ends = self._orders.ends()
@@ -99,7 +99,7 @@ class KafkaShop:
         return left, repr((ends, positions))
 
     def waiting(self) -> Mapping[str, Collection[str]]:
-        """Return the ids of these records."""
+        """Return the ids of the records past each group's committed offsets."""
         lines = self._orders.lines()
         return {
             group: {
@@ -111,7 +111,7 @@ class KafkaShop:
         }
 
     def graves(self) -> Sequence[Grave]:
-        """Return the records of the topics of dead letters."""
+        """Return the records of the dead-letter topics."""
         return [
             Grave(
                 group=group,
@@ -125,21 +125,21 @@ class KafkaShop:
         ]
 
     def unbind(self) -> None:
-        """Let nobody write to the topic; everything else is allowed."""
+        """Deny writes to the topic, and allow everything else."""
         with self._reader.asking() as admin:
             rights = [AclBinding(*right) for right in self._rights()]
             for answer in admin.create_acls(rights).values():
                 done(answer)
 
     def bind(self) -> None:
-        """Let everybody write to it."""
+        """Allow writes to the topic again."""
         with self._reader.asking() as admin:
             rights = [AclBindingFilter(*right) for right in self._rights()]
             for answer in admin.delete_acls(rights).values():
                 done(answer)
 
     def remove(self) -> None:
-        """Delete the topics, and what is known of the groups."""
+        """Delete the topics and the consumer groups."""
         self.close()
         with self._reader.asking() as admin:
             topics = [name for name in admin.list_topics(timeout=5).topics if self._is_ours(name)]
@@ -160,7 +160,7 @@ class KafkaShop:
         self._reader.close()
 
     def _rights(self) -> Sequence[tuple[Any, ...]]:
-        """Return a rule against writing, and one for all that it would forbid besides."""
+        """Return an ACL that denies writes, and one that allows the rest despite that ACL."""
         place = (ResourceType.TOPIC, self.topic, ResourcePatternType.LITERAL, "User:*", "*")
         return [
             (*place, AclOperation.WRITE, AclPermissionType.DENY),

@@ -1,4 +1,4 @@
-"""RabbitMQ's servers, and how shops get virtual hosts there."""
+"""Provide RabbitMQ servers, and isolate shops on them."""
 
 import secrets
 from collections.abc import Mapping, Sequence
@@ -11,11 +11,11 @@ from postroom.lab.servers.rabbitmq import PID_FILES, RabbitmqServer, any_server,
 
 _MANAGEMENT = "15672"
 SETTINGS: Mapping[str, str] = {"max_message_size": "400000"}
-"""More than most scenarios send, and less than the largest message that an outbox takes."""
+"""The server's size limit in bytes: above most scenarios' messages, below the outbox's limit."""
 
 
 class RabbitmqKind:
-    """A virtual host for each shop; names of its own where none can be made."""
+    """Isolates each shop with a virtual host, or with unique names if it cannot create one."""
 
     pid_files = PID_FILES
 
@@ -24,7 +24,7 @@ class RabbitmqKind:
         return any_server(home=home, settings=SETTINGS)
 
     def place(self, url: str) -> Place:
-        """Return how virtual hosts are named there."""
+        """Return a `Place` that maps each name to a virtual host."""
         server, management = _parted(url)
 
         def vhost(name: str, shared: bool) -> str:
@@ -34,7 +34,7 @@ class RabbitmqKind:
         return vhost
 
     def visit(self, url: str) -> tuple[Place, Sequence[str]]:
-        """Use virtual hosts where this user may make them, else an exchange in that one's."""
+        """Use new virtual hosts if the user may create them, else unique names in the URL's."""
         server, management = _parted(url)
         if _makes_hosts(server, management):
             return self.place(url), ()
@@ -42,25 +42,25 @@ class RabbitmqKind:
         def names(name: str, shared: bool) -> str:
             return address(server, exchange=name, made=NAMES, management=management, shared=shared)
 
-        # The delay queues are for all who use the virtual host.
+        # The virtual host shares its delay queues: remove them only if the lab creates them.
         delays = address(server, made=DELAYS, management=management)
         return names, () if RabbitmqShop(delays).has_delays() else (delays,)
 
     def shop(self, address: str) -> RabbitmqShop:
-        """Return what a shop needs of it."""
+        """Return the `ShopBroker` for this URL."""
         return RabbitmqShop(address)
 
 
 def _parted(url: str) -> tuple[str, str]:
-    """Return the address with its virtual host, and where the management plugin listens."""
+    """Return the URL with its virtual host, and the management plugin's port."""
     server, options = parted(url)
-    # Without a path it is the virtual host `/`.
+    # A URL without a path means the virtual host `/`.
     server = server if "/" in server.partition("://")[2] else f"{server}/"
     return server, options.get("management", _MANAGEMENT)
 
 
 def _makes_hosts(url: str, management: str) -> bool:
-    """Try whether this user may make a virtual host there."""
+    """Test whether this user may create a virtual host."""
     server = f"{url}?management={management}"
     name = f"postroom-lab-{secrets.token_hex(4)}"
     try:

@@ -1,7 +1,7 @@
-"""Reading queues of a RabbitMQ without taking anything out of them.
+"""Read RabbitMQ queues without removing messages.
 
-Messages are consumed and never acknowledged: what was read once is known, and the server keeps it
-for the next connection.
+Messages are consumed but never acknowledged, so each is delivered once per connection and requeued
+when the connection closes.
 """
 
 import time
@@ -15,32 +15,32 @@ from postroom.lab.broker import Grave
 from postroom.lab.brokers.rabbitmq.wire import Content, Missing, Wire
 
 MOST = 65_535
-"""As many messages as a quorum queue hands out; "everything" are two thousand to it."""
+"""The maximum prefetch count. Quorum queues cap "unlimited" (0) at 2,000."""
 _PATIENCE = 5.0
 _GLANCE = 0.01
 
 
 @dataclass(slots=True)
 class Heard:
-    """What came so far."""
+    """The arrivals and dead letters read so far."""
 
     arrivals: list[str] = field(default_factory=list)
     graves: list[Grave] = field(default_factory=list)
 
 
 class Ears:
-    """Listens at the queue of what arrives, and at those of the dead letters."""
+    """Reads the audit queue, which records arrivals, and the dead-letter queues."""
 
     def __init__(self, url: str, audit: str) -> None:
-        """Listen at that queue, and at no others yet."""
+        """Read the `audit` queue; set `dead` to add dead-letter queues."""
         self.dead: Mapping[str, str] = {}
-        """Queues of dead letters, and whose they are."""
+        """The group of each dead-letter queue, by queue name."""
         self._audit = audit
         self._wire = Wire(url)
         self._heard = Heard()
 
     def heard(self) -> Heard:
-        """Return everything that is there by now; raises Unusable."""
+        """Return everything that is in the queues now. Raises Unusable."""
         queues = (self._audit, *self.dead)
         try:
             if not self._wire.connected:
@@ -49,7 +49,7 @@ class Ears:
             for queue in queues:
                 empty(self._wire, queue)
         except Missing:
-            self.close()  # with its channel it has lost what it consumed
+            self.close()  # the closed channel has lost its consumers
             raise
         for content in self._wire.take():
             if content.queue == self._audit:
@@ -63,7 +63,7 @@ class Ears:
         self._wire.close()
 
     def _begin(self, queues: Sequence[str]) -> None:
-        """Consume them all, once what an earlier connection held is back in its place."""
+        """Consume all queues, once an earlier connection's deliveries have been requeued."""
         until = time.monotonic() + _PATIENCE
         while _consumers(self._wire, self._audit) and time.monotonic() < until:
             time.sleep(_GLANCE)
@@ -74,14 +74,14 @@ class Ears:
 
 
 def consume(wire: Wire, queue: str) -> None:
-    """Begin to consume a queue, under its own name; raises Unusable."""
+    """Start consuming a queue, with its name as the consumer tag. Raises Unusable."""
     wire.call(commands.Basic.Consume(queue=queue, consumer_tag=queue), commands.Basic.ConsumeOk)
 
 
 def empty(wire: Wire, queue: str) -> None:
-    """Wait until everything that was ready is here.
+    """Wait until all ready messages of a queue have been received.
 
-    The answer may be faster than what was delivered before it; that of the next call is not.
+    A reply can overtake earlier deliveries, but the reply to the next call cannot.
     """
     until = time.monotonic() + _PATIENCE
     while ready(wire, queue) and time.monotonic() < until:
@@ -90,7 +90,7 @@ def empty(wire: Wire, queue: str) -> None:
 
 
 def ready(wire: Wire, queue: str) -> int:
-    """Return how many messages a queue can hand out."""
+    """Return the number of ready messages in a queue."""
     return _declared(wire, queue).message_count or 0
 
 

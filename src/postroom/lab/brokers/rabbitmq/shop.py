@@ -1,7 +1,7 @@
-"""RabbitMQ in one shop: the driver for its processes, AMQP of its own for the judge.
+"""RabbitMQ as a shop's broker, inspected with a separate AMQP client.
 
-AMQP tells what is ready, and not what consumers have in their hands. So every copy that relays
-publish also lands in a queue of the lab's own.
+AMQP reports ready messages but not unacknowledged ones, so every published message is also routed
+to an audit queue.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -21,7 +21,7 @@ from postroom.lab.servers.rabbitmq import make_vhost, remove_vhost
 from postroom.lab.shop import CONSUMERS, TOPIC
 
 VHOST, NAMES, DELAYS = "vhost", "names", "delays"
-"""What the lab has made there: a virtual host, queues in somebody's, delay queues in it."""
+"""What to clean up: a virtual host, or the queues or delay queues in a user's virtual host."""
 _LEVELS = 16
 _DELAY = "postroom.delay.quorum."
 _HEARTBEAT = timedelta(seconds=1)
@@ -36,7 +36,7 @@ def address(
     management: str,
     shared: bool = False,
 ) -> str:
-    """Return the address of a shop's RabbitMQ, with everything that its processes must know."""
+    """Return a shop's RabbitMQ URL, with the options that its processes need."""
     return addresses.address(
         url,
         exchange=exchange,
@@ -47,7 +47,7 @@ def address(
 
 
 class RabbitmqShop:
-    """What the shop needs of RabbitMQ."""
+    """The `ShopBroker` for RabbitMQ."""
 
     topic = TOPIC
     tells_hands = False
@@ -55,7 +55,7 @@ class RabbitmqShop:
     proxy_port = 0
 
     def __init__(self, address: str) -> None:
-        """Use the server, virtual host and exchange of that address."""
+        """Use the server, virtual host and exchange in this URL."""
         self.url, options = addresses.parted(address)
         self._address = address
         self._exchange = options["exchange"]
@@ -68,16 +68,16 @@ class RabbitmqShop:
 
     @property
     def host(self) -> str:
-        """Its host."""
+        """The broker's host."""
         return self._hands.host
 
     @property
     def port(self) -> int:
-        """Where it listens."""
+        """The broker's port."""
         return self._hands.port
 
     def through(self, port: int) -> str:
-        """Return the address of it behind a proxy on that port."""
+        """Return the URL through a proxy on this port."""
         return addresses.behind(self._address, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> RabbitmqBroker:
@@ -92,7 +92,7 @@ class RabbitmqShop:
         )
 
     async def create(self, groups: Sequence[str]) -> None:
-        """Make it as a user would; then the queue of what arrives."""
+        """Apply the topology with the driver, and add the audit queue."""
         if self._made == VHOST:
             make_vhost(self._server, self._vhost)
         broker = self.client()
@@ -109,16 +109,16 @@ class RabbitmqShop:
         )
 
     def arrivals(self) -> Sequence[str]:
-        """Return the ids of what came into the lab's own queue."""
+        """Return the ids in the audit queue."""
         return self._ears.heard().arrivals
 
     def left(self) -> tuple[int, str]:
-        """Count what is ready."""
+        """Count the ready messages."""
         counts = [self._count(self._queue(group)) for group in self._groups]
         return sum(counts), repr(counts)
 
     def waiting(self) -> Mapping[str, Collection[str]]:
-        """Return what is ready, or waits for a retry; that may be for either group."""
+        """Return the ready and delayed ids by group; delayed ones count for every group."""
         look = Wire(self.url)
         try:
             look.call(commands.Basic.Qos(prefetch_count=MOST), commands.Basic.QosOk)
@@ -136,7 +136,7 @@ class RabbitmqShop:
         return self._ears.heard().graves
 
     def unbind(self) -> None:
-        """Let one exchange behind the shop's own lead to all queues; then take it away."""
+        """Route all queues through one fanout exchange, then unbind that exchange."""
         queues = [self._audit, *map(self._queue, self._groups)]
         self._do(
             commands.Exchange.Declare(exchange=self._way, exchange_type="fanout", durable=True),
@@ -154,13 +154,13 @@ class RabbitmqShop:
         )
 
     def bind(self) -> None:
-        """Let the exchange lead to all queues again."""
+        """Bind the fanout exchange, which restores routing to all queues at once."""
         self._do(
             commands.Exchange.Bind(destination=self._way, source=self._exchange, routing_key=TOPIC)
         )
 
     def remove(self) -> None:
-        """Delete what the lab has made there."""
+        """Delete what the lab created on the server."""
         self.close()
         match self._made:
             case "vhost":
@@ -176,7 +176,7 @@ class RabbitmqShop:
                 self._delete(levels, [*levels, f"{_DELAY}end"])
 
     def has_delays(self) -> bool:
-        """Say whether delay queues are there."""
+        """Return whether the delay queues exist."""
         try:
             self._count(f"{_DELAY}00")
         except Missing:
@@ -214,11 +214,11 @@ class RabbitmqShop:
         return self._queue(group), self._dead(group)
 
     def _count(self, queue: str) -> int:
-        """Count what is ready in a queue."""
+        """Count the ready messages in a queue."""
         return ready(self._hands, queue)
 
     def _do(self, *methods: Frame) -> None:
-        """Call methods, each answered by its own `Ok`."""
+        """Call AMQP methods, waiting for the `Ok` of each."""
         for method in methods:
             kind = type(method)
             owner = commands.Queue if kind.__qualname__.startswith("Queue") else commands.Exchange
@@ -232,7 +232,7 @@ class RabbitmqShop:
         self.close()
 
     def _all(self, look: Wire, queue: str) -> list[Content]:
-        """Return what is ready; it goes back when the wire is closed."""
+        """Return the ready messages, which are requeued when `look` is closed."""
         if not ready(look, queue):
             return []
         consume(look, queue)

@@ -1,4 +1,4 @@
-"""AMQP for the judge: a client of few words, which waits, and shares no code with the driver."""
+"""A minimal blocking AMQP client for verification, which shares no code with the driver."""
 
 import socket
 import time
@@ -19,7 +19,7 @@ from postroom.lab.database import Unusable
 
 F = TypeVar("F", bound=Frame)
 _PATIENCE = 5.0
-"""Seconds that an answer may take."""
+"""The reply timeout in seconds."""
 _CHUNK = 65_536
 _CHANNEL = 1
 
@@ -30,19 +30,19 @@ class Missing(Unusable):
 
 @dataclass(slots=True)
 class Content:
-    """A message, as it came."""
+    """A delivered message."""
 
     queue: str
-    """Where it was; consumers are named like their queues."""
+    """The source queue, taken from the consumer tag."""
     properties: commands.Basic.Properties
     body: bytes = b""
 
 
 class Wire:
-    """One connection with one channel, made when it is needed, and again after it was lost."""
+    """One connection with one channel. Connects on first use, and reconnects after a failure."""
 
     def __init__(self, url: str) -> None:
-        """Talk to the server and the virtual host of that address."""
+        """Use the server and virtual host in this URL."""
         parts = urlsplit(url)
         self.host, self.port = parts.hostname or "", parts.port or 5672
         self._vhost = unquote(parts.path[1:]) or "/"
@@ -62,7 +62,7 @@ class Wire:
         return self._socket is not None
 
     def connect(self) -> None:
-        """Connect, if that is to be done; raises Unusable."""
+        """Connect, unless already connected. Raises Unusable."""
         if self._socket is not None:
             return
         with self._translated():
@@ -71,7 +71,7 @@ class Wire:
             self._await(commands.Connection.Start)
             start = commands.Connection.StartOk(mechanism="PLAIN", response=self._login)
             tune = self._answer([start], commands.Connection.Tune, channel=0)
-            # No heartbeats: nobody would be there to send them between two questions.
+            # No heartbeats: nothing runs between calls to send them.
             ok = commands.Connection.TuneOk(tune.channel_max, tune.frame_max, 0)
             self._answer(
                 [ok, commands.Connection.Open(self._vhost)], commands.Connection.OpenOk, channel=0
@@ -79,18 +79,18 @@ class Wire:
             self._answer([commands.Channel.Open()], commands.Channel.OpenOk)
 
     def call(self, method: Frame, answer: type[F]) -> F:
-        """Return the answer to a method; raises Missing and Unusable."""
+        """Send a method and return its reply. Raises Missing or Unusable."""
         self.connect()
         with self._translated():
             return self._answer([method], answer)
 
     def take(self) -> list[Content]:
-        """Return what was delivered since the last time."""
+        """Return the messages delivered since the last call."""
         taken, self._delivered = self._delivered, []
         return taken
 
     def close(self) -> None:
-        """Disconnect; what was taken and not acknowledged goes back."""
+        """Disconnect; the server requeues the unacknowledged messages."""
         held, self._socket = self._socket, None
         self._unread, self._method, self._content, self._delivered = b"", None, None, []
         if held is not None:
@@ -101,7 +101,7 @@ class Wire:
     def _answer(self, methods: Sequence[Frame], answer: type[F], channel: int = _CHANNEL) -> F:
         self._send(methods, channel)
         found = self._await(answer)
-        if not isinstance(found, answer):  # for the type checker: it waits for nothing else
+        if not isinstance(found, answer):  # only narrows the type
             raise Unusable("another answer than was asked for")
         return found
 
@@ -126,7 +126,7 @@ class Wire:
         return found[0]
 
     def _read(self, until: float) -> list[Frame]:
-        """Read what is there, waiting for something; return the methods among it."""
+        """Block until data arrives, collect deliveries, and return the other method frames."""
         if self._socket is None:
             raise OSError("not connected")
         self._socket.settimeout(max(until - time.monotonic(), 0.001))
