@@ -1,1 +1,1 @@
-"""The databases that the shop can stand on, one module each."""
+"""The shop's database backends, one module each."""

@@ -1,4 +1,4 @@
-"""Tills and hands on asyncpg."""
+"""Database access for order services and consumers, with asyncpg."""
 
 import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -32,22 +32,22 @@ LOST = (
     asyncpg.InternalClientError,
     OSError,
 )
-"""What asyncpg raises when the connection has gone; some of it means mistakes too."""
+"""Errors that asyncpg raises for a lost connection; some also indicate misuse."""
 CONNECT = 3.0
-"""Seconds that it may take to connect."""
+"""The connect timeout in seconds."""
 ANSWER = 4.0
-"""Seconds that a statement of a consumer may take: a dead wire says nothing for ever."""
+"""The consumers' statement timeout in seconds; without it a dead connection hangs forever."""
 _AT_ONCE = 8
-"""Connections of a consumer: as many as it handles messages at once."""
+"""A consumer's pool size, equal to its concurrency."""
 
 
 class AsyncpgTill:
-    """Takes orders on a connection of asyncpg."""
+    """Writes orders on an asyncpg connection."""
 
     client = "asyncpg"
 
     def __init__(self, address: str, begin: str, store: Writer, routes: Routes, line: Line) -> None:
-        """Connect at the first transaction; `begin` begins one."""
+        """Connect at the first transaction; `begin` is the SQL that starts one."""
         self._address = address
         self._begin = begin
         self._outbox = Outbox(store, routes=routes)
@@ -60,12 +60,12 @@ class AsyncpgTill:
             self._line.run(self._start())
 
     def commit(self) -> None:
-        """Commit it."""
+        """Commit the transaction."""
         with translated():
             self._line.run(self._connection.execute("COMMIT"))
 
     def rollback(self) -> None:
-        """Undo what is not committed."""
+        """Roll back any open transaction."""
         connection = self._connection
         if connection is None or connection.is_closed() or not connection.is_in_transaction():
             return
@@ -73,7 +73,7 @@ class AsyncpgTill:
             self._line.run(connection.execute("ROLLBACK"))
 
     def savepoint(self) -> AbstractContextManager[None]:
-        """Run a part of the transaction that is undone by itself when it raises."""
+        """Run a block in a savepoint that is rolled back if the block raises."""
         return part(self.rows)
 
     def rows(self, sql: str, *values: object) -> Rows:
@@ -106,7 +106,7 @@ class AsyncpgTill:
 
 @dataclass(frozen=True, slots=True)
 class AsyncpgHands:
-    """Coroutine functions on connections of an asyncpg pool."""
+    """Database access for async handlers, through an asyncpg pool."""
 
     begin: Callable[[], AbstractAsyncContextManager[Any]]
 
@@ -116,7 +116,7 @@ class AsyncpgHands:
     @staticmethod
     @asynccontextmanager
     async def opened(address: str, local: str) -> AsyncIterator["AsyncpgHands"]:
-        """Give hands; `local` is said at the beginning of each transaction."""
+        """Open a pool; the SQL in `local` runs at the start of each transaction."""
         pool = await asyncpg.create_pool(
             address,
             min_size=0,
@@ -145,7 +145,7 @@ class AsyncpgHands:
 
 
 async def connect(address: str, **settings: Any) -> Any:
-    """Return a connection that leaves nothing prepared in its session."""
+    """Return a connection without a prepared statement cache."""
     return await asyncpg.connect(address, timeout=CONNECT, statement_cache_size=0, **settings)
 
 
@@ -157,7 +157,7 @@ def numbered(sql: str) -> str:
 
 @contextmanager
 def translated() -> Iterator[None]:
-    """Raise what the lab knows for what asyncpg raises."""
+    """Translate asyncpg errors to `Violated` and `Unusable`."""
     try:
         yield
     except asyncpg.IntegrityConstraintViolationError as error:

@@ -1,4 +1,4 @@
-"""A way to call coroutines from code that cannot await, and from inside a running loop too."""
+"""Run coroutines from synchronous code, even while an event loop runs in the calling thread."""
 
 import asyncio
 import threading
@@ -13,12 +13,12 @@ class Line:
     """An event loop in a thread of its own, started by the first call."""
 
     def __init__(self) -> None:
-        """Start nothing yet."""
+        """Create the object without starting the thread."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Return what the coroutine returns."""
+        """Run the coroutine and block until it returns its result."""
         if self._loop is None:
             self._loop = asyncio.new_event_loop()
             self._thread = threading.Thread(
@@ -28,7 +28,7 @@ class Line:
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(_LONGEST)
 
     def close(self) -> None:
-        """End the thread."""
+        """Stop the loop and its thread."""
         loop, thread = self._loop, self._thread
         self._loop = self._thread = None
         if loop is not None and thread is not None:

@@ -1,4 +1,4 @@
-"""A part of a transaction that can be undone by itself; the same on every client."""
+"""A savepoint context manager that works with every client library."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -8,7 +8,7 @@ _NAME = "lab_part"
 
 @contextmanager
 def part(run: Callable[[str], object]) -> Iterator[None]:
-    """Set a savepoint for the block, and go back to it when the block raises."""
+    """Set a savepoint for the block, and roll back to it if the block raises."""
     run(f"SAVEPOINT {_NAME}")
     try:
         yield

@@ -1,4 +1,4 @@
-"""A database of the shop in a schema of a PostgreSQL database."""
+"""A shop database in a PostgreSQL schema."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
@@ -24,23 +24,23 @@ from postroom.stores.postgresql.database import Patience
 
 PATIENCE = timedelta(seconds=1)
 LOCK_PATIENCE = "1500ms"
-"""How long writers wait for a row that another one has locked."""
+"""The writers' `lock_timeout`."""
 IDLE = "5s"
-"""How long the server waits for a consumer in the middle of a transaction before it ends it."""
+"""The consumers' `idle_in_transaction_session_timeout`."""
 
 
 def psycopg_installed() -> bool:
-    """Say whether half of the shop can work with psycopg."""
+    """Return whether psycopg and psycopg_pool are installed."""
     return find_spec("psycopg") is not None and find_spec("psycopg_pool") is not None
 
 
 class PostgresqlDatabase:
-    """One schema. Nothing is kept in a session, so a pooler may stand between."""
+    """One schema. Its writers keep no session state, so they work through a pooler."""
 
     numbered = "bigserial PRIMARY KEY"
 
     def __init__(self, address: str, schema: str, *, name: str, line: Line) -> None:
-        """Name the schema; nothing is connected."""
+        """Use this schema, without connecting yet."""
         self.name = name
         self.schema = schema
         self._address = address
@@ -52,12 +52,12 @@ class PostgresqlDatabase:
         )
 
     def create(self, tables: str, rows: Sequence[Write] = ()) -> None:
-        """Make tables, and put rows into them; the schema is there."""
+        """Create tables and insert rows. The schema must exist."""
         with translated():
             self._line.run(self._create(tables, rows))
 
     def till(self, number: int = 0, *, topic: str = TOPIC) -> Till:
-        """Return a connection to take orders on: of asyncpg, or, every second one, of psycopg."""
+        """Return a connection for writing orders: psycopg for an odd `number`, if installed."""
         ways = routes(topic)
         store = PostgresqlStore(self._address, schema=self.schema)
         if number % 2 and psycopg_installed():
@@ -67,7 +67,7 @@ class PostgresqlDatabase:
         return AsyncpgTill(self._address, self._begin, store, ways, self._line)
 
     def hands(self) -> AbstractAsyncContextManager[Hands]:
-        """Give a consumer's way to the database: billing works with psycopg."""
+        """Provide a consumer's database access; billing uses psycopg if it is installed."""
         local = self._begin.partition(";")[2]
         local += f"; SET LOCAL idle_in_transaction_session_timeout = '{IDLE}'"
         if self.name == "billing" and psycopg_installed():
@@ -77,7 +77,7 @@ class PostgresqlDatabase:
         return AsyncpgHands.opened(self._address, local)
 
     def store(self, *, patience: timedelta = PATIENCE) -> PostgresqlStore:
-        """Return the product's store in this schema, not opened."""
+        """Return Postroom's store for this schema, not opened."""
         return PostgresqlStore(
             self._address,
             schema=self.schema,
@@ -92,21 +92,21 @@ class PostgresqlDatabase:
         return int(count)
 
     def aside(self) -> "PostgresqlDatabase":
-        """Return itself: transactions do not keep each other out."""
+        """Return self: PostgreSQL allows concurrent writers."""
         return self
 
     def read(self, sql: str, *values: object) -> Rows:
-        """Return the rows of a query, for the judge."""
+        """Return the rows of a query, for verification."""
         with translated():
             rows: Rows = self._line.run(self._on_reader("fetch", numbered(sql), values))
             return rows
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Keep every writer out for the length of a block; readers pass.
+        """Block all writers, but not readers, for the duration of the `with` block.
 
-        Every transaction of the shop writes to one of these tables, and none to both: nobody can
-        wait for us while we wait for them.
+        Every transaction of the shop writes to exactly one of the two tables, so this cannot
+        deadlock.
         """
         till = self.till()
         till.begin()
@@ -117,7 +117,7 @@ class PostgresqlDatabase:
         till.close()
 
     def remove(self) -> None:
-        """Drop the schema, and forget the connection."""
+        """Drop the schema and disconnect."""
         try:
             self.read(f"DROP SCHEMA IF EXISTS {self.schema} CASCADE")
         finally:
@@ -137,7 +137,7 @@ class PostgresqlDatabase:
                 await reader.execute(numbered(sql), *values)
 
     async def _on_reader(self, what: str, sql: str, values: Sequence[object]) -> Any:
-        """Call the method of the connection; one that was lost is tried again, once."""
+        """Call a method of the connection; if the connection was lost, retry once."""
         reader = await self._connected()
         try:
             return await getattr(reader, what)(sql, *values)

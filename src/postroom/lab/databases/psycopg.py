@@ -1,4 +1,4 @@
-"""Tills and hands on psycopg 3."""
+"""Database access for order services and consumers, with psycopg 3."""
 
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import (
@@ -23,17 +23,17 @@ from postroom.route import Routes
 from postroom.store import Writer
 
 CONNECT = 3
-"""Seconds that it may take to connect."""
+"""The connect timeout in seconds."""
 _AT_ONCE = 8
 
 
 class PsycopgTill:
-    """Takes orders on a connection of psycopg."""
+    """Writes orders on a psycopg connection."""
 
     client = "psycopg"
 
     def __init__(self, address: str, begin: str, store: Writer, routes: Routes) -> None:
-        """Connect at the first transaction; `begin` begins one."""
+        """Connect at the first transaction; `begin` is the SQL that starts one."""
         self._address = address
         self._begin = begin
         self._outbox = SyncOutbox(store, routes=routes)
@@ -49,18 +49,18 @@ class PsycopgTill:
             _run(self._open, self._begin)
 
     def commit(self) -> None:
-        """Commit it."""
+        """Commit the transaction."""
         self.rows("COMMIT")
 
     def rollback(self) -> None:
-        """Undo what is not committed."""
+        """Roll back any open transaction."""
         connection = self._open
         if connection is not None and not connection.closed:
             with suppress(psycopg.Error):
                 connection.rollback()
 
     def savepoint(self) -> AbstractContextManager[None]:
-        """Run a part of the transaction that is undone by itself when it raises."""
+        """Run a block in a savepoint that is rolled back if the block raises."""
         return part(self.rows)
 
     def rows(self, sql: str, *values: object) -> Rows:
@@ -88,7 +88,7 @@ class PsycopgTill:
 
 @dataclass(frozen=True, slots=True)
 class PsycopgHands:
-    """Plain functions on connections of a psycopg pool."""
+    """Database access for synchronous handlers, through a psycopg pool."""
 
     begin: Callable[[], AbstractContextManager[psycopg.Connection]]
 
@@ -103,7 +103,7 @@ class PsycopgHands:
 
 @asynccontextmanager
 async def psycopg_hands(address: str, local: str) -> AsyncIterator[PsycopgHands]:
-    """Give hands; `local` is said at the beginning of each transaction."""
+    """Open a pool; the SQL in `local` runs at the start of each transaction."""
     pool = ConnectionPool(
         address,
         min_size=1,
@@ -127,7 +127,7 @@ async def psycopg_hands(address: str, local: str) -> AsyncIterator[PsycopgHands]
 
 
 def _run(connection: psycopg.Connection, sql: str, values: Sequence[object] = ()) -> Rows:
-    # Without values it may be several statements.
+    # Only a query without parameters may contain several statements.
     text = cast("Any", sql.replace("?", "%s"))
     cursor = connection.execute(text, values) if values else connection.execute(text)
     return cursor.fetchall() if cursor.description else []

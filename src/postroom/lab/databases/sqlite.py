@@ -1,4 +1,4 @@
-"""A database of the shop in an SQLite file."""
+"""A shop database in an SQLite file."""
 
 import sqlite3
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -20,7 +20,7 @@ PATIENCE = timedelta(seconds=1)
 
 @dataclass(frozen=True, slots=True)
 class SqliteDatabase:
-    """One file; the folder is there."""
+    """One SQLite file, whose folder must exist."""
 
     path: Path
 
@@ -28,11 +28,11 @@ class SqliteDatabase:
 
     @property
     def name(self) -> str:
-        """What the shop calls it."""
+        """The database's name in the shop."""
         return self.path.stem
 
     def create(self, tables: str, rows: Sequence[Write] = ()) -> None:
-        """Make tables, and put rows into them."""
+        """Create tables and insert rows."""
         with closing(connect(self.path)) as connection:
             connection.execute("PRAGMA journal_mode = WAL")
             connection.executescript(tables)
@@ -40,17 +40,17 @@ class SqliteDatabase:
                 connection.execute(sql, values)
 
     def till(self, number: int = 0, *, topic: str = TOPIC) -> "SqliteTill":
-        """Return a connection to take orders on, which are announced on that topic."""
+        """Return a connection for writing orders, whose messages go to `topic`."""
         del number
         return SqliteTill(self.path, topic)
 
     @asynccontextmanager
     async def hands(self) -> AsyncIterator["SqliteHands"]:
-        """Give a consumer's way to the database."""
+        """Provide a consumer's database access."""
         yield SqliteHands(sqlite3_transactions(self.path, timeout=PATIENCE.total_seconds()))
 
     def store(self, *, patience: timedelta = PATIENCE) -> SqliteStore:
-        """Return the product's store in this file, not opened."""
+        """Return Postroom's store for this file, not opened."""
         return SqliteStore(self.path, busy_timeout=patience)
 
     def at_once(self, sql: str, *values: object) -> int:
@@ -59,11 +59,11 @@ class SqliteDatabase:
             return connection.execute(sql, values).rowcount
 
     def aside(self) -> "SqliteDatabase":
-        """Return another file: this one takes one writer at a time."""
+        """Return a second file, because SQLite allows one writer at a time."""
         return SqliteDatabase(self.path.with_suffix(".aside.db"))
 
     def read(self, sql: str, *values: object) -> Rows:
-        """Return the rows of a query, for the judge."""
+        """Return the rows of a query, for verification."""
         file = f"file:{self.path}?mode=rw"
         try:
             with closing(sqlite3.connect(file, uri=True, timeout=10)) as connection:
@@ -74,21 +74,21 @@ class SqliteDatabase:
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Keep every writer out for the length of a block."""
+        """Block all writers for the duration of the `with` block."""
         with closing(connect(self.path)) as connection:
             connection.execute("BEGIN EXCLUSIVE")
             yield
             connection.execute("ROLLBACK")
 
     def remove(self) -> None:
-        """Leave the file: it goes with its folder."""
+        """Do nothing: the file is removed with its folder."""
 
     def close(self) -> None:
         """Do nothing: nothing is kept open."""
 
 
 class SqliteTill:
-    """Takes orders on a connection of sqlite3; one transaction at a time in the whole file."""
+    """Writes orders on a sqlite3 connection. The file allows one transaction at a time."""
 
     client = "sqlite3"
 
@@ -98,20 +98,20 @@ class SqliteTill:
         self._outbox = SyncOutbox(SqliteStore(path), routes=routes(topic))
 
     def begin(self) -> None:
-        """Begin a transaction that holds the file's write lock from its first moment."""
+        """Begin a transaction, taking the write lock immediately."""
         self.rows("BEGIN IMMEDIATE")
 
     def commit(self) -> None:
-        """Commit it."""
+        """Commit the transaction."""
         self.rows("COMMIT")
 
     def rollback(self) -> None:
-        """Undo what is not committed."""
+        """Roll back any open transaction."""
         if self._connection.in_transaction:
             self._connection.execute("ROLLBACK")
 
     def savepoint(self) -> AbstractContextManager[None]:
-        """Run a part of the transaction that is undone by itself when it raises."""
+        """Run a block in a savepoint that is rolled back if the block raises."""
         return part(self.rows)
 
     def rows(self, sql: str, *values: object) -> Rows:
@@ -132,7 +132,7 @@ class SqliteTill:
 
 @dataclass(frozen=True, slots=True)
 class SqliteHands:
-    """Plain functions on connections of sqlite3."""
+    """Database access for synchronous handlers, through sqlite3."""
 
     begin: Callable[[], AbstractContextManager[sqlite3.Connection]]
 
@@ -146,7 +146,7 @@ class SqliteHands:
 
 
 def connect(path: Path) -> sqlite3.Connection:
-    """Open a file of the shop; transactions are begun by hand."""
+    """Open a database in autocommit mode, with foreign keys enforced."""
     connection = sqlite3.connect(path, timeout=10, isolation_level=None)
     connection.execute("PRAGMA foreign_keys = ON")
     return connection
