@@ -1,4 +1,4 @@
-"""All scenarios, in the order in which a message meets their faults."""
+"""All scenarios, ordered along a message's path from writer to consumer."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,4 @@
-"""What goes wrong at the broker: locked, missing, slow, hung, saturated."""
+"""Scenarios with a locked, missing, slow, hung or saturated broker."""
 
 from collections.abc import Sequence
 
@@ -10,7 +10,7 @@ from postroom.lab.stage import Stage
 
 
 async def broker_locked(stage: Stage) -> None:
-    """Another process holds the broker's file; then that process is killed."""
+    """Another process locks the broker's file, and is later killed."""
     relay = stage.start("relay")
     stage.start_consumers()
     services = [stage.start("orders", per_second=40) for _ in range(2)]
@@ -27,7 +27,7 @@ async def broker_locked(stage: Stage) -> None:
 
 
 async def broker_missing(stage: Stage) -> None:
-    """The broker's file is gone when relay and consumers start, and comes back later."""
+    """The broker's file is missing when the relay and consumers start, and is restored later."""
     everyone = [stage.start("relay"), *stage.start_consumers()]
     service = stage.start("orders", orders=30)
     await stage.ended(service)
@@ -52,7 +52,7 @@ async def broker_missing(stage: Stage) -> None:
 
 
 async def broker_hung(stage: Stage) -> None:
-    """The broker gets slow, then takes half of what it is given and answers for nothing."""
+    """The broker slows down, then accepts half of each batch without replying."""
     relay = stage.start("relay")
     stage.start_consumers()
     services = [stage.start("orders", per_second=40) for _ in range(2)]
@@ -69,7 +69,7 @@ async def broker_hung(stage: Stage) -> None:
 
 
 async def peak_day(stage: Stage) -> None:
-    """Orders come faster than the broker takes them: it saturates, and answers time out."""
+    """Orders arrive faster than the broker accepts them, and publishes time out."""
     with outage.narrows(stage) as way:
         relays = [stage.start("relay", broker=way.address) for _ in range(2)]
         stage.start_consumers()

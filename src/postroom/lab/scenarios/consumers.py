@@ -1,4 +1,4 @@
-"""What happens to consumers: killed at a point, copies, poison, slowness, an outage."""
+"""Consumer scenarios: kills, duplicates, poison messages, slow handlers and a locked database."""
 
 import asyncio
 from collections import Counter
@@ -17,16 +17,16 @@ from postroom.message import State
 from postroom.store import Query
 
 _APART = 0.3
-"""Seconds between copies: some brokers drop one that comes at once, and the inbox sees none."""
+"""Seconds between duplicates, so that the broker's deduplication does not drop them."""
 
 
 async def consumer_before_commit(stage: Stage) -> None:
-    """Each consumer dies with the inbox row written, then with the effect written too."""
+    """Each consumer is killed before the commit: after the inbox row, then after the effect."""
     await _killed_twice(stage, "Handling", "Handled")
 
 
 async def consumer_after_commit(stage: Stage) -> None:
-    """Each consumer dies twice with the effect committed and the broker not told."""
+    """Each consumer is killed twice between the commit and the acknowledgement."""
     await _killed_twice(stage, "Committed", "Committed")
     duplicates = sum(len(actor.said("Duplicate")) for actor in stage.actors_of("consumer"))
     stage.check("the copies that came again were dropped", duplicates > 0)
@@ -48,7 +48,7 @@ async def _killed_twice(stage: Stage, first: str, second: str) -> None:
 
 
 async def twice_in_parallel(stage: Stage) -> None:
-    """Every message comes in four copies, to two processes of each consumer at once."""
+    """Every message is delivered four times, to two processes of each consumer at once."""
     ids = [stage.place(number) for number in range(40)]
     async with stage.desk() as desk:
         entries = await desk.find(Query(states=[State.READY]), limit=100)
@@ -56,7 +56,7 @@ async def twice_in_parallel(stage: Stage) -> None:
     await broker.open()
     results: list[object] = []
     for copy in range(3):
-        # Another key for each copy, so that the broker does not keep them from each other.
+        # A distinct key per duplicate lets the broker deliver them concurrently.
         copies = [replace(one.message, key=f"{one.message.id}/{copy}") for one in entries]
         results += await broker.publish(copies, timeout=timedelta(seconds=10))
         await asyncio.sleep(_APART)
@@ -83,7 +83,7 @@ def _dropped(consumers: Sequence[Actor]) -> Counter[tuple[str, str]]:
 
 
 async def poison(stage: Stage) -> None:
-    """Three orders that no consumer can handle, between others."""
+    """Three orders fail in every handler, and must not delay the others."""
     poisoned = {stage.place(number, note=shop.POISON) for number in range(3)}
     for number in range(30):
         stage.place(number % 10)
@@ -99,11 +99,11 @@ async def poison(stage: Stage) -> None:
 
 
 async def handlers_fail(stage: Stage) -> None:
-    """Consumers cannot read some orders at first, and die with one of them stored."""
+    """Some orders fail at first, and consumers are killed after storing one of them."""
     stage.start("relay")
     service = stage.start("orders", orders=120, per_second=60, smudged=0.1)
-    # The first failure is one of a delivery; a later one may be that of a stored message, of which
-    # the broker has no copy left.
+    # Kill at the first failure, which is always a delivery. A later one may be a stored message,
+    # which the broker would not redeliver.
     first = stage.start_consumers(point=Point(event="HandlerFailed", nth=1))
     await stage.ended(*first)
     for consumer in first:
@@ -122,7 +122,7 @@ def _check_stored(stage: Stage, what: str, event: str) -> None:
 
 
 async def left_to_broker(stage: Stage) -> None:
-    """Consumers leave their failures to the broker, which may then change the order of a key."""
+    """With `mode="broker"`, the broker redelivers failed messages and may reorder a key."""
     poisoned = stage.place(0, note=shop.POISON)
     for number in range(1, stage.customers):
         stage.place(number, note=shop.SMUDGED if number % 4 == 0 else "")
@@ -136,7 +136,7 @@ async def left_to_broker(stage: Stage) -> None:
 
 
 async def slow_consumer(stage: Stage) -> None:
-    """No relay at first, then a fast one, and slow consumers: the backlog can be seen."""
+    """The backlog is visible with no relay running; then a fast relay feeds slow consumers."""
     for number in range(60):
         stage.place(number)
     ages = []
@@ -153,7 +153,7 @@ async def slow_consumer(stage: Stage) -> None:
     await stage.until("the relay has sent all", lambda: stage.states()["sent"] == 60)
     stage.healed()
     await stage.still()
-    # Judged by the journals: on a busy machine the lab may look only after they have caught up.
+    # Use the journals: on a busy machine the consumers may catch up before the lab polls.
     behind = _last("Handled", *consumers) > _last("Published", relay)
     stage.check("the consumers were behind", behind)
 
@@ -163,7 +163,7 @@ def _last(event: str, *actors: Actor) -> float:
 
 
 async def consumer_locked(stage: Stage) -> None:
-    """The shipping database is locked: the consumer waits and spends no delivery."""
+    """The shipping database is locked; the consumer waits without using up attempts."""
     stage.start("relay")
     stage.start_consumers(attempts=3)
     service = stage.start("orders", per_second=40)

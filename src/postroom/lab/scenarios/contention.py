@@ -1,4 +1,4 @@
-"""Many writers on few keys: the order of commits is kept, whatever the relays suffer."""
+"""A scenario with many writers on few keys: commit order must survive relay faults."""
 
 import asyncio
 import itertools
@@ -15,9 +15,9 @@ _KEYS = 200
 _MESSAGES = 3_000
 _DAWDLES = 0.05
 _EVERY = 0.4
-"""Seconds between two things that happen to relays."""
+"""Seconds between relay faults."""
 _TURNS = 7
-"""So many things happen at least: two relays join, and two each end, die and freeze."""
+"""The minimum number of steps: two relays join, and two each are stopped, killed and frozen."""
 _MOST_TURNS = 30
 _LONGEST = 1800.0
 
@@ -46,7 +46,7 @@ async def contending_writers(stage: Stage) -> None:
 async def _trouble(
     stage: Stage, relays: list[Actor], services: Sequence[Actor], wanted: int
 ) -> None:
-    """Let relays join, freeze, die and leave in turn, as long as orders are written."""
+    """Add, freeze, kill and stop relays in turn while orders are being written."""
     for turn in itertools.count():
         # A relay that froze with SQLite's write lock, or with no lanes, has lost none.
         lost = any(relay.said("LanesLost") for relay in relays)

@@ -1,4 +1,4 @@
-"""A shop with everybody in it, for what happens to the databases below them."""
+"""Helpers for scenarios that disrupt the database or broker of a fully running shop."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -8,19 +8,19 @@ from postroom.lab.processes import Actor
 from postroom.lab.stage import Stage
 
 SOON = 10
-"""Seconds within which everything goes on again."""
+"""The recovery deadline in seconds."""
 LONG_LEASE: Mapping[str, Any] = {"lease": 60, "publish_timeout": 15}
 """For a relay whose duplicates or attempts are counted: load must not cause a timeout."""
 _PER_SECOND = 8
 _WORDS = {"relay": "StoreLost", "consumer": "ConsumerPaused", "orders": "refused"}
-"""What each part says when its database is away."""
+"""The event that each role logs when its database is unavailable."""
 
 
 async def open_shop(stage: Stage, *, per_second: float = _PER_SECOND) -> Sequence[Actor]:
     """Start two relays, both consumers and three order services; return the services.
 
-    Unless said otherwise no more orders come than consumers on a busy machine deal with: how long
-    it takes to go on after a fault is asked, and not how fast a backlog shrinks.
+    The default rate is low enough for consumers on a busy machine to keep up, so that scenarios
+    measure recovery time and not how fast a backlog drains.
     """
     for _ in range(2):
         stage.start("relay")
@@ -31,14 +31,14 @@ async def open_shop(stage: Stage, *, per_second: float = _PER_SECOND) -> Sequenc
 
 
 async def close_shop(stage: Stage, services: Sequence[Actor]) -> None:
-    """Let the services end."""
+    """Stop the order services and wait for them to exit."""
     for service in services:
         service.terminate()
     await stage.ended(*services)
 
 
 async def nobodys_fault(stage: Stage) -> None:
-    """Ask, when all is done, that nobody was blamed for what the database did."""
+    """Drain the backlog, then check that the outage caused no attempt, failure or dead letter."""
     await stage.still()
     stage.check("no attempt was charged", books.attempts(stage.places) == 0)
     stage.check("no message was given up", not books.reasons(stage.places))
@@ -49,16 +49,16 @@ async def nobodys_fault(stage: Stage) -> None:
 async def said_more(
     stage: Stage, actor: Actor, event: str, before: int, seconds: float = SOON
 ) -> None:
-    """Wait until a process has said something more often than before."""
+    """Wait until a process has logged `event` more than `before` times."""
     what = f"{actor.name} says {event}"
     await stage.until(what, lambda: len(actor.said(event)) > before, seconds)
 
 
 class Complaints:
-    """How often each process has said that its database is away."""
+    """Tracks which processes report that their database is unavailable."""
 
     def __init__(self, stage: Stage, *roles: str) -> None:
-        """Count what the processes that play these parts have said so far."""
+        """Record the current counts for the processes with these roles."""
         self._stage = stage
         self._before = [
             (actor, len(actor.said(_WORDS[role])))
@@ -67,12 +67,12 @@ class Complaints:
         ]
 
     async def of_all(self) -> None:
-        """Wait until each of them has noticed; raises Unmet if one does not."""
+        """Wait until every process has reported a new outage. Raises Unmet on timeout."""
         for actor, before in self._before:
             await said_more(self._stage, actor, _WORDS[actor.brief.role], before)
 
     def parts(self) -> set[str]:
-        """Return the parts of which somebody has noticed since."""
+        """Return the roles in which some process has reported a new outage."""
         return {
             actor.brief.role
             for actor, before in self._before

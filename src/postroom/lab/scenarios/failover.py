@@ -1,4 +1,4 @@
-"""A primary dies, its standby takes over, and the old primary comes back as a standby."""
+"""A scenario in which a standby replaces a killed primary, which then rejoins as a standby."""
 
 from collections.abc import Sequence
 
@@ -10,7 +10,7 @@ from postroom.lab.stage import Stage
 
 
 async def failover(stage: Stage) -> None:
-    """Two servers take over from each other, there and back; clients know the names of both."""
+    """Fail over between two servers and back; the clients' URL lists both hosts."""
     first = power.server(stage)
     second = _another(stage, first)
     hosts = f"127.0.0.1:{first.port},127.0.0.1:{second.port}"
@@ -26,7 +26,7 @@ async def failover(stage: Stage) -> None:
             await power.promote(stage, standby)
         stage.healed()
         await stage.goes_on("the standby took over", SOON)
-        # Now one of the two addresses that everybody knows is of a server that only reads.
+        # One of the two hosts in the URL now becomes a read-only standby.
         await power.follow(primary, standby)
         await stage.goes_on("the old primary was back, as a standby", SOON)
     await close_shop(stage, services)
@@ -34,7 +34,7 @@ async def failover(stage: Stage) -> None:
 
 
 def _another(stage: Stage, first: PostgresqlServer) -> PostgresqlServer:
-    """Return a server like the first, not started; it goes when the judge is done."""
+    """Return a second server of the same version, not started; removed after verification."""
     home = new_home("postgresql")
     stage.site.will.add_server(home, PID_FILE)
     second = PostgresqlServer(first.binaries, home=home)

@@ -1,4 +1,4 @@
-"""What happens to the order of a key when one of its messages is refused."""
+"""Scenarios that check a key's order when one of its messages is refused."""
 
 from collections.abc import Sequence
 
@@ -16,7 +16,7 @@ _LARGE_LIMIT = 1_048_576
 
 
 async def refused_for_now(stage: Stage) -> None:
-    """The broker refuses one message three times; its key waits, all others go on."""
+    """The broker refuses one message three times; its key waits, and other keys continue."""
     refused = stage.place(0)
     stage.place(0)
     stage.place(0)
@@ -31,7 +31,7 @@ async def refused_for_now(stage: Stage) -> None:
 
 
 async def refused_for_good(stage: Stage) -> None:
-    """A message is larger than the broker takes; its key goes on; it is replayed later."""
+    """An oversized message becomes dead, its key continues, and it is replayed later."""
     large = stage.place(0, note=_LARGE)
     stage.place(0)
     stage.start_consumers()
@@ -52,7 +52,7 @@ async def refused_for_good(stage: Stage) -> None:
 
 
 async def parked_key(stage: Stage) -> None:
-    """The same under `park`: its key waits for a person, who replays it late."""
+    """An oversized message is parked, and its key waits until it is replayed."""
     large, relay = await _park(stage)
     await _with_larger_limit(stage, relay)
     async with stage.desk() as desk:
@@ -64,7 +64,7 @@ async def parked_key(stage: Stage) -> None:
 
 
 async def released_key(stage: Stage) -> None:
-    """The same under `park`, and the person lets the key go on without the message."""
+    """An oversized message is parked, and its key is released to continue without it."""
     large, _ = await _park(stage)
     async with stage.desk() as desk:
         released = await desk.release(Query(ids=[large]))
@@ -75,7 +75,7 @@ async def released_key(stage: Stage) -> None:
 
 
 async def ends_connection(stage: Stage) -> None:
-    """The broker ends the connection on one message, whatever is sent beside it."""
+    """One message makes the broker close the connection, which fails its whole batch."""
     for number in range(1, 6):
         stage.place(number)
     killer = stage.place(0)

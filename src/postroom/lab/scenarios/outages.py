@@ -1,4 +1,4 @@
-"""What goes wrong at a broker that is a server: killed, cut off, out of memory, without routes."""
+"""Scenarios with a broker server that is killed, cut off, out of memory or missing its routes."""
 
 import time
 from collections.abc import Mapping, Sequence
@@ -12,24 +12,24 @@ from postroom.lab.scenarios.crew import SOON, close_shop, nobodys_fault, open_sh
 from postroom.lab.stage import Stage
 
 _WORDS = {"relay": "Paused", "consumer": "ConsumerPaused"}
-"""What each part says when the broker is away."""
+"""The event that each role logs when the broker is unavailable."""
 _SILENCE = 20
-"""Seconds within which everybody has noticed that a wire is dead, and others have taken over."""
+"""Seconds allowed for detecting a dead connection, and for other processes to take over."""
 _LARGE = "x" * 500_000
-"""More than the lab's own servers take, and less than the relay of the scenario does."""
+"""Above the limit of the lab's servers, and below the limit of the relay in `too_large`."""
 _LARGE_LIMIT = 1_048_576
 _SIBLINGS = 20
 
 
 async def broker_killed(stage: Stage) -> None:
-    """The broker dies by SIGKILL in the middle of work and comes back; then it is shut down."""
+    """The broker is killed under load and restarted; then it is shut down and restarted."""
     services = await open_shop(stage)
     for how in (outage.crash, outage.shut_down):
         before = _said(stage, "relay", "consumer")
         async with outage.down(stage, how):
             await _noticed(stage, before)
             await _orders_come(stage)
-            # How long it takes to go on is asked, and not how fast a backlog shrinks.
+            # Stop ordering, to measure recovery time and not how fast a backlog drains.
             await close_shop(stage, services)
         stage.healed()
         await stage.goes_on("the broker's return", SOON)
@@ -41,7 +41,7 @@ async def broker_killed(stage: Stage) -> None:
 
 
 async def broker_killed_retrying(stage: Stage) -> None:
-    """The broker dies while messages wait in it for their next try."""
+    """The broker is killed while messages wait in it for a retry."""
     poisoned = {stage.place(number, note=shop.POISON) for number in range(10)}
     for number in range(10):
         stage.place(number)
@@ -64,7 +64,7 @@ async def broker_killed_retrying(stage: Stage) -> None:
 
 
 async def broker_cut(stage: Stage) -> None:
-    """The wire of a relay and of a consumer to the broker goes dead without a word."""
+    """One relay's and one consumer's packets to the broker are silently dropped."""
     with outage.behind_proxy(stage) as (proxy, address):
         relay = stage.start("relay", "cut relay", broker=address)
         consumer = stage.start("consumer", "shipping-1", consumer="shipping", broker=address)
@@ -97,7 +97,7 @@ async def broker_cut(stage: Stage) -> None:
 
 
 async def broker_frozen(stage: Stage) -> None:
-    """The broker stops in its tracks, answers nobody, and goes on where it was."""
+    """The broker is frozen with its connections open, and later resumed."""
     services = await open_shop(stage)
     before = _said(stage, "relay")
     async with outage.frozen(stage):
@@ -110,7 +110,7 @@ async def broker_frozen(stage: Stage) -> None:
 
 
 async def broker_bare(stage: Stage) -> None:
-    """Everybody works before anything was made in the broker; then it is."""
+    """All processes start before the topology is created."""
     async with outage.bare(stage):
         relays = [stage.start("relay", attempts=100) for _ in range(2)]
         stage.start_consumers()
@@ -127,7 +127,7 @@ async def broker_bare(stage: Stage) -> None:
 
 
 async def broker_blocked(stage: Stage) -> None:
-    """The broker takes nothing for a while, and hands out what it has."""
+    """The broker blocks publishes for a while, but keeps delivering."""
     services = await open_shop(stage)
     relays, consumers = stage.actors_of("relay"), stage.actors_of("consumer")
     async with outage.starved(stage):
@@ -139,18 +139,18 @@ async def broker_blocked(stage: Stage) -> None:
     until = time.monotonic() + SOON
     await stage.goes_on("the alarm", SOON)
     for relay in relays:
-        # Each finds out by a probe of its own; the order may have gone through the other.
+        # Each relay resumes after its own probe, and the order may have gone through the other.
         await said_more(stage, relay, "Resumed", 0, until - time.monotonic())
     await close_shop(stage, services)
     await nobodys_fault(stage)
 
 
 async def broker_unbound(stage: Stage) -> None:
-    """No queue is bound for a while: every message comes back, and is tried again later."""
+    """Messages are unroutable for a while, so they are refused and retried."""
     relays = [stage.start("relay", attempts=100) for _ in range(2)]
     stage.start_consumers()
     services = [stage.start("orders", per_second=40) for _ in range(2)]
-    # Who gets its lanes later finds only messages that the other one has put off already.
+    # A relay that got its lanes later would find only messages already waiting for a retry.
     await stage.until("both relays send", lambda: all(relay.said("Sent") for relay in relays))
     await stage.moving(10)
     async with outage.unbound(stage):
@@ -165,7 +165,7 @@ async def broker_unbound(stage: Stage) -> None:
 
 
 async def too_large(stage: Stage) -> None:
-    """One of twenty messages of a key is larger than the broker takes; others come beside it."""
+    """One of a key's twenty messages exceeds the broker's limit, in a batch with other keys."""
     large = ""
     for number in range(_SIBLINGS):
         if number == _SIBLINGS // 2:
@@ -179,7 +179,7 @@ async def too_large(stage: Stage) -> None:
     service = stage.start("orders", orders=40)
     await stage.ended(service)
     await stage.still()
-    # Of a broker that does not tell its limit it is found out by trying.
+    # If the broker does not report its limit, the relay finds the message by retrying.
     blamed = {line["id"] for line in (*relay.said("Retried"), *relay.said("Dead"))}
     stage.check("it alone was blamed", blamed == {large})
     reasons = books.reasons(stage.places)
@@ -189,25 +189,25 @@ async def too_large(stage: Stage) -> None:
 
 
 def _waits(relay: Actor) -> bool:
-    """Say whether a relay has met a broker that takes nothing, whoever it takes to be at fault."""
+    """Return whether a relay has paused or scheduled a retry."""
     return bool(relay.said("Paused") or relay.said("Retried"))
 
 
 def _said(stage: Stage, *roles: str) -> Mapping[Actor, int]:
-    """Return how often everybody has said so far that the broker is away."""
+    """Return how many broker outages each process with these roles has reported."""
     return {
         actor: len(actor.said(_WORDS[role])) for role in roles for actor in stage.actors_of(role)
     }
 
 
 async def _noticed(stage: Stage, before: Mapping[Actor, int]) -> None:
-    """Wait until each of them has said it again; raises Unmet if one does not."""
+    """Wait until every process has reported a new outage. Raises Unmet on timeout."""
     for actor, count in before.items():
         await said_more(stage, actor, _WORDS[actor.brief.role], count)
 
 
 async def _orders_come(stage: Stage, count: int = 20) -> None:
-    """Wait until that many more orders are committed, whatever the broker does."""
+    """Wait until `count` more orders are committed."""
     before = books.order_count(stage.places)
     await stage.until("orders are taken", lambda: books.order_count(stage.places) >= before + count)
 
@@ -264,7 +264,7 @@ SCENARIOS: Sequence[Scenario] = (
         name="broker-unbound",
         summary="nobody is to receive for a while: every message comes back",
         play=broker_unbound,
-        # With fewer it happens that one relay has the lanes of them all.
+        # With fewer keys, one relay sometimes owns the lanes of all of them.
         customers=40,
         of_broker=ROUTES,
         plants=(NO_CONFIRM,),

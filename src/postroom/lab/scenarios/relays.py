@@ -1,4 +1,4 @@
-"""What happens to relays: killed at a point, frozen, many, told to end."""
+"""Relay scenarios: kills, freezes, many relays and graceful shutdown."""
 
 import signal
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ _LARGE_LIMIT = 1_048_576
 
 
 async def crash_before_publish(stage: Stage) -> None:
-    """The relay dies twice with a batch in its hands that nobody has sent yet."""
+    """The relay is killed twice between reading a batch and publishing it."""
     service = stage.start("orders", orders=80, per_second=400)
     await stage.ended(service)
     relay = stage.start("relay", point=Point(event="Read"))
@@ -37,7 +37,7 @@ async def crash_before_publish(stage: Stage) -> None:
 
 
 async def crash_before_settle(stage: Stage) -> None:
-    """The relay dies twice when the broker has confirmed and the outbox does not know."""
+    """The relay is killed twice between the confirm and the settle."""
     stage.start_consumers()
     service = stage.start("orders", per_second=30)
     relay = stage.start("relay", point=Point(event="Published"))
@@ -53,7 +53,7 @@ async def crash_before_settle(stage: Stage) -> None:
 
 
 async def frozen_relay(stage: Stage) -> None:
-    """A relay stops in its tracks between confirm and settle; another takes its lanes over."""
+    """A relay freezes between the confirm and the settle; another takes over its lanes."""
     stage.start_consumers()
     first = stage.start("relay", point=Point(event="Published", nth=3, signal=signal.SIGSTOP))
     services = [stage.start("orders", per_second=100) for _ in range(2)]
@@ -101,9 +101,9 @@ async def frozen_with_lock(stage: Stage) -> None:
 
 
 async def late_verdict(stage: Stage) -> None:
-    """A relay with an old size limit is frozen before it writes a message down as dead.
+    """A relay with an old size limit freezes just before it marks a message dead.
 
-    Its successor has the new limit and is about to send it when the first one wakes up.
+    It resumes when its successor, which has a higher limit, is about to send that message.
     """
     stage.start_consumers()
     point = Point(event="Published", signal=signal.SIGSTOP)
@@ -153,7 +153,7 @@ async def ten_relays(stage: Stage) -> None:
 
 
 async def sigterm(stage: Stage) -> None:
-    """Everything is asked to end, first one relay at rest, then all in the middle of work."""
+    """SIGTERM stops one idle relay, and then all processes under load."""
     stage.start_consumers()
     first, second = (stage.start("relay", **LONG_LEASE) for _ in range(2))
     await stage.ready()

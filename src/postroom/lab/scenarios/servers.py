@@ -1,4 +1,4 @@
-"""What goes wrong at a PostgreSQL server: gone, crashed, cut off, read-only, pooled."""
+"""Scenarios with a PostgreSQL server that is restarted, killed, cut off, read-only or pooled."""
 
 import asyncio
 import time
@@ -26,16 +26,18 @@ from postroom.lab.stage import Stage
 _LATE = 8
 """Customers whose order is committed late."""
 _SILENCE = 20
-"""Seconds within which a consumer whose wire is dead notices: its client waits for an answer, and
-then, in vain, for that of a rollback."""
+"""Seconds allowed for a consumer to detect a dead connection.
+
+Its client times out twice: on the statement, and then on the rollback.
+"""
 _WAITING = 5
 """Batches that wait for a consumer when the database begins to refuse writes."""
 _ENDED = 40
-"""Sessions that are ended in the middle of a transaction."""
+"""The minimum number of sessions to terminate in the middle of a transaction."""
 
 
 async def server_restart(stage: Stage) -> None:
-    """The server is shut down and started, twice, while everybody works."""
+    """The server is shut down and restarted twice under load."""
     services = await open_shop(stage)
     for _ in range(2):
         complaints = Complaints(stage, "relay", "orders")
@@ -61,7 +63,7 @@ async def server_killed(stage: Stage) -> None:
 
 
 async def backend_terminated(stage: Stage) -> None:
-    """Sessions of everybody are ended in the middle of their transactions, forty times."""
+    """At least forty sessions, of all roles, are terminated in the middle of a transaction."""
     services = await open_shop(stage, per_second=20)
     parts = {"relay", "consumer", "orders"}
     complaints = Complaints(stage, *parts)
@@ -81,7 +83,7 @@ async def backend_terminated(stage: Stage) -> None:
 
 
 async def wire_cut(stage: Stage) -> None:
-    """The wire of a relay and of a consumer to the database goes dead without a word."""
+    """One relay's and one consumer's packets to the database are silently dropped."""
     with Proxy("127.0.0.1", power.server(stage).port) as proxy:
         address = f"postgresql://postgres@127.0.0.1:{proxy.port}/postgres"
         relay = stage.start("relay", "cut relay", address=address)
@@ -95,7 +97,7 @@ async def wire_cut(stage: Stage) -> None:
         stage.start("relay", "successor")
         await said_more(stage, consumer, "ConsumerPaused", 0, _SILENCE)
         stage.start("consumer", "colleague", consumer="shipping")
-        # What the consumer's other handlers hold is given back as each of them notices.
+        # The consumer releases its other deliveries as each handler times out.
         await stage.goes_on("a relay and a consumer noticed the cut", _SILENCE)
         proxy.restore()
         stage.marks.end("wire", "fault")
@@ -113,9 +115,10 @@ async def wire_cut(stage: Stage) -> None:
 
 
 async def read_only(stage: Stage) -> None:
-    """The server refuses every write for a while, as a primary that was demoted."""
+    """The server refuses all writes for a while, like a demoted primary."""
     services = await open_shop(stage)
-    # A consumer that waits for messages notices nothing, and now none come: one has some before.
+    # An idle consumer would not notice, and nothing is published during the fault, so queue some
+    # messages for it first.
     shipping = stage.actors["shipping-1"]
     shipping.terminate()
     await stage.ended(shipping)
@@ -157,7 +160,7 @@ async def held_snapshot(stage: Stage) -> None:
 
 
 async def late_commit(stage: Stage) -> None:
-    """One transaction has its place in the order from the beginning, and commits at the end."""
+    """One transaction puts its messages first and commits last."""
     with closing(stage.places.till()) as late:
         late.begin()
         for number in range(_LATE):
@@ -181,7 +184,7 @@ async def late_commit(stage: Stage) -> None:
 
 
 async def pooled(stage: Stage) -> None:
-    """Everybody works through pgbouncer in transaction mode; a relay and a consumer die."""
+    """All processes connect through pgbouncer in transaction mode; a relay and a consumer die."""
     home = new_home("pgbouncer")
     stage.site.will.add_server(home, pgbouncer.PID_FILE)
     pooler = pgbouncer.Pgbouncer(power.server(stage).port, home)

@@ -1,4 +1,4 @@
-"""What goes wrong while an order is written."""
+"""Scenarios with faults while an order is being written."""
 
 from collections.abc import Sequence
 
@@ -9,7 +9,7 @@ from postroom.lab.stage import Stage
 
 
 async def commit_fails(stage: Stage) -> None:
-    """Three services; one is killed before a commit, one after, and all have mishaps."""
+    """Three services have failing transactions; one is killed before a commit, and one after."""
     stage.start("relay")
     stage.start_consumers()
     before = stage.start("orders", orders=60, point=Point(event="before-commit", nth=12))
@@ -37,7 +37,7 @@ async def savepoint_trap(stage: Stage) -> None:
 
 
 async def database_locked(stage: Stage) -> None:
-    """Another process holds the order services' database for longer than anybody waits."""
+    """Another process locks the shop database for longer than the relay's timeout."""
     relay = stage.start("relay")
     stage.start_consumers()
     services = [stage.start("orders", per_second=40) for _ in range(2)]
