@@ -1,1 +1,1 @@
-"""Real servers that the lab and the tests start for themselves, on loopback and a free port."""
+"""Start real servers on free loopback ports, for the lab and the tests."""

@@ -1,4 +1,4 @@
-"""A Kafka server of one's own: one node, made, started, stopped, killed and restarted."""
+"""Start, stop, kill and restart a temporary single-node Kafka server."""
 
 import os
 import shutil
@@ -11,7 +11,7 @@ from postroom.lab.servers.postgresql import ServerMissing, free_port
 from postroom.lab.servers.process import OwnProcess
 
 _CLUSTER = "cG9zdHJvb20tbGFiLTEyMw"
-"""Never a new one: each that begins with a hyphen would be taken for an option."""
+"""A fixed cluster id: a random one may start with a hyphen and be parsed as an option."""
 _FORMATTING = 60.0
 _HEAD = 16
 _JVM = (
@@ -25,10 +25,10 @@ _SETTINGS: Mapping[str, str] = {
     "transaction.state.log.num.partitions": "1",
     "transaction.state.log.replication.factor": "1",
     "transaction.state.log.min.isr": "1",
-    # Tests do not wait for more members that never come, and notice soon that one is dead.
+    # Rebalance without waiting for more members, and detect dead members quickly.
     "group.initial.rebalance.delay.ms": "0",
     "group.min.session.timeout.ms": "1000",
-    # One that was killed is let in again when its controller has given up its earlier life.
+    # A killed broker can register again only after its previous session expires.
     "broker.session.timeout.ms": "3000",
     "broker.heartbeat.interval.ms": "500",
     "num.network.threads": "2",
@@ -39,14 +39,13 @@ _SETTINGS: Mapping[str, str] = {
     "allow.everyone.if.no.acl.found": "true",
 }
 USERS: Mapping[str, str] = {"admin": "admin-secret", "clerk": "clerk-secret"}
-"""Who may log in at the port with passwords; nobody needs to at the plain one."""
+"""Credentials for the SASL port; the plain port needs no login."""
 
 
 class KafkaServer(OwnProcess):
-    """One broker that is its own controller, in a folder of its own, on loopback.
+    """One Kafka node that is both broker and controller, on loopback, in its own folder.
 
-    What it has confirmed is on disk after a restart; after a `kill -9` as well, since the
-    operating system still has it.
+    Confirmed messages survive a restart, and also SIGKILL, because they are in the page cache.
     """
 
     def __init__(
@@ -57,9 +56,9 @@ class KafkaServer(OwnProcess):
         certificates: Path | None = None,
         home: Path | None = None,
     ) -> None:
-        """Run it from these libraries (`installed()` finds them), with these settings.
+        """Use the JAR files in `libraries` (see `installed()`) and these settings.
 
-        `certificates` holds ca.pem, server.pem and server.key (PKCS#8) for a port with TLS.
+        `certificates` holds ca.pem, server.pem and server.key (PKCS#8) for a TLS port.
         """
         super().__init__("Kafka", home)
         self._libraries = libraries
@@ -72,19 +71,19 @@ class KafkaServer(OwnProcess):
 
     @property
     def url(self) -> str:
-        """Its address."""
+        """The server's URL."""
         return f"kafka://127.0.0.1:{self.port}"
 
     def advertise(self, port: int) -> None:
-        """Tell clients of `proxied_port` that it listens at that port, which is a proxy's.
+        """Advertise a proxy's port to the clients of `proxied_port`.
 
-        Kafka's clients connect to what the broker says of itself, not to what they were given.
-        Takes effect at the next start.
+        Kafka clients connect to the advertised address, not the bootstrap address. Takes effect at
+        the next start.
         """
         self._advertised = port
 
     def begin(self) -> None:
-        """Start it and return at once; `wait` returns when it answers."""
+        """Start the server without waiting for it; see `wait`."""
         config = self._folder() / "server.properties"
         fresh = not config.exists()
         self._write_files(self._folder())
@@ -95,11 +94,11 @@ class KafkaServer(OwnProcess):
         self._serve(self._java("kafka.Kafka", str(config)))
 
     def wait(self) -> None:
-        """Return when it answers. Raises RuntimeError with its own words if it never does."""
+        """Wait until the server is ready. Raises RuntimeError with its output on failure."""
         self._wait(lambda: serves("127.0.0.1", self.port))
 
     def start(self) -> None:
-        """Start it, and return when it answers."""
+        """Start the server and wait until it is ready."""
         self.begin()
         self.wait()
 
@@ -166,12 +165,12 @@ def any_server(
     settings: Mapping[str, str] | None = None,
     certificates: Path | None = None,
 ) -> KafkaServer:
-    """Return a server, not started. Raises ServerMissing, with what to do, if there is none."""
+    """Return a server, not started. Raises ServerMissing if none is installed."""
     return KafkaServer(libraries(), settings=settings, certificates=certificates, home=home)
 
 
 def libraries() -> Path:
-    """Return what a server runs from. Raises ServerMissing, with what to do, if there is none."""
+    """Return the folder with Kafka's JAR files. Raises ServerMissing if none is installed."""
     found = installed()
     if found is None:
         raise ServerMissing(
@@ -182,19 +181,19 @@ def libraries() -> Path:
 
 
 def answers(host: str, port: int) -> bool:
-    """Say whether a Kafka broker answers there (to the request for its API versions)."""
+    """Return whether a Kafka broker answers an ApiVersions request."""
     return len(_said(host, port, struct.pack(">hhih", 18, 0, 1, -1))) > 0
 
 
 def serves(host: str, port: int) -> bool:
-    """Say whether there is a broker that its cluster counts as alive (in its metadata)."""
+    """Return whether the cluster metadata lists a live broker."""
     said = _said(host, port, struct.pack(">hhihib", 3, 4, 1, -1, 0, 0))
-    # Length, correlation, throttling, and then the number of brokers.
+    # The fields are length, correlation id, throttle time and number of brokers.
     return len(said) == _HEAD and bool(struct.unpack(">iiii", said)[-1])
 
 
 def _said(host: str, port: int, request: bytes) -> bytes:
-    """Return the beginning of an answer; nothing where none comes."""
+    """Send a request and return the first bytes of the reply; empty on failure."""
     try:
         with socket.create_connection((host, port), timeout=2) as connection:
             connection.sendall(struct.pack(">i", len(request)) + request)

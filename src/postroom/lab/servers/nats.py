@@ -1,4 +1,4 @@
-"""A NATS server of one's own, with JetStream: made, started, frozen, killed and restarted."""
+"""Start, freeze, kill and restart a temporary NATS server with JetStream."""
 
 import shutil
 import signal
@@ -16,9 +16,9 @@ class NatsServer(OwnProcess):
     def __init__(
         self, program: Path, *, config: str = "", user: str = "", home: Path | None = None
     ) -> None:
-        """Start that program (`installed()` finds it), with these lines in its configuration.
+        """Use `program` (see `installed()`), with `config` added to its configuration.
 
-        `user` is `name:password` where the configuration asks for one.
+        `user` is `name:password` if the configuration requires a login.
         """
         super().__init__("NATS", home)
         self._program = program
@@ -28,19 +28,19 @@ class NatsServer(OwnProcess):
 
     @property
     def url(self) -> str:
-        """Its address."""
+        """The server's URL."""
         return f"nats://{self._user}127.0.0.1:{self.port}"
 
     def start(self) -> None:
-        """Start it, and return when it takes connections.
+        """Start the server and wait until it accepts connections.
 
-        Raises RuntimeError with the server's own words if it does not come up.
+        Raises RuntimeError with the server's output on failure.
         """
         self._serve([str(self._program), "--config", str(self._write())])
         self._wait(lambda: _listens(self.port))
 
     def reload(self, config: str) -> None:
-        """Have the running server take these lines instead of the ones that it was made with."""
+        """Replace `config`, and make the running server reload it."""
         self._config = config
         self._write()
         self.signal(signal.SIGHUP)
@@ -57,7 +57,7 @@ class NatsServer(OwnProcess):
 
 
 def installed() -> Path | None:
-    """Return the server's program: beside this Python, or where the shell finds it."""
+    """Return the path of `nats-server`, next to this Python or on the PATH; else None."""
     beside = Path(sys.executable).with_name("nats-server")
     if beside.exists():
         return beside
@@ -66,7 +66,7 @@ def installed() -> Path | None:
 
 
 def any_server(*, home: Path | None = None, config: str = "", user: str = "") -> NatsServer:
-    """Return a server, not started. Raises ServerMissing, with what to do, if there is none."""
+    """Return a server, not started. Raises ServerMissing if none is installed."""
     program = installed()
     if program is None:
         raise ServerMissing(
@@ -77,7 +77,7 @@ def any_server(*, home: Path | None = None, config: str = "", user: str = "") ->
 
 
 def answers(host: str, port: int) -> bool:
-    """Whether a NATS server takes connections there."""
+    """Return whether a NATS server accepts connections at this host and port."""
     try:
         with socket.create_connection((host, port), timeout=5) as connection:
             return connection.recv(5) == b"INFO "
@@ -86,6 +86,6 @@ def answers(host: str, port: int) -> bool:
 
 
 def _listens(port: int) -> bool:
-    """Whether anybody takes connections there; with TLS first a server says nothing by itself."""
+    """Return whether the port is open; a TLS-first server sends no INFO before the handshake."""
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -1,4 +1,4 @@
-"""A pooler between clients and a PostgreSQL server, in transaction mode."""
+"""Run pgbouncer in transaction mode in front of a PostgreSQL server."""
 
 import os
 import shutil
@@ -11,7 +11,7 @@ from pathlib import Path
 from postroom.lab.servers.postgresql import free_port, own, unprivileged
 
 PID_FILE = "pgbouncer.pid"
-"""Where in its folder it writes down its process number."""
+"""The PID file, relative to pgbouncer's folder."""
 _PATIENCE = 20.0
 _SETTINGS = """
 [databases]
@@ -36,7 +36,7 @@ class Pgbouncer:
     """One pooler in front of a server on loopback, for its user `postgres`."""
 
     def __init__(self, server_port: int, home: Path, *, pool: int = 10) -> None:
-        """Pool at most so many connections to that server; all files are in `home`."""
+        """Pool at most `pool` connections to the server; all files are in `home`."""
         self._home = home
         self._server_port = server_port
         self._pool = pool
@@ -45,11 +45,11 @@ class Pgbouncer:
 
     @property
     def url(self) -> str:
-        """The address of the server's database `postgres`, through the pooler."""
+        """The URL of the `postgres` database through the pooler."""
         return f"postgresql://postgres@127.0.0.1:{self.port}/postgres"
 
     def start(self) -> None:
-        """Return when it takes connections; raises RuntimeError with its own words if not."""
+        """Start pgbouncer and wait until it listens. Raises RuntimeError with its log if not."""
         own(self._home)
         (self._home / "users").write_text('"postgres" ""\n')
         settings = self._home / "pgbouncer.ini"
@@ -83,14 +83,14 @@ class Pgbouncer:
         raise RuntimeError(f"pgbouncer did not start:\n{words[-2000:]}")
 
     def stop(self) -> None:
-        """End it, and every connection through it; it has nothing to lose."""
+        """Kill pgbouncer, closing all its connections; it has no data to lose."""
         process, self._process = self._process, None
         if process is not None:
             process.kill()
             process.wait()
 
     def remove(self) -> None:
-        """End it and delete its files."""
+        """Stop pgbouncer and delete its files."""
         self.stop()
         shutil.rmtree(self._home, ignore_errors=True)
 

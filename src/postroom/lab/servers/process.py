@@ -1,4 +1,4 @@
-"""A server that is one process, with its files in a folder of its own."""
+"""A base class for single-process servers that keep their files in one folder."""
 
 import os
 import shutil
@@ -12,7 +12,7 @@ from pathlib import Path
 from postroom.lab.servers.postgresql import new_home
 
 PID_FILE = "pid"
-"""Where in its folder the number of its process is."""
+"""The PID file, relative to the server's folder."""
 _PATIENCE = 60.0
 _GLANCE = 0.02
 _OUTPUT = "output"
@@ -21,22 +21,22 @@ _AT_REST = {"T", "Z", "X"}
 
 
 class OwnProcess:
-    """What all such servers have in common: how they end, freeze and are removed."""
+    """Stops, freezes and removes a single-process server."""
 
     def __init__(self, name: str, home: Path | None) -> None:
-        """Be called so; `home` is an empty folder, else one is made at the first start."""
+        """`home` is an empty folder; if None, one is created at the first start."""
         self._name = name
         self._home = home
         self._process: subprocess.Popen[bytes] | None = None
 
     def stop(self, *, how: signal.Signals = signal.SIGTERM) -> None:
-        """End the server: SIGTERM is a planned stop, SIGKILL a crash. Its data stays."""
+        """Stop the server, keeping its data. SIGTERM is a clean shutdown, SIGKILL a crash."""
         process, self._process = self._process, None
         if process is None:
             return
         process.send_signal(how)
         if how is not signal.SIGKILL:
-            process.send_signal(signal.SIGCONT)  # a frozen one hears nothing else
+            process.send_signal(signal.SIGCONT)  # a frozen process cannot handle the signal
         try:
             process.wait(_PATIENCE)
         except subprocess.TimeoutExpired:
@@ -44,11 +44,11 @@ class OwnProcess:
             process.wait()
 
     def kill(self) -> None:
-        """End it by SIGKILL."""
+        """Kill the server with SIGKILL."""
         self.stop(how=signal.SIGKILL)
 
     def flush(self) -> None:
-        """Do nothing: what it has confirmed outlives its process."""
+        """Do nothing: confirmed data already survives a kill."""
 
     def signal(self, number: signal.Signals) -> None:
         """Send the server a signal: SIGSTOP freezes it."""
@@ -57,14 +57,14 @@ class OwnProcess:
         send(self._process.pid, number)
 
     def remove(self) -> None:
-        """End it and delete its files."""
+        """Kill the server and delete its files."""
         self.kill()
         if self._home is not None:
             shutil.rmtree(self._home, ignore_errors=True)
             self._home = None
 
     def _folder(self) -> Path:
-        """Return its folder, made if need be."""
+        """Return the server's folder, creating it if necessary."""
         if self._home is None:
             self._home = new_home(self._name.lower())
         return self._home
@@ -82,12 +82,12 @@ class OwnProcess:
             )
 
     def _serve(self, command: Sequence[str]) -> None:
-        """Start the server itself."""
+        """Start the server process and write its PID file."""
         self._process = self._begin(command)
         (self._folder() / PID_FILE).write_text(str(self._process.pid))
 
     def _wait(self, answers: Callable[[], bool]) -> None:
-        """Return when it answers. Raises RuntimeError with its own words if it never does."""
+        """Poll until `answers` is true. Raises RuntimeError with the output on failure."""
         until = time.monotonic() + _PATIENCE
         while time.monotonic() < until:
             if self._process is None or self._process.poll() is not None:
@@ -99,16 +99,15 @@ class OwnProcess:
         raise RuntimeError(f"{self._name} did not start:\n{self._told()}")
 
     def _told(self) -> str:
-        """Return the end of what its processes have written."""
+        """Return the last part of the server's output."""
         output = self._folder() / _OUTPUT
         return output.read_text(errors="replace")[-3000:] if output.exists() else ""
 
 
 def send(group: int, number: signal.Signals) -> None:
-    """Send a signal to a process group; return from SIGSTOP when nobody in it runs any more.
+    """Send a signal to a process group; after SIGSTOP, wait until all its threads have stopped.
 
-    A server's threads stop one by one, and the last may still answer. Where there is no /proc,
-    nobody can be watched.
+    Threads stop one by one, and the last may still answer requests. Without /proc there is no wait.
     """
     os.killpg(group, number)
     until = time.monotonic() + _PATIENCE
@@ -121,7 +120,7 @@ def send(group: int, number: signal.Signals) -> None:
 def _states(group: int) -> Iterator[str]:
     """Return the state of every thread of a process group, as in proc(5)."""
     for stat in Path("/proc").glob("[0-9]*/task/[0-9]*/stat"):
-        with suppress(OSError):  # it has ended
+        with suppress(OSError):  # the thread has exited
             state, _, of = stat.read_text().rpartition(")")[2].split()[:3]
             if of == str(group):
                 yield state

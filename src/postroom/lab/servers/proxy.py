@@ -1,4 +1,4 @@
-"""A TCP proxy between a client and a server, whose wire can be cut in several ways."""
+"""A TCP proxy that can drop, delay, throttle or reset traffic."""
 
 import asyncio
 import contextlib
@@ -15,18 +15,18 @@ _RESET = struct.pack("ii", 1, 0)
 
 
 class Wire(Enum):
-    """What becomes of bytes and of new connections."""
+    """How the proxy treats data and new connections."""
 
     WHOLE = auto()
     """Bytes pass both ways."""
     SILENT = auto()
-    """Bytes vanish and nobody is told: a pulled cable, a firewall that drops."""
+    """Data is silently dropped, as by a pulled cable or a firewall."""
     REFUSED = auto()
     """New connections are reset at once; open ones are reset too."""
 
 
 class Proxy:
-    """Listens on a free port of loopback and passes everything on, in a thread of its own.
+    """Forwards a free loopback port to a server, in its own thread.
 
     Example:
         with Proxy("127.0.0.1", 5432) as proxy:
@@ -35,12 +35,12 @@ class Proxy:
     """
 
     def __init__(self, host: str, port: int, *, at: int = 0) -> None:
-        """Pass on to that server; `at` is the port to listen on, where it must be a certain one."""
+        """Forward to `host` and `port`; `at` is the port to listen on, or 0 for any."""
         self._target = (host, port)
         self._at = at
         self._wire = Wire.WHOLE
         self._left: int | None = None
-        """Chunks until it goes silent, where that was asked."""
+        """Chunks left to forward before going silent; None if that is not scheduled."""
         self._delay = 0.0
         self._rate: float | None = None
         self._loop = asyncio.new_event_loop()
@@ -50,7 +50,7 @@ class Proxy:
         self._sockets: set[asyncio.StreamWriter] = set()
         self.port = 0
         self.passed = 0
-        """How many bytes were passed on, both ways."""
+        """Bytes forwarded, in both directions."""
 
     def __enter__(self) -> Self:
         """Start listening."""
@@ -71,9 +71,10 @@ class Proxy:
         self._loop.close()
 
     def silence(self, *, after: int = 0) -> None:
-        """Let all bytes vanish, in open connections and in new ones, without a word.
+        """Silently drop all data, on open and new connections.
 
-        Before that so many chunks still pass, both ways and of all connections together.
+        The next `after` chunks are still forwarded, counted over all connections and both
+        directions.
         """
         self._call(lambda: self._silence(after))
 
@@ -83,26 +84,26 @@ class Proxy:
         self._call(self._reset)
 
     def reset(self) -> None:
-        """Reset every open connection; new ones pass."""
+        """Reset every open connection, but accept new ones."""
         self._call(self._reset)
 
     def restore(self) -> None:
-        """Let new connections pass; those that were silenced are dead and get reset."""
+        """Forward new connections again, and reset the open ones, which may have lost data."""
         self._call(self._restore)
 
     def slow(self, seconds: float) -> None:
-        """Hold every chunk back for so long."""
+        """Delay every chunk by `seconds`."""
         self._delay = seconds
 
     def throttle(self, rate: float | None) -> None:
-        """Let so many bytes a second pass each way of each connection; None: as many as come."""
+        """Limit each direction of each connection to `rate` bytes per second; None lifts it."""
         self._rate = rate
 
     def _set(self, wire: Wire) -> None:
         self._wire, self._left = wire, None
 
     def _restore(self) -> None:
-        # In one turn of the loop: a client that comes back at once is not to be silenced again.
+        # Do both in one loop iteration, so that a client that reconnects at once is not silenced.
         self._set(Wire.WHOLE)
         self._reset()
 
@@ -128,8 +129,8 @@ class Proxy:
         listening = () if self._server is None else self._server.sockets
         for each in listening:
             self._loop.remove_reader(each.fileno())
-        # Whoever was accepted just now gets a task of ours only after some turns of the loop, and
-        # up to Python 3.11 is left open by a server that closes meanwhile.
+        # A newly accepted connection gets its task only some loop iterations later, and up to
+        # Python 3.11 it stays open if the server closes before that.
         while others := asyncio.all_tasks() - {asyncio.current_task()}:
             self._reset()
             for task in tuple(self._tasks):
@@ -137,7 +138,7 @@ class Proxy:
             await asyncio.wait(others, return_when=asyncio.FIRST_COMPLETED)
         if self._server is not None:
             self._server.close()
-        # Sockets are closed in the turn of the loop after that in which they are given up.
+        # Aborted sockets are closed in the next loop iteration.
         await asyncio.sleep(0)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -147,7 +148,7 @@ class Proxy:
         try:
             await self._pass_on(reader, writer)
         except asyncio.CancelledError:
-            # asyncio would tell of it; it is the end that was asked for.
+            # The cancellation is expected, and asyncio would log it.
             return
         finally:
             _abort(writer)
@@ -190,7 +191,7 @@ class Proxy:
                 self.passed += len(chunk)
 
     def _portion(self) -> int:
-        """Return how much to read at once: of a slow wire a twentieth of a second."""
+        """Return the read size: 50 ms of data when throttled."""
         return _CHUNK if self._rate is None else max(int(self._rate / 20), 1)
 
     def _call(self, work: Callable[[], None]) -> None:
@@ -204,7 +205,7 @@ class Proxy:
 
 
 def _abort(writer: asyncio.StreamWriter) -> None:
-    """Close with RST instead of FIN, as a host that has forgotten the connection does."""
+    """Close with RST instead of FIN, like a host that has lost the connection's state."""
     connection = writer.get_extra_info("socket")
     if connection is not None and connection.fileno() >= 0:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)

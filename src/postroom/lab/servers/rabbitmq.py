@@ -1,4 +1,4 @@
-"""A RabbitMQ server of one's own: made, started, stopped, killed and restarted."""
+"""Start, stop, kill and restart a temporary RabbitMQ server."""
 
 import base64
 import json
@@ -17,22 +17,22 @@ from postroom.lab.servers.postgresql import ServerMissing, free_port, new_home, 
 from postroom.lab.servers.process import send
 
 PID_FILES = ("pid", "mapper.pid")
-"""Where in its folder the numbers of its processes are: its own, and its port mapper's."""
+"""The PID files of the server and its port mapper, relative to the server's folder."""
 _PATIENCE = 90.0
 _SETTINGS: Mapping[str, str] = {
     "loopback_users": "none",
     "log.console": "false",
     "log.file.level": "info",
-    # Larger than any default limit of ours, and small enough that a test can exceed it.
+    # Above Postroom's default limits, but small enough for a test to exceed.
     "max_message_size": "4000000",
     # The disk of a test machine may be nearly full, and nothing is kept on it.
     "disk_free_limit.absolute": "50MB",
     "vm_memory_high_watermark.relative": "0.7",
 }
 _ADVANCED = "[{rabbit, [{dead_letter_worker_publisher_confirm_timeout, 2000}]}].\n"
-"""Milliseconds until a quorum queue sends a delayed message again that a queue did not confirm.
+"""Make quorum queues resend an unconfirmed delayed message after 2,000 ms.
 
-The default is three minutes, which is what a retry may be late after a crash.
+With the default, a retry can be three minutes late after a crash.
 """
 
 
@@ -51,10 +51,10 @@ class RabbitmqServer:
         certificates: Path | None = None,
         home: Path | None = None,
     ) -> None:
-        """Start that program (`installed()` finds it), with these lines in its rabbitmq.conf.
+        """Use `program` (see `installed()`), with `settings` added to rabbitmq.conf.
 
-        `certificates` holds ca.pem, server.pem and server.key for a port with TLS, where a
-        client's certificate may stand for its password.
+        `certificates` holds ca.pem, server.pem and server.key for a TLS port, on which a client can
+        log in with a certificate instead of a password.
         """
         self._program = program
         self._settings = {**_SETTINGS, **(settings or {})}
@@ -68,16 +68,16 @@ class RabbitmqServer:
 
     @property
     def url(self) -> str:
-        """Its address; the option says where its management plugin listens."""
+        """The server's URL, with the management plugin's port as an option."""
         return f"amqp://guest:guest@127.0.0.1:{self.port}/?management={self.api_port}"
 
     @property
     def tls_url(self) -> str:
-        """Its address with TLS, without a user, where it was given certificates."""
+        """The TLS URL, without credentials. It works only if `certificates` was given."""
         return f"amqps://127.0.0.1:{self.tls_port}/"
 
     def begin(self) -> None:
-        """Start it and return at once; `wait` returns when connections are taken."""
+        """Start the server without waiting for it; see `wait`."""
         if self._home is None:
             self._home = new_home("rabbitmq")
         own(self._home)
@@ -90,9 +90,9 @@ class RabbitmqServer:
         self._process = self._run([str(self._program)])
 
     def wait(self) -> None:
-        """Return when it takes connections.
+        """Wait until the server accepts connections.
 
-        Raises RuntimeError with the server's own words if it does not come up.
+        Raises RuntimeError with the server's log on failure.
         """
         until = time.monotonic() + _PATIENCE
         while time.monotonic() < until:
@@ -109,12 +109,12 @@ class RabbitmqServer:
         raise RuntimeError(f"RabbitMQ did not start:\n{log}")
 
     def start(self) -> None:
-        """Start it, and return when it takes connections."""
+        """Start the server and wait until it accepts connections."""
         self.begin()
         self.wait()
 
     def stop(self, *, how: signal.Signals = signal.SIGTERM) -> None:
-        """End the server: SIGTERM is a planned stop, SIGKILL a crash."""
+        """Stop the server. SIGTERM is a clean shutdown, SIGKILL a crash."""
         process, self._process = self._process, None
         if process is None:
             return
@@ -126,23 +126,23 @@ class RabbitmqServer:
             process.wait()
 
     def kill(self) -> None:
-        """End it and all its processes by SIGKILL."""
+        """Kill all of the server's processes with SIGKILL."""
         self.stop(how=signal.SIGKILL)
 
     def flush(self) -> None:
-        """Have it write down what was declared; it does so by itself after some seconds.
+        """Persist the declared topology now; the server does so itself only after some seconds.
 
-        Where a quorum queue has its log stands in a file of its own (dets). Without that a queue
-        has no leader after a crash, and confirms nothing ever again.
+        The location of a quorum queue's log is kept in a separate dets file. If a crash loses that
+        entry, the queue has no leader and never confirms again.
         """
         self.control("eval", "mnesia:sync_log(), lists:foreach(fun dets:sync/1, dets:all()).")
 
     def starve(self) -> None:
-        """Raise its memory alarm: it blocks those who publish, and nobody else."""
+        """Raise the memory alarm, which blocks publishers but not consumers."""
         self.control("set_vm_memory_high_watermark", "absolute", "1MB")
 
     def feed(self) -> None:
-        """End its memory alarm."""
+        """Clear the memory alarm."""
         self.control("set_vm_memory_high_watermark", _SETTINGS["vm_memory_high_watermark.relative"])
 
     def signal(self, number: signal.Signals) -> None:
@@ -152,7 +152,7 @@ class RabbitmqServer:
         send(self._process.pid, number)
 
     def remove(self) -> None:
-        """End everything and delete its files."""
+        """Stop the server and its port mapper, and delete its files."""
         self.stop(how=signal.SIGKILL)
         mapper, self._mapper = self._mapper, None
         if mapper is not None:
@@ -163,11 +163,11 @@ class RabbitmqServer:
             self._home = None
 
     def api(self, method: str, path: str, body: object = None) -> object:
-        """Ask the management plugin; see `ask`."""
+        """Send a request to the management API; see `ask`."""
         return ask(self.url, method, path, body)
 
     def control(self, *arguments: str) -> str:
-        """Run rabbitmqctl on this server; return what it said."""
+        """Run rabbitmqctl on this server, and return its output."""
         tool = self._program.with_name("rabbitmqctl")
         done: subprocess.CompletedProcess[str] = subprocess.run(
             [str(tool), "--quiet", "--node", self._node, *arguments],
@@ -241,7 +241,7 @@ class RabbitmqServer:
             "RABBITMQ_PID_FILE": f"{home}/pid",
             "RABBITMQ_NODENAME": self._node,
             "RABBITMQ_DIST_PORT": str(self._node_port),
-            # Threads that wait busily take the two cores of a small machine from the tests.
+            # Disable busy waiting, which starves the tests on a two-core machine.
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": (
                 "+sbwt none +sbwtdcpu none +sbwtdio none "
                 "-kernel inet_dist_use_interface {127,0,0,1}"
@@ -270,7 +270,7 @@ def any_server(
     settings: Mapping[str, str] | None = None,
     certificates: Path | None = None,
 ) -> RabbitmqServer:
-    """Return a server, not started. Raises ServerMissing, with what to do, if there is none."""
+    """Return a server, not started. Raises ServerMissing if none is installed."""
     program = installed()
     if program is None:
         raise ServerMissing(
@@ -281,9 +281,9 @@ def any_server(
 
 
 def ask(url: str, method: str, path: str, body: object = None) -> object:
-    """Ask the management plugin of the server at this address.
+    """Send a request to the management API of the server at this URL; return the parsed reply.
 
-    `?management=PORT` in the address says where it listens; 15672 by default. Raises OSError.
+    `?management=PORT` in the URL sets the port (default 15672). Raises OSError.
     """
     head, _, query = url.partition("?")
     userinfo, _, place = head.partition("://")[2].rpartition("@")
@@ -301,13 +301,13 @@ def ask(url: str, method: str, path: str, body: object = None) -> object:
     )
     # Deleting a virtual host with hundreds of queues takes long on a busy machine.
     timeout = 10 if method == "GET" else _PATIENCE
-    with urllib.request.urlopen(request, timeout=timeout) as answer:  # noqa: S310 - as above
+    with urllib.request.urlopen(request, timeout=timeout) as answer:  # noqa: S310 - always http
         said = answer.read()
     return json.loads(said) if said else None
 
 
 def make_vhost(url: str, name: str) -> str:
-    """Make a virtual host on the server at this address; return its own address."""
+    """Create a virtual host on the server at this URL, and return the virtual host's URL."""
     ask(url, "PUT", f"/vhosts/{quote(name, safe='')}", {})
     user = url.partition("://")[2].partition(":")[0]
     allowed = {"configure": ".*", "write": ".*", "read": ".*"}

@@ -1,4 +1,4 @@
-"""A Redis or Valkey server of one's own: made, started, stopped, killed and restarted."""
+"""Start, stop, kill and restart a temporary Redis or Valkey server."""
 
 import shutil
 import socket
@@ -12,10 +12,10 @@ from postroom.lab.servers.process import OwnProcess
 
 
 class RedisServer(OwnProcess):
-    """One server in a folder of its own, on loopback.
+    """One server on loopback, in its own folder.
 
-    With `persistent` it writes down every command (`appendonly`), and has it again after a stop
-    or a `kill -9`; the operating system still has what the disk has not.
+    With `persistent` (`appendonly`), data survives a restart, and also SIGKILL, because unsynced
+    writes are in the page cache.
     """
 
     def __init__(
@@ -27,9 +27,9 @@ class RedisServer(OwnProcess):
         certificates: Path | None = None,
         home: Path | None = None,
     ) -> None:
-        """Start that program (`installed()` finds it), with these settings.
+        """Use `program` (see `installed()`) and these settings.
 
-        `certificates` holds ca.pem, server.pem and server.key for a port with TLS.
+        `certificates` holds ca.pem, server.pem and server.key for a TLS port.
         """
         super().__init__("Redis", home)
         self._program = program
@@ -40,11 +40,11 @@ class RedisServer(OwnProcess):
 
     @property
     def url(self) -> str:
-        """Its address."""
+        """The server's URL."""
         return f"redis://127.0.0.1:{self.port}/0"
 
     def start(self) -> None:
-        """Start it, and return when it answers. Raises RuntimeError with its own words if not."""
+        """Start the server and wait for it. Raises RuntimeError with its output on failure."""
         self._serve([str(self._program), *self._arguments(self._folder())])
         self._wait(lambda: answers("127.0.0.1", self.port))
 
@@ -56,7 +56,7 @@ class RedisServer(OwnProcess):
             "save": "",
             "appendonly": "yes" if self._persistent else "no",
             "enable-debug-command": "local",
-            # Whoever ends it knows it by its folder.
+            # Cleanup identifies the process by the folder in its command line.
             "set-proc-title": "no",
             **self._settings,
         }
@@ -72,7 +72,7 @@ class RedisServer(OwnProcess):
 
 
 def installed() -> dict[str, Path]:
-    """Return the servers that there are, by name: the system's, and Valkey from a wheel."""
+    """Return the installed server programs by name: the system's, and Valkey from a wheel."""
     found = {}
     for name in ("redis-server", "valkey-server"):
         if (path := shutil.which(name)) is not None:
@@ -90,7 +90,7 @@ def any_server(
     settings: Mapping[str, str] | None = None,
     persistent: bool = False,
 ) -> RedisServer:
-    """Return a server, not started. Raises ServerMissing, with what to do, if there is none."""
+    """Return a server, not started. Raises ServerMissing if none is installed."""
     found = installed()
     if not found:
         raise ServerMissing(
@@ -102,12 +102,12 @@ def any_server(
 
 
 def answers(host: str, port: int) -> bool:
-    """Say whether a Redis answers there, whoever may log in."""
+    """Return whether a Redis server answers, even if it requires a login."""
     return _said(host, port, b"PING\r\n").startswith((b"+PONG", b"-NOAUTH"))
 
 
 def version(url: str) -> str | None:
-    """Return which server is at this address, as in `valkey-9`; None where none tells."""
+    """Return the server's name and major version, such as `valkey-9`; None if unknown."""
     parts = urlsplit(url)
     said = _said(parts.hostname or "127.0.0.1", parts.port or 6379, b"INFO server\r\n").decode()
     lines = dict(line.partition(":")[::2] for line in said.splitlines())
