@@ -1,1 +1,1 @@
-"""The failure lab: a small shop in real processes, killed at every point on the way."""
+"""The failure lab: run a small shop in real processes, inject faults and verify the outcome."""

@@ -1,4 +1,4 @@
-"""The parts that the lab's processes play."""
+"""Entry points of the lab's child processes, one per role."""
 
 import asyncio
 import signal
@@ -64,7 +64,7 @@ def _relay_store(brief: Brief, trap: Trap) -> Store:
 
 
 def _locker(brief: Brief, journal: Journal, trap: Trap) -> None:
-    """Hold a database's write lock, and do nothing."""
+    """Hold a database's write lock until SIGTERM."""
     del trap
     stopping: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _frame: stopping.append(number))
@@ -131,7 +131,7 @@ ROLES: Mapping[str, Callable[[Brief, Journal, Trap], None]] = {
 
 
 def play(text: str) -> None:
-    """Play the part that a brief describes, to its end."""
+    """Run the role that a JSON-encoded `Brief` describes, until it finishes."""
     brief = Brief.from_json(text)
     journal = Journal(brief.places.journals / f"{brief.name}.jsonl")
     journal.write("started", role=brief.role)

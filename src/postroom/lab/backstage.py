@@ -1,4 +1,4 @@
-"""What several parts need: the broker, and to be told to stop."""
+"""Start-up and shutdown helpers shared by the lab's child processes."""
 
 import asyncio
 import signal
@@ -11,7 +11,7 @@ from postroom.retry import Backoff
 from postroom.store import Store
 
 PROBE = Backoff(initial=timedelta(milliseconds=100), maximum=timedelta(seconds=0.5))
-"""How often what is away is tried: in a scenario everything happens soon."""
+"""Backoff for probing an unavailable broker or database; short, to keep scenarios fast."""
 _PAUSE = 0.1
 
 
@@ -21,7 +21,7 @@ def open_broker(brief: Brief) -> Broker:
 
 
 async def opened(store: Store, stop: asyncio.Event) -> bool:
-    """Open the store, as often as it takes; return False if it was not to be."""
+    """Open the store, retrying while it is unavailable; return False if `stop` is set first."""
     while not stop.is_set():
         try:
             await store.open()

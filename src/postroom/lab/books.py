@@ -1,4 +1,4 @@
-"""Reading a shop's databases from outside: no code of the parts that are judged takes part."""
+"""Set up a shop, and read its databases and queues directly, bypassing the code under test."""
 
 import asyncio
 import time
@@ -25,11 +25,11 @@ WHERE state IN ('scheduled', 'ready', 'waiting') OR (state = 'held' AND NOT EXIS
 
 _DEAD = "SELECT id, key, error, settled_at FROM postroom_outbox WHERE state = 'dead'"
 _FINISHED = "SELECT message_id FROM effects UNION SELECT id FROM postroom_outbox"
-"""What a consumer has done, or has written down to be done."""
+"""Ids that a consumer has handled or stored."""
 
 
 async def prepare(places: Places, customers: int) -> None:
-    """Create all tables, and have the broker note every copy that it takes."""
+    """Create all tables and the broker topology, and start recording arrivals at the broker."""
     databases = [places.shop, *(places.effects(consumer) for consumer in places.consumers)]
     for database in databases:
         await _retry(partial(_migrate, database))
@@ -40,7 +40,7 @@ async def prepare(places: Places, customers: int) -> None:
 
 
 async def furnish(places: Places) -> None:
-    """Make in the broker what the shop needs; a server that has just started may take a while."""
+    """Create the broker topology, with retries because the server may have just started."""
     await _retry(partial(places.broker.create, places.consumers))
 
 
@@ -66,7 +66,7 @@ async def _retry(setup: Callable[[], Awaitable[None]]) -> None:
 
 
 def read(places: Places, excused: Collection[str] = ()) -> Books:
-    """Return everything that the ledger judges by; no consumer runs."""
+    """Return the final state for `ledger.judge`. No consumer may be running."""
     orders = [
         Order(message_id=id_, customer=name, n=n, amount=amount)
         for id_, name, n, amount in places.shop.read(
@@ -103,7 +103,7 @@ def _rows(database: Database) -> Sequence[Row]:
 
 
 def effects(places: Places, consumer: str) -> Sequence[Effect]:
-    """Return a consumer's effects; those of one customer in the order of their commits."""
+    """Return a consumer's effects, in commit order per customer."""
     return [
         Effect(message_id=id_, customer=name, n=n, amount=amount)
         for id_, name, n, amount in places.effects(consumer).read(
@@ -113,7 +113,7 @@ def effects(places: Places, consumer: str) -> Sequence[Effect]:
 
 
 def effect_count(places: Places) -> int:
-    """Count the effects of all consumers; without consumers, what the broker took."""
+    """Count the effects of all consumers; without consumers, distinct messages at the broker."""
     if not places.consumers:
         return len(set(places.broker.arrivals()))
     return sum(
@@ -123,7 +123,7 @@ def effect_count(places: Places) -> int:
 
 
 def in_effect(places: Places, message_id: str) -> bool:
-    """Say whether every consumer has done what this message asks for."""
+    """Return whether every consumer has committed an effect for this message."""
     sql = "SELECT count(*) FROM effects WHERE message_id = ?"
     return all(_count(places.effects(one), sql, message_id) for one in places.consumers)
 
@@ -134,30 +134,30 @@ def order_count(places: Places) -> int:
 
 
 def arrived(places: Places, message_id: str) -> int:
-    """Count the copies of a message that the broker took."""
+    """Count how many times the broker accepted this message."""
     return places.broker.arrivals().count(message_id)
 
 
 def states(database: Database) -> Mapping[str, int]:
-    """Count by state the rows of an outbox, or of what a consumer has stored."""
+    """Count the rows of an outbox, or a consumer's stored messages, by state."""
     rows = database.read("SELECT state, count(*) FROM postroom_outbox GROUP BY state")
     return {state: count for state, count in rows}  # noqa: C416 - rows of asyncpg are not pairs
 
 
 def attempts(places: Places) -> int:
-    """Return how many attempts were charged to all messages of the outbox together."""
+    """Return the total number of attempts counted in the outbox."""
     return _attempts(places.shop)
 
 
 def reasons(places: Places) -> Mapping[str, str]:
-    """Return why each dead message is dead: in the outbox, at the broker or in an inbox."""
+    """Return the reason for each dead letter in the outbox, the broker or an inbox, by id."""
     dead = places.shop.read("SELECT id, error FROM postroom_outbox WHERE state = 'dead'")
     buried = {grave.message_id: grave.reason for grave in graves(places)}
     return {**{id_: reason for id_, reason in dead}, **buried}  # noqa: C416 - as in states
 
 
 def graves(places: Places) -> Sequence[Grave]:
-    """Return what consumers have given up, whether the broker keeps it or their own inbox."""
+    """Return the consumers' dead letters, from the broker and from their inboxes."""
     return [
         *places.broker.graves(),
         *(
@@ -169,7 +169,7 @@ def graves(places: Places) -> Sequence[Grave]:
 
 
 def resent(places: Places) -> int:
-    """Count the copies at the broker beyond the first of each message."""
+    """Count the duplicates that the broker accepted."""
     arrived = places.broker.arrivals()
     return len(arrived) - len(set(arrived))
 
@@ -180,7 +180,7 @@ def owners(places: Places) -> int:
 
 
 def before_first_death(places: Places) -> tuple[int, int]:
-    """Return how many effects came before the first dead letter, and how many there are.
+    """Return the number of effects before the first dead letter, and the total.
 
     Customers with a dead letter are left out.
     """
@@ -199,7 +199,7 @@ def before_first_death(places: Places) -> tuple[int, int]:
 
 
 def backlog(places: Places) -> tuple[int, int]:
-    """Return how many messages are not sent, and how many are without one of their effects."""
+    """Return the number of unsent messages, and of orders that still lack an effect."""
     unsent = _count(places.shop, _UNSENT)
     done = min(
         (
@@ -212,10 +212,10 @@ def backlog(places: Places) -> tuple[int, int]:
 
 
 def outstanding(places: Places) -> tuple[int, str]:
-    """Return how much is still on its way, and a text that changes whenever anything moves.
+    """Return the number of unfinished messages, and a string that changes on any progress.
 
-    They are read in the order in which a message meets them: what has left the one is in the next
-    by then.
+    The outbox, the broker and the inboxes are read in that order, so a message that moves on
+    between two reads is not missed.
     """
     unsent = _count(places.shop, _UNSENT)
     moved = states(places.shop)
@@ -231,7 +231,7 @@ def outstanding(places: Places) -> tuple[int, str]:
 
 
 def at_broker(orders: Sequence[Order], arrived: Sequence[str]) -> Sequence[Effect]:
-    """Return the first copies that the broker took as if each were an effect."""
+    """Return the first arrival of each order at the broker as an `Effect`."""
     placed = {order.message_id: order for order in orders}
     return [
         Effect(message_id=id_, customer=order.customer, n=order.n, amount=order.amount)
@@ -252,10 +252,10 @@ def _count(database: Database, sql: str, *values: object) -> int:
 def _waiting(
     places: Places, done: Mapping[str, Sequence[Effect]], stored: Mapping[str, Sequence[Row]]
 ) -> Mapping[str, Collection[str]]:
-    """Return what is left at the broker.
+    """Return the ids left at the broker, by group.
 
-    Where it does not tell what consumers have in their hands, a copy that one of them gave back
-    at its end is not held against anybody once the message is in effect, or stored.
+    If the broker does not report unacknowledged deliveries, ids that a consumer has already handled
+    or stored are ignored: they are duplicates that were requeued at shutdown.
     """
     waiting = places.broker.waiting()
     if places.broker.tells_hands:
@@ -269,7 +269,7 @@ def _waiting(
 
 
 def _unfinished(places: Places) -> int:
-    """Count what arrived and is neither in effect nor dead nor stored, over all consumers."""
+    """Count arrivals that are not handled, dead or stored, summed over all consumers."""
     arrived, buried = set(places.broker.arrivals()), places.broker.graves()
     count = 0
     for consumer in places.consumers:

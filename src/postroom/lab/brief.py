@@ -1,4 +1,4 @@
-"""What a process of the lab is told when it starts."""
+"""The configuration passed to each child process of the lab."""
 
 import json
 from dataclasses import asdict, dataclass, replace
@@ -12,36 +12,36 @@ from postroom.lab.places import Places
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Brief:
-    """The part that one process plays; fields that its role does not know are ignored."""
+    """The role and settings of one process. Fields that its role does not use are ignored."""
 
     role: str
     name: str
     root: str
     address: str = ""
-    """The PostgreSQL database in which the shop's schemas are; files where empty."""
+    """URL of the PostgreSQL database with the shop's schemas; empty for SQLite."""
     schema: str = ""
-    """What the names of those schemas begin with."""
+    """Prefix of the schema names."""
     broker: str = ""
-    """The address of the shop's broker; the embedded one where empty."""
+    """URL of the shop's broker; empty for the embedded broker."""
     number: int = 0
-    """The how-manieth process of its role it is."""
+    """Ordinal of the process among those of its role."""
     seed: int = 0
     point: Point | None = None
-    """Where it is hit by a signal of its own."""
+    """The point at which the process sends itself a signal."""
     plant: str = ""
-    """The wrong variant that it runs, for the lab to prove that it would notice."""
+    """Name of the planted bug to run with, if any."""
 
     # order services
     orders: int = 0
-    """How many it writes before it ends; 0 is until it is told to stop."""
+    """Orders to write before exiting; 0 means until SIGTERM."""
     per_second: float = 100
     customers: int = 10
     careful: bool = True
-    """False: it writes nothing but plain orders, all of which succeed."""
+    """Whether to mix in rollbacks, savepoints and failing commits."""
     dawdles: float = 0
-    """Which part of its transactions stays open for up to 50 ms, with everything written."""
+    """Fraction of transactions that stay open for up to 50 ms before the commit."""
     smudged: float = 0
-    """Which part of its orders consumers cannot read at first."""
+    """Fraction of orders whose first attempts fail in the consumers."""
 
     # relays
     lease: float = 2
@@ -53,31 +53,31 @@ class Brief:
     # consumers
     consumer: str = ""
     mode: Mode = "direct"
-    """What becomes of a message that it cannot finish now."""
+    """The consumer's `mode`: what happens to a message that it cannot finish now."""
     starts: int = 3
-    """How often a message may be begun without an end before it is given up."""
+    """How many times a handler may start on a message without finishing before it is dead."""
     pause: float = 0
-    """How long it thinks about each message."""
+    """Seconds that the handler sleeps per message."""
 
-    # whoever locks a database
+    # lockers
     database: str = ""
 
     @property
     def places(self) -> Places:
-        """Where the shop's files and databases are."""
+        """The locations of the shop's files and databases."""
         return Places(Path(self.root), self.address, self.schema, self.broker)
 
     def but(self, **changes: Any) -> "Brief":
-        """Return the brief with some fields changed."""
+        """Return a copy with some fields changed."""
         return replace(self, **changes)
 
     def to_json(self) -> str:
-        """Return the brief as it is handed to the process."""
+        """Serialize the configuration for the child process."""
         return json.dumps(asdict(self))
 
     @staticmethod
     def from_json(text: str) -> "Brief":
-        """Read a brief."""
+        """Parse the output of `to_json`."""
         fields = json.loads(text)
         point = fields.pop("point")
         return Brief(**fields, point=Point(**point) if point else None)

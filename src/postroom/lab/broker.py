@@ -1,4 +1,4 @@
-"""The shop's broker, whatever it is: what processes, faults and the judge need of it."""
+"""Protocols through which the lab uses, disrupts and inspects any broker."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
@@ -11,7 +11,7 @@ from postroom.broker import Broker
 
 EMBEDDED = "embedded"
 LEASE = 2.0
-"""Seconds: as short as most brokers allow the lab to let its relays' leases be."""
+"""The relays' lease in seconds: the shortest that works with most brokers."""
 
 FILE = "file"
 BARE = "bare"
@@ -29,64 +29,64 @@ WHY_NOT: Mapping[str, str] = {
     ALARM: "it needs a broker that can be made to take nothing",
     LIMIT: "it needs a broker with a limit of its own for messages",
 }
-"""What scenarios may need of a broker, and what is said where it does not have that."""
+"""Broker capabilities that a scenario may need, each with the reason given for a skip."""
 
 
 class NoBroker(Exception):
-    """Nobody answers at the address of a broker, or not to us; the message names the place."""
+    """The broker is unreachable or denies access. The message includes its URL."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grave:
-    """A dead letter, as the judge reads it."""
+    """A consumer's dead letter."""
 
     group: str
     message_id: str
     key: str | None
     reason: str
     died_at: float
-    """Seconds since 1970."""
+    """Unix time in seconds."""
 
 
 class ShopBroker(Protocol):
-    """One broker of one shop.
+    """The broker of one shop.
 
-    The judge's methods use no code of the product, and raise `lab.database.Unusable`.
+    The inspection methods bypass Postroom's driver, and raise `lab.database.Unusable`.
     """
 
     @property
     def topic(self) -> str:
-        """Where the shop's orders are sent to."""
+        """The topic that orders are published to."""
         ...
 
     @property
     def tells_hands(self) -> bool:
-        """Whether `left` counts what consumers have in their hands."""
+        """Whether `left` includes unacknowledged deliveries."""
         ...
 
     @property
     def lease(self) -> float:
-        """Seconds of a relay's lease; a publish is given half of them, on a busy machine too."""
+        """The relays' lease in seconds. Half must suffice for a publish, even under load."""
         ...
 
     def client(self, *, max_message_bytes: int = ...) -> Broker:
-        """Return the product's driver, not opened; larger messages it refuses for good."""
+        """Return Postroom's driver, not opened. It permanently refuses larger messages."""
         ...
 
     async def create(self, groups: Sequence[str]) -> None:
-        """Make everything that these groups need, and have each copy noted that comes."""
+        """Create the topology for these groups, and start recording arrivals."""
         ...
 
     def arrivals(self) -> Sequence[str]:
-        """Return the id of every copy that was taken, in the order in which they came."""
+        """Return the ids of accepted messages in arrival order, including duplicates."""
         ...
 
     def left(self) -> tuple[int, str]:
-        """Return how many deliveries are left, and a text that changes when one is tried."""
+        """Return the number of deliveries left, and a string that changes on each attempt."""
         ...
 
     def waiting(self) -> Mapping[str, Collection[str]]:
-        """Return by group what is left, by the ids; complete while nobody consumes."""
+        """Return the remaining ids by group. Complete only while no consumer runs."""
         ...
 
     def graves(self) -> Sequence[Grave]:
@@ -94,100 +94,100 @@ class ShopBroker(Protocol):
         ...
 
     def remove(self) -> None:
-        """Remove what would be left on a server; `create` may make it again."""
+        """Remove what the shop created on the server; `create` may be called again."""
         ...
 
     def close(self) -> None:
-        """Disconnect; it may be used again."""
+        """Disconnect; the object remains usable."""
         ...
 
 
 @runtime_checkable
 class Wired(Protocol):
-    """A broker that is reached by a wire (offers WIRE)."""
+    """A broker that is reached over TCP (capability WIRE)."""
 
     @property
     def port(self) -> int:
-        """Where it listens, on its host."""
+        """The broker's port."""
         ...
 
     @property
     def host(self) -> str:
-        """Its host."""
+        """The broker's host."""
         ...
 
     @property
     def proxy_port(self) -> int:
-        """The one port on which a proxy must listen; 0 where any will do."""
+        """The port on which a proxy must listen; 0 for any."""
         ...
 
     def through(self, port: int) -> str:
-        """Return the shop's address of it behind a proxy on that port of loopback."""
+        """Return the shop's broker URL through a proxy on this loopback port."""
         ...
 
 
 @runtime_checkable
 class Routed(Protocol):
-    """A broker that refuses what nobody is to receive (offers ROUTES)."""
+    """A broker that refuses unroutable messages (capability ROUTES)."""
 
     def unbind(self) -> None:
-        """Take every message's way away; what is in queues stays there."""
+        """Make every new message unroutable; queued messages are kept."""
         ...
 
     def bind(self) -> None:
-        """Give the way back, to everybody in the same moment."""
+        """Restore routing, atomically for all groups."""
         ...
 
 
 class BrokerServer(Protocol):
-    """A broker's server that the lab has started (offers SERVER)."""
+    """A broker server started by the lab (capability SERVER)."""
 
     def start(self) -> None:
-        """Start it; return when it takes connections."""
+        """Start the server and wait until it accepts connections."""
         ...
 
     def stop(self) -> None:
-        """Shut it down as planned."""
+        """Shut the server down cleanly."""
         ...
 
     def kill(self) -> None:
-        """End it and its processes by SIGKILL."""
+        """Kill all of the server's processes with SIGKILL."""
         ...
 
     def signal(self, number: Signals) -> None:
-        """Send it a signal: SIGSTOP freezes it."""
+        """Send the server a signal; SIGSTOP freezes it."""
         ...
 
     def flush(self) -> None:
-        """Have it write down what was made a moment ago; messages are no concern of it."""
+        """Persist recently created topology. Does not flush messages."""
         ...
 
 
 @runtime_checkable
 class Starved(Protocol):
-    """A broker, or its server, that can be made to take nothing more (offers ALARM)."""
+    """A broker or server that can be made to block publishes (capability ALARM)."""
 
     def starve(self) -> None:
-        """Have it refuse those who publish, and nobody else."""
+        """Block publishers, but not consumers."""
         ...
 
     def feed(self) -> None:
-        """Let it take messages again."""
+        """Accept publishes again."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Berth:
-    """Where the broker of one shop is."""
+    """The location of one shop's broker."""
 
     address: str = ""
-    """What `Places` takes; empty for the embedded broker."""
+    """The `broker_address` for `Places`; empty for the embedded broker."""
     server: BrokerServer | None = None
     """Its server, if the lab started it."""
 
 
 class Harbour(Protocol):
-    """Where all shops of a run have their brokers."""
+    """Provides a broker to each shop of a run."""
 
     @property
     def name(self) -> str:
@@ -195,58 +195,58 @@ class Harbour(Protocol):
         ...
 
     def berth(self, root: Path, *, alone: bool, shared: bool) -> AbstractAsyncContextManager[Berth]:
-        """Give a broker to one shop.
+        """Provide a broker for one shop.
 
-        `alone`: on a server that nobody else uses, where the lab starts servers. `shared`: one in
-        which several processes of a consumer receive at once.
+        `alone` requests a dedicated server, if the lab starts the servers. `shared` lets several
+        processes of a consumer receive at once.
         """
         ...
 
 
 Place = Callable[[str, bool], str]
-"""Returns the address of a part of a server that nobody else uses, by its name.
+"""Maps a name to the URL of an isolated namespace on a server.
 
-The second argument says whether several processes of a consumer shall receive at once.
+The second argument is whether several processes of a consumer receive at once.
 """
 
 
 class Server(BrokerServer, Protocol):
-    """A server that the lab has made."""
+    """A broker server that the lab owns."""
 
     @property
     def url(self) -> str:
-        """Its address, with everything that `Kind.place` must know."""
+        """The server's URL, with the options that `Kind.place` needs."""
         ...
 
     def remove(self) -> None:
-        """End it and delete its files."""
+        """Stop the server and delete its files."""
         ...
 
 
 class Kind(Protocol):
-    """What differs between brokers that are servers: one implementation for each."""
+    """The operations specific to one kind of broker server."""
 
     @property
     def pid_files(self) -> Sequence[str]:
-        """Where in its folder a server has the numbers of its processes."""
+        """The server's PID files, relative to its folder."""
         ...
 
     def server(self, home: Path | None = None) -> Server:
-        """Return a server, not started. Raises ServerMissing, with what to do, if there is none."""
+        """Return a server, not started. Raises ServerMissing if none is installed."""
         ...
 
     def place(self, url: str) -> Place:
-        """Return how shops find room in a server of the lab's; nothing is made there yet."""
+        """Return a `Place` for a server that the lab started. Creates nothing yet."""
         ...
 
     def visit(self, url: str) -> tuple[Place, Sequence[str]]:
-        """Return the same for a server that somebody named.
+        """Return a `Place` for a user's server, and the URLs of resources that shops share.
 
-        Besides, addresses of what its shops share, to be removed after them. Raises Unusable
-        where nobody answers, or not to us.
+        The caller removes the shared resources after the shops. Raises Unusable if the server is
+        unreachable or denies access.
         """
         ...
 
     def shop(self, address: str) -> ShopBroker:
-        """Return what a shop needs of the broker at the address of its place."""
+        """Return the `ShopBroker` for a URL from a `Place`."""
         ...

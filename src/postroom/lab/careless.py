@@ -1,7 +1,7 @@
-"""Order services that put a message where no transaction holds it, and heed the refusal.
+"""An order service that calls `put` outside a transaction and then applies the suggested fix.
 
-The outbox refuses the put and names the cure; the service does what it says. Without the check
-the message would be durable at once, and announce orders that are rolled back a moment later.
+The outbox refuses the put with an error that names the fix. Without that check the message would be
+committed at once, even if its order is then rolled back.
 """
 
 import sqlite3
@@ -15,11 +15,11 @@ from postroom.lab.journal import Journal
 
 
 class Mishap(Exception):
-    """What goes wrong after the message was put."""
+    """A deliberate failure after the put."""
 
 
 def run(brief: Brief, journal: Journal) -> None:
-    """Write orders on connections of several kinds; every second order fails and is undone."""
+    """Write orders with sqlite3 and, if installed, SQLAlchemy; roll back every second one."""
     journal.write("ready")
     with closing(sqlite3.connect(brief.places.file("shop"), timeout=10)) as connection:
         connection.isolation_level = None
@@ -29,7 +29,7 @@ def run(brief: Brief, journal: Journal) -> None:
             except Mishap:
                 connection.rollback()
     if find_spec("sqlalchemy") is not None:
-        from postroom.lab import careless_session  # noqa: PLC0415 - only where it is installed
+        from postroom.lab import careless_session  # noqa: PLC0415 - needs SQLAlchemy
 
         careless_session.run(brief, journal)
     journal.write("done", orders=brief.orders)
@@ -38,7 +38,7 @@ def run(brief: Brief, journal: Journal) -> None:
 def _in_autocommit(
     connection: sqlite3.Connection, brief: Brief, journal: Journal, number: int
 ) -> None:
-    """Announce first, and begin the transaction only then."""
+    """Call `put` before BEGIN; if that is refused, repeat it inside the transaction."""
     outbox = plants.outbox(brief)
     name = shop.customer(number % brief.customers)
     fails = number % 2 == 1

@@ -1,7 +1,7 @@
-"""The careless order service on SQLAlchemy, with an engine made in the plain way.
+"""The `careless` order service on SQLAlchemy, with a default engine.
 
-Its driver does not begin before a SAVEPOINT, so SQLite commits when the savepoint is released,
-whatever is rolled back later.
+The sqlite3 driver sends no BEGIN before a SAVEPOINT, so SQLite commits when the savepoint is
+released, and a later rollback has no effect on it.
 """
 
 from sqlalchemy import Engine, create_engine, text
@@ -23,7 +23,7 @@ _WRITE = text(
 
 
 def run(brief: Brief, journal: Journal) -> None:
-    """Write orders, each in a savepoint; every second one is rolled back as a whole."""
+    """Put each message in a savepoint; roll back every second transaction."""
     url = f"sqlite:///{brief.places.file('shop')}"
     plain = create_engine(url, connect_args={"timeout": 10})
     cured = begin_immediately(create_engine(url, connect_args={"timeout": 10}))
@@ -34,7 +34,7 @@ def run(brief: Brief, journal: Journal) -> None:
             journal.write("put-refused", error=error.reason)
             _order(cured, brief, number)
         except OperationalError as error:
-            # Reading first and writing later loses against another writer: so be it.
+            # Upgrading a read lock can fail against another writer; skip the order.
             journal.write("refused", error=str(error.orig))
     plain.dispose()
     cured.dispose()

@@ -1,4 +1,4 @@
-"""Shipping and billing: one effect for each order, in the transaction of the inbox row."""
+"""The shipping and billing consumers: write one effect per order, in the inbox transaction."""
 
 import asyncio
 import time
@@ -17,7 +17,7 @@ from postroom.retry import Backoff, RetryPolicy
 
 
 def run(brief: Brief, journal: Journal, trap: Trap) -> None:
-    """Consume until SIGTERM comes."""
+    """Consume until SIGTERM."""
     asyncio.run(_run(brief, journal, trap))
 
 

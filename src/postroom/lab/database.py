@@ -1,4 +1,4 @@
-"""One of the shop's databases, whatever it is: what orders, effects and the judge need of it."""
+"""Protocols through which the lab writes to and inspects any database."""
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -10,22 +10,22 @@ from postroom.store import Store
 
 Rows = Sequence[Any]
 Write = tuple[str, tuple[object, ...]]
-"""A statement with `?` where its values go, and the values."""
+"""A statement with `?` placeholders, and its values."""
 
 
 class Unusable(Exception):
-    """The database is away, locked or read-only, or ended the transaction."""
+    """The database is unreachable, locked or read-only, or it aborted the transaction."""
 
 
 class Violated(Exception):
-    """A constraint refused the transaction."""
+    """The transaction violated a constraint."""
 
 
 class Till(Protocol):
-    """A connection on which orders are taken; its transactions are begun and ended by hand.
+    """A connection for writing orders, with explicit transaction control.
 
-    SQL has `?` where values go. Raises `Unusable` and `Violated`, whatever the client library is;
-    the next `begin` connects again where that is needed.
+    SQL uses `?` placeholders. Client errors are translated to `Unusable` and `Violated`; the next
+    `begin` reconnects if necessary.
     """
 
     @property
@@ -38,15 +38,15 @@ class Till(Protocol):
         ...
 
     def commit(self) -> None:
-        """Commit it."""
+        """Commit the transaction."""
         ...
 
     def rollback(self) -> None:
-        """Undo what is not committed; never raises."""
+        """Roll back any open transaction; never raises."""
         ...
 
     def savepoint(self) -> AbstractContextManager[None]:
-        """Run a part of the transaction that is undone by itself when it raises."""
+        """Run a block in a savepoint that is rolled back if the block raises."""
         ...
 
     def rows(self, sql: str, *values: object) -> Rows:
@@ -63,7 +63,7 @@ class Till(Protocol):
 
 
 class Hands(Protocol):
-    """A client library, as a consumer works with it."""
+    """A consumer's database access, through one client library."""
 
     @property
     def client(self) -> str:
@@ -74,11 +74,11 @@ class Hands(Protocol):
     def begin(
         self,
     ) -> Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]:
-        """What the consumer is given to begin its transactions."""
+        """The `begin` argument for the consumer."""
         ...
 
     def write(self, connection: Any, writes: Sequence[Write]) -> Any:
-        """Run the statements in the transaction; to be awaited where `awaits` says so."""
+        """Run the statements in the transaction. Await the result if `awaits` is true."""
         ...
 
     @property
@@ -92,31 +92,31 @@ class Database(Protocol):
 
     @property
     def name(self) -> str:
-        """What the shop calls it: `shop`, `shipping`, `billing`."""
+        """The database's name in the shop: `shop`, `shipping` or `billing`."""
         ...
 
     @property
     def numbered(self) -> str:
-        """The type of a column that numbers the rows."""
+        """The SQL type of an auto-incrementing primary key."""
         ...
 
     def create(self, tables: str, rows: Sequence[Write] = ()) -> None:
-        """Make tables, and put rows into them."""
+        """Create tables and insert rows."""
         ...
 
     def till(self, number: int = 0, *, topic: str = ...) -> Till:
-        """Return a connection to take orders on, which are announced on that topic.
+        """Return a connection for writing orders, whose messages go to `topic`.
 
-        `number` chooses among the client libraries.
+        `number` selects the client library.
         """
         ...
 
     def hands(self) -> AbstractAsyncContextManager[Hands]:
-        """Give a consumer's way to the database."""
+        """Provide a consumer's database access."""
         ...
 
     def store(self, *, patience: timedelta = ...) -> Store:
-        """Return the product's store in this database, not opened."""
+        """Return Postroom's store for this database, not opened."""
         ...
 
     def at_once(self, sql: str, *values: object) -> int:
@@ -128,17 +128,17 @@ class Database(Protocol):
         ...
 
     def read(self, sql: str, *values: object) -> Rows:
-        """Return the rows of a query, for the judge; raises Unusable."""
+        """Return the rows of a query, for verification. Raises Unusable."""
         ...
 
     def locked(self) -> AbstractContextManager[None]:
-        """Keep every writer out for the length of a block."""
+        """Block all writers for the duration of the `with` block."""
         ...
 
     def remove(self) -> None:
-        """Remove what would be left on a server."""
+        """Remove what the shop created on the server."""
         ...
 
     def close(self) -> None:
-        """Disconnect; it may be used again."""
+        """Disconnect; the object remains usable."""
         ...

@@ -1,4 +1,4 @@
-"""What a broker does wrong: a wrapper around the real one, told by a file what to do."""
+"""A broker wrapper that injects the faults listed in a control file."""
 
 import asyncio
 import json
@@ -19,34 +19,34 @@ _GLANCE = 0.02
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Faults:
-    """The faults of the moment; none of them by default."""
+    """The active broker faults; none by default."""
 
     delay: float = 0
-    """Seconds before each publish."""
+    """Delay before each publish, in seconds."""
     hang: bool = False
-    """Takes half of what it is given and answers for none of it."""
+    """Publish half of each batch, then time out for all of it."""
     capacity: float = 0
-    """Messages per second that it can take; 0 is as many as come."""
+    """Throughput limit in messages per second; 0 for no limit."""
     refuse: Mapping[str, int] = field(default_factory=dict)
-    """Message ids, and how often each is refused for now (by each process)."""
+    """How many times each message id is temporarily refused, per process."""
     refuse_every: int = 0
-    """Refuses each n-th message once."""
+    """Refuse about one message in n, chosen by id, once per process."""
     closes_on: tuple[str, ...] = ()
-    """Message ids on which it ends the connection with an error."""
+    """Message ids that make the broker close the connection with an error."""
     closes: int = 0
-    """How often it does so (by each process); 0 is always."""
+    """How many times each of them does so, per process; 0 for always."""
     gate: tuple[str, ...] = ()
-    """Message ids that it lets wait while they stand here."""
+    """Message ids whose publish blocks while they are listed here."""
 
     def write(self, path: Path) -> None:
-        """Put these faults in force, for all processes at once."""
+        """Activate these faults atomically for all processes."""
         fresh = path.with_suffix(".new")
         fresh.write_text(json.dumps(asdict(self)))
         fresh.replace(path)
 
     @staticmethod
     def read(path: Path) -> "Faults":
-        """Return the faults in force."""
+        """Return the active faults."""
         try:
             fields: dict[str, Any] = json.loads(path.read_text())
         except FileNotFoundError:
@@ -57,10 +57,10 @@ class Faults:
 
 
 class FaultyBroker:
-    """The relay's side of a broker, with the faults of the moment."""
+    """A `RelayBroker` wrapper that applies the active faults."""
 
     def __init__(self, broker: RelayBroker, path: Path) -> None:
-        """Wrap the broker; the file at `path` says what goes wrong."""
+        """Wrap the broker; `path` is the file that lists the faults."""
         self._broker = broker
         self._path = path
         self._refused: Counter[str] = Counter()
@@ -68,13 +68,13 @@ class FaultyBroker:
 
     @property
     def features(self) -> BrokerFeatures:
-        """What this broker can do; a refusal of the wrapper's stops nothing that follows."""
+        """The broker's features, except that a refusal does not stop the rest of its key."""
         return replace(self._broker.features, refusal_stops_key=False)
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Send the messages, as far as the faults allow."""
+        """Publish the messages, subject to the active faults."""
         faults = Faults.read(self._path)
         if await self._waits(messages, timeout):
             return [_no_answer() for _ in messages]
@@ -89,13 +89,13 @@ class FaultyBroker:
         return await self._take(messages, faults, timeout)
 
     async def ping(self) -> None:
-        """Return once a publish has a chance."""
+        """Ping the broker; raise BrokerUnavailable while `hang` is set."""
         if Faults.read(self._path).hang:
             raise BrokerUnavailable("the broker accepts connections and says nothing")
         await self._broker.ping()
 
     async def _waits(self, messages: Sequence[Message], timeout: timedelta) -> bool:
-        """Wait for the gate; tell whether the time was over before it opened."""
+        """Wait until no message is listed in `gate`; return True on timeout."""
         ids = {message.id for message in messages}
         end = asyncio.get_running_loop().time() + timeout.total_seconds() * 0.9
         while ids & set(Faults.read(self._path).gate):
@@ -111,7 +111,7 @@ class FaultyBroker:
     async def _close(
         self, messages: Sequence[Message], killers: set[str], timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """End the connection at the first killer: what stood before it has arrived."""
+        """Simulate a closed connection at the first of `killers`; earlier messages arrive."""
         first = next(i for i, message in enumerate(messages) if message.id in killers)
         self._closed[messages[first].id] += 1
         if first:

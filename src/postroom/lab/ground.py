@@ -1,4 +1,4 @@
-"""What the shops of one run stand on: files, a database that was named, or a server of its own."""
+"""Provide each shop's databases: SQLite files, a user's PostgreSQL, or a server the lab starts."""
 
 import asyncio
 import secrets
@@ -19,12 +19,12 @@ POSTGRESQL = "postgresql"
 
 
 class DriverMissing(Exception):
-    """The client library for this database is not installed; the message says how to get it."""
+    """A required client library is not installed; the message explains how to install it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Site:
-    """Where one shop stands."""
+    """The databases, broker and servers of one shop."""
 
     places: Places
     server: PostgresqlServer | None = None
@@ -35,14 +35,14 @@ class Site:
 
 
 def offers(store: str) -> frozenset[str]:
-    """Return what scenarios may need, and get from this store."""
+    """Return the values of `Scenario.needs` that this store satisfies."""
     if store == SQLITE:
         return frozenset({SQLITE})
     return frozenset({POSTGRESQL, "server"} if store == POSTGRESQL else {POSTGRESQL})
 
 
 class Ground(Protocol):
-    """What all shops of a run stand on."""
+    """Provides databases to each shop of a run."""
 
     @property
     def store(self) -> str:
@@ -51,13 +51,13 @@ class Ground(Protocol):
 
     @property
     def kept(self) -> str:
-        """What the names of the schemas begin with that are left on a server; empty if none."""
+        """The name prefix of the schemas kept on a server; empty if none are kept."""
         ...
 
     def site(
         self, root: Path, berth: Berth, *, alone: bool = False
     ) -> AbstractAsyncContextManager[Site]:
-        """Give a place for one shop; `alone`, with a server that nobody else uses."""
+        """Provide a site for one shop; `alone` requests a dedicated server."""
         ...
 
 
@@ -68,12 +68,12 @@ class Files:
     kept = ""
 
     def __init__(self, will: Will) -> None:
-        """Name the will of the run."""
+        """Use the run's cleanup manifest."""
         self._will = will
 
     @asynccontextmanager
     async def site(self, root: Path, berth: Berth, *, alone: bool = False) -> AsyncIterator[Site]:
-        """Give a folder."""
+        """Provide SQLite files in `root`."""
         del alone
         places = Places(root, broker_address=berth.address)
         try:
@@ -83,12 +83,12 @@ class Files:
 
 
 class Address:
-    """Schemas of their own in a database that somebody named."""
+    """Separate schemas in a PostgreSQL database that the user supplied."""
 
     store = POSTGRESQL
 
     def __init__(self, will: Will, address: str, *, keep: bool = False) -> None:
-        """Name the database; `keep` leaves the schemas there."""
+        """Use the database at `address`; with `keep`, the schemas are not dropped."""
         self._will = will
         self._address = address
         self._prefix = f"postroom_lab_{secrets.token_hex(4)}"
@@ -99,7 +99,7 @@ class Address:
 
     @asynccontextmanager
     async def site(self, root: Path, berth: Berth, *, alone: bool = False) -> AsyncIterator[Site]:
-        """Give schemas with names that nobody else has."""
+        """Provide uniquely named schemas."""
         del alone
         schema = f"{self._prefix}_{_slug(root)}"
         places = Places(root, self._address, schema, berth.address)
@@ -114,19 +114,19 @@ class Address:
 
 
 class OwnServers:
-    """PostgreSQL servers that the lab starts: one for all, and more for who needs one alone."""
+    """PostgreSQL servers started by the lab: one shared, and dedicated ones on request."""
 
     store = POSTGRESQL
     kept = ""
 
     def __init__(self, will: Will, server: PostgresqlServer) -> None:
-        """Use that server, which runs, for all who do not need one alone."""
+        """Use this running server as the shared one."""
         self._will = will
         self._server = server
 
     @asynccontextmanager
     async def site(self, root: Path, berth: Berth, *, alone: bool = False) -> AsyncIterator[Site]:
-        """Give schemas; they go with the server."""
+        """Provide schemas, which are removed with the server."""
         async with AsyncExitStack() as stack:
             server = self._server
             if alone:
@@ -138,10 +138,10 @@ class OwnServers:
 
 @asynccontextmanager
 async def ground(store: str, will: Will, *, keep: bool = False) -> AsyncIterator[Ground]:
-    """Give what shops stand on: `sqlite`, `postgresql`, or the address of such a database.
+    """Yield the database provider for `store`: `sqlite`, `postgresql` or a PostgreSQL URL.
 
-    Raises DriverMissing, ServerMissing where no server can be started, and Unusable where nobody
-    answers at the address.
+    Raises DriverMissing, ServerMissing if no server is installed, and Unusable if the URL is
+    unreachable.
     """
     if store == SQLITE:
         yield Files(will)
@@ -160,7 +160,7 @@ async def ground(store: str, will: Will, *, keep: bool = False) -> AsyncIterator
 
 @asynccontextmanager
 async def started(will: Will) -> AsyncIterator[PostgresqlServer]:
-    """Give a server that runs; it is removed at the end."""
+    """Yield a running server, and remove it afterwards."""
     home = new_home("postgresql")
     will.add_server(home, PID_FILE)
     server = any_server(home=home)
@@ -173,7 +173,7 @@ async def started(will: Will) -> AsyncIterator[PostgresqlServer]:
 
 
 async def to_its_end(work: Callable[[], None]) -> None:
-    """Do in a thread what cannot be left half done; a cancellation follows it."""
+    """Run `work` in a thread, and defer cancellation until it has finished."""
     task = asyncio.ensure_future(asyncio.to_thread(work))
     try:
         await asyncio.shield(task)
@@ -183,7 +183,7 @@ async def to_its_end(work: Callable[[], None]) -> None:
 
 
 def require_answer(address: str) -> None:
-    """Raise Unusable unless there is such a database."""
+    """Raise Unusable unless the database at `address` answers a query."""
     places = Places(Path(), address, "none")
     try:
         places.shop.read("SELECT 1")

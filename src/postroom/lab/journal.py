@@ -1,4 +1,4 @@
-"""What each process says of itself while it runs: one line of JSON per event."""
+"""Write and read per-process event logs, with one line of JSON per event."""
 
 import json
 import os
@@ -13,14 +13,14 @@ Record = Mapping[str, object]
 
 
 class Journal:
-    """Appends to a process's journal; every line is in the file before the next event."""
+    """Appends to a process's journal, without buffering."""
 
     def __init__(self, path: Path) -> None:
-        """Open the file; a restarted process goes on where the killed one ended."""
+        """Open the file for appending; a restarted process continues the same journal."""
         self._file = os.open(path, os.O_RDWR | os.O_APPEND | os.O_CREAT, 0o644)
         size = os.fstat(self._file).st_size
         if size and os.pread(self._file, 1, size - 1) != b"\n":
-            # A kill may cut a line where a page of the file ends.
+            # A kill can truncate a line at a page boundary.
             os.write(self._file, b"\n")
 
     def write(self, event: str, **fields: object) -> None:
@@ -49,16 +49,16 @@ def _fields(event: events.Event) -> Iterator[tuple[str, object]]:
 
 
 class Tail:
-    """Reads a process's journal from outside, as it grows."""
+    """Incrementally reads another process's journal."""
 
     def __init__(self, path: Path) -> None:
-        """Begin at the beginning; the file need not be there yet."""
+        """Read from the start of the file, which need not exist yet."""
         self._path = path
         self._read = 0
         self._records: list[Record] = []
 
     def records(self) -> Sequence[Record]:
-        """Return what the process said so far; a line that is not whole is left out."""
+        """Return all records so far, skipping incomplete lines."""
         try:
             with self._path.open("rb") as file:
                 file.seek(self._read)

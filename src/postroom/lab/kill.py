@@ -1,4 +1,4 @@
-"""How a process of the lab ends by its own hand, at an exact point."""
+"""Make a lab process kill or freeze itself at an exact point."""
 
 import signal
 from collections.abc import Iterable
@@ -19,25 +19,24 @@ WRITE_LOCKED = "write-locked"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Point:
-    """A point on a message's way, at which a process is hit by a signal."""
+    """A point in message processing at which a process sends itself a signal."""
 
     event: str
-    """The event's class name, WRITE_LOCKED, or a point that an order service names itself."""
+    """An event's class name, WRITE_LOCKED, `before-commit` or `after-commit`."""
     nth: int = 1
     signal: int = signal.SIGKILL
     message: str = ""
-    """Only events that carry this message id count; any message where empty."""
+    """Count only events with this message id; empty for any message."""
 
 
 class Trap:
     """Sends the signal to its own process when the point is reached.
 
-    It is an observer: the product does not know that it is there, and SIGKILL gives it no
-    chance to tidy up.
+    It is an ordinary observer, so Postroom needs no test hooks. SIGKILL allows no cleanup.
     """
 
     def __init__(self, point: Point | None) -> None:
-        """Wait for this point, or for none."""
+        """Arm the trap for this point; with None it never fires."""
         self._point = point
         self._left = point.nth if point else 0
 
@@ -46,7 +45,7 @@ class Trap:
         self.reach(type(event).__name__, _messages(event))
 
     def reach(self, name: str, messages: tuple[str, ...] = ()) -> None:
-        """Count a point that was reached, and strike at the nth."""
+        """Count a point that was reached, and send the signal at the nth match."""
         point = self._point
         if point is None or point.event != name:
             return

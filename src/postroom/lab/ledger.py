@@ -1,4 +1,4 @@
-"""The judge: what the files say at the end, against what the order services committed."""
+"""Verify a shop's final state against the orders that were committed."""
 
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
@@ -18,7 +18,7 @@ class Order:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Effect:
-    """What a consumer did; effects stand in the order of their commits."""
+    """A row that a consumer wrote for an order. Effects are listed in commit order."""
 
     message_id: str
     customer: str
@@ -28,7 +28,7 @@ class Effect:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Row:
-    """A row of the outbox, or of what a consumer has stored."""
+    """An outbox row, or a consumer's stored message."""
 
     message_id: str
     key: str | None
@@ -38,24 +38,24 @@ class Row:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Books:
-    """Everything that the files of a shop say, read from outside."""
+    """The final state of a shop's databases and broker."""
 
     orders: Sequence[Order] = ()
     effects: Mapping[str, Sequence[Effect]] = field(default_factory=dict)
     """By consumer."""
     outbox: Sequence[Row] = ()
     stored: Mapping[str, Sequence[Row]] = field(default_factory=dict)
-    """By consumer: what it could not finish when it came, and keeps in its inbox."""
+    """By consumer: the messages stored in its inbox."""
     waiting: Mapping[str, Collection[str]] = field(default_factory=dict)
-    """By consumer: ids that the broker still has for it."""
+    """By consumer: ids still queued at the broker."""
     graves: Mapping[str, Collection[str]] = field(default_factory=dict)
     """By consumer: ids among the broker's dead letters."""
     arrivals: Sequence[str] = ()
-    """The id of every copy that the broker ever took."""
+    """The id of every message that the broker accepted, including duplicates."""
     taken: Sequence[Effect] | None = None
-    """What the broker took, as effects: their order is judged where it keeps none at consumers."""
+    """First arrivals at the broker. If set, order is checked here and not at the consumers."""
     excused: Collection[str] = ()
-    """Ids that were dead under `continue` at some time, and replayed: out of their order."""
+    """Ids exempt from the order check: dead under `continue`, then replayed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,17 +64,17 @@ class Verdict:
 
     messages: int
     lost: int
-    """Committed, and at the end neither in effect nor visible in a named state."""
+    """Committed orders that lack an effect and are not stuck, dead or parked."""
     duplicate_effects: int
     """Effects beyond the first of one message in one consumer."""
     out_of_order: int
-    """Orders whose first effect was committed before that of the customer's order before."""
+    """Orders that took effect before the customer's previous order."""
     stuck: int
-    """Due, not parked, and yet not where they should be after the time to recover."""
+    """Messages still pending after the recovery time, except those of parked keys."""
     ghosts: int
-    """Messages, or effects, of orders that were never committed like this."""
+    """Messages or effects that match no committed order."""
     resent: int
-    """Copies at the broker beyond the first; allowed after a fault."""
+    """Duplicates that the broker accepted; allowed after a fault."""
     dead: int
     parked: int
     ordered_amount: int
@@ -84,14 +84,14 @@ class Verdict:
 
     @property
     def clean(self) -> bool:
-        """Whether all figures that must be zero are."""
+        """Whether nothing is lost, applied twice, out of order, stuck or a ghost."""
         return not any(
             (self.lost, self.duplicate_effects, self.out_of_order, self.stuck, self.ghosts)
         )
 
 
 def judge(books: Books) -> Verdict:
-    """Count what went wrong, by the definitions of the guarantees page."""
+    """Count the violations, as defined on the guarantees page."""
     fates = _Fates(books)
     consumers = tuple(books.effects)
     copies = Counter(books.arrivals)
@@ -114,7 +114,7 @@ def judge(books: Books) -> Verdict:
 
 
 class _Rows:
-    """The rows of a table, by what is to become of them."""
+    """The ids in one table, split into dead, parked and due."""
 
     def __init__(self, rows: Sequence[Row]) -> None:
         blocked = {row.key for row in rows if row.state == "dead" and row.blocks}
@@ -132,7 +132,7 @@ class _Rows:
 
 
 class _Fates:
-    """Where each committed order is at the end."""
+    """Classifies each committed order by its final state."""
 
     def __init__(self, books: Books) -> None:
         self.committed = {order.message_id for order in books.orders}
@@ -147,21 +147,21 @@ class _Fates:
         }
 
     def dead(self, consumer: str) -> set[str]:
-        """Return the ids that were given up while their keys went on."""
+        """Return the ids of dead letters that do not block their key."""
         graves = self._books.graves.get(consumer, ())
         return self.outbox.dead.union(self._stored[consumer].dead, graves)
 
     def parked(self, consumer: str) -> set[str]:
-        """Return the ids that wait for a person."""
+        """Return the ids of parked messages and of those held behind them."""
         return self.outbox.parked | self._stored[consumer].parked
 
     def stuck(self, consumer: str) -> set[str]:
-        """Return the ids that should have moved on: in the outbox, at the broker, in the inbox."""
+        """Return the ids still pending in the outbox, at the broker or in the inbox."""
         waiting = self.committed.intersection(self._books.waiting.get(consumer, ()))
         return self.outbox.due.union(waiting, self._stored[consumer].due)
 
     def lost(self, consumer: str) -> set[str]:
-        """Return the ids that are nowhere."""
+        """Return the committed ids that have no effect and are not stuck, dead or parked."""
         visible = self.stuck(consumer) | self.dead(consumer) | self.parked(consumer)
         return self.committed - self._done[consumer] - visible
 
@@ -182,7 +182,7 @@ def _out_of_order(books: Books, fates: _Fates) -> int:
 
 
 def _inversions(books: Books, effects: Sequence[Effect], gone: Collection[str]) -> int:
-    """Count orders that came before their customer's order before, leaving out what is gone."""
+    """Count orders that overtook the customer's previous one, ignoring `gone` and excused ids."""
     first: dict[str, int] = {}
     for place, effect in enumerate(effects):
         first.setdefault(effect.message_id, place)

@@ -1,4 +1,4 @@
-"""What happened when, for the picture."""
+"""Record events and backlog samples for the timeline."""
 
 import time
 from collections.abc import Mapping, Sequence
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True, kw_only=True)
 class Mark:
-    """Something that happened to a process or a file: a moment, or a stretch of time."""
+    """An instant or an interval in the timeline of a process, database or server."""
 
     lane: str
     kind: str
@@ -15,23 +15,23 @@ class Mark:
     start: float
     """Seconds since the scenario began."""
     end: float | None = None
-    """None for a moment, and for what still lasts."""
+    """None for an instant, or for an interval that is still open."""
     text: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Level:
-    """How much there was still to do at a moment."""
+    """A sample of the backlog."""
 
     at: float
     unsent: int
     undone: int
-    """Orders that some consumer has no effect of yet, unsent ones included."""
+    """Orders that still lack an effect in some consumer, including unsent ones."""
 
 
 @dataclass(slots=True)
 class Marks:
-    """The notes of one scenario."""
+    """The timeline of one scenario."""
 
     began: float = field(default_factory=time.monotonic)
     marks: list[Mark] = field(default_factory=list)
@@ -44,28 +44,28 @@ class Marks:
         return time.monotonic() - self.began
 
     def begin(self, lane: str, kind: str, text: str = "") -> None:
-        """Note that something began; the same on this lane ends with it."""
+        """Open an interval, closing any open one of the same lane and kind."""
         self.end(lane, kind)
         mark = Mark(lane=lane, kind=kind, start=self.now, text=text)
         self.marks.append(mark)
         self._open[lane, kind] = mark
 
     def end(self, lane: str, kind: str) -> None:
-        """Note that it ended, if it had begun."""
+        """Close the interval, if one is open."""
         mark = self._open.pop((lane, kind), None)
         if mark is not None:
             mark.end = self.now
 
     def point(self, lane: str, kind: str, text: str = "") -> None:
-        """Note a moment."""
+        """Record an instant."""
         self.marks.append(Mark(lane=lane, kind=kind, start=self.now, text=text))
 
     def level(self, unsent: int, undone: int) -> None:
-        """Note how much there is still to do."""
+        """Record a sample of the backlog."""
         self.levels.append(Level(at=self.now, unsent=unsent, undone=undone))
 
     def close(self) -> None:
-        """End what still lasts."""
+        """Close all open intervals."""
         for lane, kind in list(self._open):
             self.end(lane, kind)
 

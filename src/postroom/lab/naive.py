@@ -1,8 +1,7 @@
-"""What many shops do: save, then publish; and a consumer that trusts every delivery.
+"""The baseline without outbox or inbox: save, then publish, and handle every delivery.
 
-The same business, the same broker and the same blows. Two writes to two systems, and no
-transaction around them: a kill between the two loses the announcement, or announces an order
-that never was.
+It uses the same orders, broker and faults. No transaction spans the database write and the publish,
+so a kill between them loses the message, or publishes an order that was never committed.
 """
 
 import asyncio
@@ -22,13 +21,13 @@ from postroom.lab.journal import Journal
 from postroom.message import Message
 
 _PATIENCE = 0.4
-"""The part of a lease that an answer may take."""
+"""The publish timeout, as a fraction of the lease."""
 _PAUSE = 0.05
 _PREFETCH = 16
 
 
 async def naive_orders(brief: Brief, journal: Journal, broker: Broker) -> None:
-    """Write orders; half of the time announce them after the commit, half before it."""
+    """Write orders; publish half of them after the commit and half before it."""
     stop = stop_on_sigterm()
     chance = random.Random(brief.seed)  # noqa: S311
     till = brief.places.till(brief.number)
@@ -68,7 +67,7 @@ async def _order(till: Till, brief: Brief, broker: Broker, chance: random.Random
 
 
 async def _announce(brief: Brief, broker: Broker, sent: Message) -> None:
-    """Publish, and hope: nobody looks at the answer, as the order is there anyway."""
+    """Publish and ignore the result."""
     patience = timedelta(seconds=brief.places.broker.lease * _PATIENCE)
     await broker.publish([sent], timeout=patience)
 

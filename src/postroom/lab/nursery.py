@@ -1,8 +1,8 @@
-"""Where the lab's processes come from: one process that has everything loaded, and forks.
+"""A fork server that starts the lab's processes from one preloaded parent.
 
-A process of its own, as real as any, is there in a few milliseconds, so that most of a storm is
-blows and not imports. The lab talks to it by lines of JSON. When the lab is gone, whatever ended
-it, the nursery kills all that it started and tidies up.
+Forking takes a few milliseconds, so restarts during a storm spend no time on imports. The lab and
+the fork server exchange lines of JSON. When the lab exits or is killed, the fork server kills its
+children and runs the cleanup manifest.
 """
 
 import ctypes
@@ -29,10 +29,10 @@ _PATIENCE = 30.0
 
 
 class Nursery:
-    """The lab's end: starts processes, and learns how they ended."""
+    """The client of the fork server: starts processes and collects their exit codes."""
 
     def __init__(self, will: Path) -> None:
-        """Start the nursery; it executes that will when the lab is gone."""
+        """Start the fork server, which runs the cleanup manifest at `will` when the lab exits."""
         self._process = subprocess.Popen(
             [sys.executable, "-m", "postroom.lab.nursery", str(will)],
             stdin=subprocess.PIPE,
@@ -44,7 +44,7 @@ class Nursery:
         self._ended: dict[int, int] = {}
 
     def __enter__(self) -> Self:
-        """Return itself."""
+        """Return self."""
         return self
 
     def __exit__(
@@ -53,14 +53,14 @@ class Nursery:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        """End it, and every process that is left."""
+        """Stop the fork server and all remaining processes."""
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe is not None:
                 pipe.close()
         self._process.wait(_PATIENCE)
 
     def start(self, brief: str, errors: Path) -> int:
-        """Start a process with that brief; return its number."""
+        """Start a process with this JSON-encoded `Brief`; return its PID."""
         if self._process.stdin is None:
             raise RuntimeError("the nursery has no ear")
         request = json.dumps({"brief": brief, "errors": str(errors)})
@@ -74,7 +74,7 @@ class Nursery:
         return self._started.pop()
 
     def exit_code(self, pid: int) -> int | None:
-        """Return how a process ended (minus the signal that killed it); None while it runs."""
+        """Return the exit code (the negated signal number if killed), or None while running."""
         self._listen(0)
         return self._ended.get(pid)
 
@@ -90,7 +90,7 @@ class Nursery:
             for line in lines:
                 news = json.loads(line)
                 if "started" in news:
-                    # A number may be given out anew: what it meant before is over.
+                    # PIDs are reused: drop the exit code of an earlier process.
                     self._ended.pop(news["started"], None)
                     self._started.append(news["started"])
                 else:
@@ -99,8 +99,8 @@ class Nursery:
 
 
 def main() -> None:
-    """Start what the lab asks for, until the lab is gone."""
-    # Whoever ends the lab ends this process by it; a signal to both must not come in between.
+    """Fork processes on request until the lab closes the pipe, then clean up."""
+    # Exit only when the pipe closes, so that a signal sent to both processes cannot skip cleanup.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     _load()
@@ -123,13 +123,13 @@ def main() -> None:
 
 
 def _load() -> None:
-    """Load what the children need, as far as it is installed."""
-    from postroom.lab import actors  # noqa: F401, PLC0415 - loaded once, here
+    """Preload the modules that the children need, if installed."""
+    from postroom.lab import actors  # noqa: F401, PLC0415 - preloaded for the children
 
     if find_spec("asyncpg") is not None:
-        import postroom.lab.databases.postgresql  # noqa: PLC0415 - the same
+        import postroom.lab.databases.postgresql  # noqa: PLC0415 - preloaded
     if find_spec("psycopg") is not None and find_spec("psycopg_pool") is not None:
-        import postroom.lab.databases.psycopg  # noqa: F401, PLC0415 - the same
+        import postroom.lab.databases.psycopg  # noqa: F401, PLC0415 - preloaded
     for name, about in KINDS.items():
         if find_spec(about.package) is not None:
             kind(name)
@@ -143,7 +143,7 @@ def _fork(request: Mapping[str, Any]) -> int:
         try:
             _become(request, parent)
             code = 0
-        except BaseException:  # noqa: BLE001 - the end of this process
+        except BaseException:  # noqa: BLE001 - the child must exit here
             traceback.print_exc()
         finally:
             sys.stderr.flush()
@@ -153,7 +153,7 @@ def _fork(request: Mapping[str, Any]) -> int:
 
 
 def _become(request: Mapping[str, Any], parent: int) -> None:
-    """Play a part, in the child."""
+    """Set up the forked child and run its role."""
     if sys.platform == "linux":
         ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent:

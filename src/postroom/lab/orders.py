@@ -1,4 +1,4 @@
-"""The order services: they write orders, and what announces them, in one transaction."""
+"""The order service: write an order and put its message in one transaction."""
 
 import random
 import signal
@@ -14,18 +14,18 @@ from postroom.lab.kill import Trap
 
 _PAUSE = 0.05
 _DAWDLE = 0.05
-"""The longest time that a dawdling transaction stays open, in seconds."""
+"""The longest deliberate delay before a commit, in seconds."""
 
 
 class Mishap(Exception):
-    """What goes wrong in the middle of an order, now and then, on purpose."""
+    """A deliberate failure in the middle of an order."""
 
 
 class OrderService:
-    """Writes orders of random customers until it has written enough or is told to stop."""
+    """Writes orders for random customers until it reaches its count or receives SIGTERM."""
 
     def __init__(self, brief: Brief, journal: Journal, trap: Trap) -> None:
-        """Open a till at the shop."""
+        """Prepare a connection to the shop database."""
         self._brief = brief
         self._journal = journal
         self._trap = trap
@@ -35,7 +35,7 @@ class OrderService:
         self._written = 0
 
     def run(self) -> None:
-        """Write orders; SIGTERM ends it between two of them."""
+        """Write orders; on SIGTERM, finish the current transaction and return."""
         signal.signal(signal.SIGTERM, self._stop)
         self._journal.write("ready", client=self._till.client)
         while not self._stopping and not self._enough:
@@ -80,7 +80,7 @@ class OrderService:
         self._trap.reach("after-commit")
 
     def _dawdle(self) -> None:
-        """Let some transactions stay open for a while, with everything written."""
+        """Delay the commit of some transactions."""
         if self._random.random() < self._brief.dawdles:
             time.sleep(self._random.uniform(0, _DAWDLE))
 
@@ -98,12 +98,12 @@ class OrderService:
         return 1
 
     def _rolled_back(self) -> int:
-        """Everything is written, then something else fails."""
+        """Write an order, then fail before the commit."""
         self._place(*self._names(1))
         raise Mishap
 
     def _undone_part(self) -> int:
-        """The second of two orders is undone by itself."""
+        """Write two orders, and roll back the savepoint of the second."""
         first, second = self._names(2)
         self._place(first)
         with suppress(Mishap), self._till.savepoint():
@@ -112,7 +112,7 @@ class OrderService:
         return 1
 
     def _kept_part(self) -> int:
-        """Two orders, the second in a part of its own that holds."""
+        """Write two orders, the second in a savepoint that is released."""
         first, second = self._names(2)
         self._place(first)
         with self._till.savepoint():
@@ -120,7 +120,7 @@ class OrderService:
         return 2
 
     def _orphan(self) -> int:
-        """An order of a customer whom nobody knows: the commit itself fails."""
+        """Write an order for an unknown customer, so that the commit fails."""
         order = shop.OrderPlaced(customer="nobody", n=1, amount=1)
         shop.write_order(self._till, order, self._till.put(order))
         return 0

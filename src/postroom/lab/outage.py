@@ -1,4 +1,4 @@
-"""What the lab does to the broker and to the wire that leads there."""
+"""Inject faults into the broker and the connections to it."""
 
 import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -13,9 +13,9 @@ from postroom.lab.stage import Stage
 
 _LANE = "broker"
 _CAPACITY = 20
-"""Messages that a saturated broker takes from a relay while that waits for its answer."""
+"""Messages that a saturated broker accepts from a relay per publish timeout."""
 _SIZE = 400
-"""About so many bytes is one on the wire."""
+"""Approximate size of a message on the wire, in bytes."""
 
 
 def server(stage: Stage) -> BrokerServer:
@@ -26,9 +26,9 @@ def server(stage: Stage) -> BrokerServer:
 
 
 async def crash(stage: Stage) -> None:
-    """End the broker and all its processes by SIGKILL."""
+    """Kill all of the broker's processes with SIGKILL."""
     if not stage.broker_kills:
-        # What was declared seconds ago is not what a crash of a server that is used is about.
+        # A long-running server would have persisted its topology before the crash.
         await to_its_end(server(stage).flush)
     await to_its_end(server(stage).kill)
     stage.broker_kills += 1
@@ -37,20 +37,20 @@ async def crash(stage: Stage) -> None:
 
 
 async def shut_down(stage: Stage) -> None:
-    """End the broker as an administrator does."""
+    """Shut the broker down cleanly."""
     await to_its_end(server(stage).stop)
     stage.marks.begin(_LANE, "fault", "down")
 
 
 async def start(stage: Stage) -> None:
-    """Start the broker again; returns when it takes connections."""
+    """Restart the broker and wait until it accepts connections."""
     await to_its_end(server(stage).start)
     stage.marks.end(_LANE, "fault")
 
 
 @asynccontextmanager
 async def down(stage: Stage, how: Callable[[Stage], Awaitable[None]]) -> AsyncIterator[None]:
-    """End the broker, by `crash` or `shut_down`, for the length of a block."""
+    """Stop the broker with `crash` or `shut_down`, and restart it after the block."""
     await how(stage)
     try:
         yield
@@ -60,7 +60,7 @@ async def down(stage: Stage, how: Callable[[Stage], Awaitable[None]]) -> AsyncIt
 
 @asynccontextmanager
 async def starved(stage: Stage) -> AsyncIterator[None]:
-    """Have the broker take nothing for the length of a block."""
+    """Block publishes at the broker during the block."""
     broker = _starved(stage)
     await to_its_end(broker.starve)
     stage.marks.begin(_LANE, "fault", "takes nothing")
@@ -73,7 +73,7 @@ async def starved(stage: Stage) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def unbound(stage: Stage) -> AsyncIterator[None]:
-    """Have no queue bound for the length of a block."""
+    """Make all messages unroutable during the block."""
     broker = stage.places.broker
     if not isinstance(broker, Routed):
         raise TypeError("this broker has no bindings")
@@ -95,7 +95,7 @@ def _starved(stage: Stage) -> Starved:
 
 @asynccontextmanager
 async def frozen(stage: Stage) -> AsyncIterator[None]:
-    """Stop the broker in its tracks, with all connections open, for the length of a block."""
+    """Freeze the broker during the block; its connections stay open."""
     server(stage).signal(signal.SIGSTOP)
     stage.marks.begin(_LANE, "frozen")
     try:
@@ -107,7 +107,7 @@ async def frozen(stage: Stage) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def bare(stage: Stage) -> AsyncIterator[None]:
-    """Have nothing of what the shop needs in the broker for the length of a block."""
+    """Remove the shop's topology, and create it again after the block."""
     broker = stage.places.broker
     await to_its_end(broker.remove)
     stage.marks.begin(_LANE, "fault", "nothing is made")
@@ -120,7 +120,7 @@ async def bare(stage: Stage) -> AsyncIterator[None]:
 
 @contextmanager
 def behind_proxy(stage: Stage) -> Iterator[tuple[Proxy, str]]:
-    """Give a proxy before the broker, and the shop's address of the broker behind it."""
+    """Yield a proxy to the broker, and the shop's broker URL through that proxy."""
     broker = stage.places.broker
     if not isinstance(broker, Wired):
         raise TypeError("this broker has no wire")
@@ -130,17 +130,17 @@ def behind_proxy(stage: Stage) -> Iterator[tuple[Proxy, str]]:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Narrows:
-    """A way to the broker that can be made too narrow for what comes."""
+    """A path to the broker that can be throttled."""
 
     address: str
-    """For relays that shall take this way."""
+    """The broker URL for relays that use this path."""
     saturate: Callable[[], None]
     relieve: Callable[[], None]
 
 
 @contextmanager
 def narrows(stage: Stage) -> Iterator[Narrows]:
-    """Give such a way: a slow wire where there can be any number, else the wrapper's."""
+    """Yield a path through a proxy if it may use any port; otherwise throttle in `FaultyBroker`."""
     broker = stage.places.broker
     if not isinstance(broker, Wired) or broker.proxy_port:
         yield Narrows(

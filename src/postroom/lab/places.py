@@ -1,4 +1,4 @@
-"""Where a shop keeps its files and its databases."""
+"""Locate and open a shop's files, databases and broker."""
 
 from pathlib import Path
 
@@ -11,22 +11,22 @@ from postroom.lab.shop import CONSUMERS
 
 
 class Places:
-    """The files of one shop, all inside one folder, and its databases.
+    """The folder, databases and broker of one shop.
 
-    The databases are files too, or schemas of the PostgreSQL database at `address`; so is the
-    broker, or it is at an address of its own.
+    The databases are SQLite files, or schemas in the PostgreSQL database at `address`. The broker
+    is the embedded one, or the server at `broker_address`.
     """
 
     def __init__(
         self, root: Path, address: str = "", schema: str = "", broker_address: str = ""
     ) -> None:
-        """`schema` is what the names of the schemas begin with."""
+        """`schema` is the prefix of the schema names."""
         self.root = root
         self.address = address
         self.schema = schema
         self.broker_address = broker_address
         self.consumers: tuple[str, ...] = CONSUMERS
-        """Who consumes; where nobody does, what the broker took is judged."""
+        """The consumer names. If empty, arrivals at the broker are verified instead."""
         self._databases: dict[str, Database] = {}
         self._broker: ShopBroker | None = None
         self._line = Line()
@@ -37,7 +37,7 @@ class Places:
         return self.database("shop")
 
     def till(self, number: int = 0) -> Till:
-        """Return a connection to take orders on, which are announced where the broker has them."""
+        """Return a connection for writing orders, whose messages go to the broker's topic."""
         return self.shop.till(number, topic=self.broker.topic)
 
     def effects(self, consumer: str) -> Database:
@@ -53,42 +53,42 @@ class Places:
 
     @property
     def broker_file(self) -> Path:
-        """The embedded broker, in a folder of its own so that it can be taken away whole."""
+        """The embedded broker's file, in its own folder so that a scenario can move it."""
         return self.root / "broker" / "broker.db"
 
     @property
     def journals(self) -> Path:
-        """What each process says of itself, one file each."""
+        """The folder with one journal per process."""
         return self.root / "journals"
 
     @property
     def faults(self) -> Path:
-        """What the broker does wrong at the moment; read by the wrapper around it."""
+        """The file of active broker faults, read by `FaultyBroker`."""
         return self.root / "faults.json"
 
     def file(self, name: str) -> Path:
-        """Return the file of a database that is one."""
+        """Return the path of an SQLite database."""
         return self.broker_file if name == "broker" else self.root / f"{name}.db"
 
     def database(self, name: str) -> Database:
-        """Return a database by its name: `shop`, a consumer's, or the `broker` that is a file."""
+        """Return a database by name: `shop`, a consumer's name, or `broker` if embedded."""
         if name not in self._databases:
             self._databases[name] = self._open(name)
         return self._databases[name]
 
     def create(self) -> None:
-        """Make the folders."""
+        """Create the folders."""
         self.journals.mkdir(parents=True, exist_ok=True)
         self.broker_file.parent.mkdir(exist_ok=True)
 
     def move(self, address: str) -> None:
-        """Have the databases looked for at another address from now on."""
+        """Use another URL for the databases from now on."""
         self.address = address
         for name in [name for name in self._databases if name != "broker"]:
             self._databases.pop(name).close()
 
     def remove(self) -> None:
-        """Drop the schemas, if the databases are such; the folder is left."""
+        """Drop the PostgreSQL schemas, if any; the folder is kept."""
         for name in ("shop", *self.consumers):
             database = self.database(name)
             database.remove()

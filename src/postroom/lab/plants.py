@@ -1,7 +1,7 @@
-"""Wrong variants of the product's parts, for the lab to prove that it would notice.
+"""Deliberately buggy variants of Postroom's components, which prove that the checks can fail.
 
-Each is one mistake that systems of this kind have been shipped with. `--plant` runs the
-scenario that must catch it.
+Each is a bug that similar systems have shipped with. `--plant` runs the scenario that must catch
+it.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -50,7 +50,7 @@ _SEEN = "CREATE TABLE IF NOT EXISTS seen (id TEXT PRIMARY KEY)"
 
 
 def outbox(brief: Brief) -> SyncOutbox:
-    """Return the careless order service's outbox, in its file."""
+    """Return the SQLite outbox of the `careless` order service."""
     store = SqliteStore(brief.places.file("shop"))
     kind = _Unchecked if brief.plant == NO_SAVEPOINT_CHECK else SyncOutbox
     return kind(store, routes=routes(brief.places.broker.topic))
@@ -78,13 +78,13 @@ def relay_broker(brief: Brief, broker: RelayBroker) -> RelayBroker:
 
 
 def believed_lease(brief: Brief) -> timedelta:
-    """Return how long a relay believes that its lanes are its own."""
+    """Return the lease that the relay assumes; under `no-fence` it exceeds the real one."""
     seconds = 60 if brief.plant == NO_FENCE else brief.lease
     return timedelta(seconds=seconds)
 
 
 def inbox(brief: Brief) -> Store:
-    """Return what a consumer remembers messages in, and keeps those that it could not finish."""
+    """Return the store for a consumer's inbox and stored messages."""
     database = brief.places.effects(brief.consumer)
     match brief.plant:
         case "inbox-outside":
@@ -98,11 +98,11 @@ def inbox(brief: Brief) -> Store:
 
 class _Unchecked(SyncOutbox):
     def _check(self, connection: object) -> None:
-        """Take any connection."""
+        """Skip the check for an open transaction."""
 
 
 class _Planted:
-    """A store with some of its methods done wrong."""
+    """A store wrapper whose subclasses override some methods with bugs."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -111,12 +111,12 @@ class _Planted:
         return getattr(self._store, name)
 
 
-# A consumer asks whether it has a whole store: what a planted one lacks, the store behind it has.
+# Consumers check for a complete `Store`; `__getattr__` delegates the remaining methods.
 Store.register(_Planted)
 
 
 class _MarkFirst(_Planted):
-    """At most once: a crash between the mark and the publish loses the message."""
+    """Marks rows sent when it reads them, so a crash before the publish loses the message."""
 
     async def read(self, lanes: Sequence[Lane], **options: Any) -> Sequence[Entry]:
         entries = await self._store.read(lanes, **options)
@@ -133,7 +133,7 @@ class _MarkFirst(_Planted):
 
 
 class _NoFence(_Planted):
-    """Guards a row by its number alone; a relay that lost its lanes never learns of it."""
+    """Settles rows without checking the epoch, and never reports a lost lane to the relay."""
 
     def __init__(self, store: Store, database: Database, lease: timedelta) -> None:
         super().__init__(store)
@@ -171,7 +171,7 @@ class _NoFence(_Planted):
 
 
 class _NoHold(_Planted):
-    """Looks at each row by itself."""
+    """Never holds a message behind an earlier one of its key."""
 
     async def read(self, lanes: Sequence[Lane], **options: Any) -> Sequence[Entry]:
         entries = await self._store.read(lanes, **options)
@@ -183,7 +183,7 @@ class _NoHold(_Planted):
 
 
 class _ByPosition(_Planted):
-    """Takes the numbers for the order of the commits: what commits late is never read."""
+    """Reads only past the last sent `seq`, so rows that commit late are never read."""
 
     def __init__(self, store: Store, database: Database) -> None:
         super().__init__(store)
@@ -199,7 +199,7 @@ _LAST_SENT = "SELECT lane, max(seq) FROM postroom_outbox WHERE state = 'sent' GR
 
 
 class _Unconfirmed:
-    """Fire and forget."""
+    """Reports every publish as confirmed."""
 
     def __init__(self, broker: RelayBroker) -> None:
         self._broker = broker
@@ -219,7 +219,7 @@ class _Unconfirmed:
 
 
 class _Outside(_Planted):
-    """Remembers in a transaction of its own, at once: a crash before the effect's loses it."""
+    """Commits the id in a separate transaction, so a crash before the effect loses the message."""
 
     def __init__(self, database: Database) -> None:
         super().__init__(database.store())

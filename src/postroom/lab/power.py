@@ -1,4 +1,4 @@
-"""What the lab does to the server of the databases."""
+"""Inject faults into the PostgreSQL server."""
 
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -28,7 +28,7 @@ SELECT pg_terminate_backend(pid), wrote FROM (
     ORDER BY random() LIMIT ?
 ) AS unlucky
 """
-"""Those that have touched the shop's tables in a transaction that is still open."""
+"""Terminates random sessions whose open transaction has touched the shop's tables."""
 
 
 def server(stage: Stage) -> PostgresqlServer:
@@ -39,7 +39,7 @@ def server(stage: Stage) -> PostgresqlServer:
 
 
 async def crash(stage: Stage, which: PostgresqlServer | None = None) -> None:
-    """End a server, the shop's where none is named, and all its processes by SIGKILL."""
+    """Kill all processes of a server (by default the shop's) with SIGKILL."""
     await to_its_end((which or server(stage)).kill)
     stage.server_kills += 1
     stage.marks.point(_LANE, "killed")
@@ -47,25 +47,25 @@ async def crash(stage: Stage, which: PostgresqlServer | None = None) -> None:
 
 
 async def shut_down(stage: Stage) -> None:
-    """End the server as an administrator does who does not wait for anybody."""
+    """Stop the server with a fast shutdown, which does not wait for clients."""
     await to_its_end(server(stage).stop)
     stage.marks.begin(_LANE, "fault", "down")
 
 
 async def start(stage: Stage) -> None:
-    """Start the server again; returns when it takes connections."""
+    """Restart the server and wait until it accepts connections."""
     await to_its_end(server(stage).start)
     stage.marks.end(_LANE, "fault")
 
 
 async def follow(standby: PostgresqlServer, primary: PostgresqlServer) -> None:
-    """Let one server follow another: from now on every commit waits until it is in both."""
+    """Start `standby` as a synchronous replica of `primary`."""
     await to_its_end(lambda: standby.follow(primary))
     await to_its_end(lambda: _wait_for_both(primary.url))
 
 
 async def promote(stage: Stage, standby: PostgresqlServer) -> None:
-    """Make the standby the primary; returns when it takes writes."""
+    """Promote the standby and wait until it accepts writes."""
 
     def promoted() -> None:
         _asked(standby.url, "SELECT pg_promote()")
@@ -76,7 +76,7 @@ async def promote(stage: Stage, standby: PostgresqlServer) -> None:
 
 @asynccontextmanager
 async def down(stage: Stage, how: Callable[[Stage], Awaitable[None]]) -> AsyncIterator[None]:
-    """End the server, by `crash` or `shut_down`, for the length of a block."""
+    """Stop the server with `crash` or `shut_down`, and restart it after the block."""
     await how(stage)
     try:
         yield
@@ -95,7 +95,7 @@ def _wait_for_both(address: str) -> None:
 
 
 def _asked(address: str, sql: str) -> Rows:
-    """Return what a server answers, whichever the shop uses."""
+    """Run a query on the server at `address`, which need not be the shop's."""
     places = Places(Path(), address, "none")
     try:
         return places.shop.read(sql)
@@ -104,9 +104,9 @@ def _asked(address: str, sql: str) -> Rows:
 
 
 def end_sessions(stage: Stage, most: int) -> tuple[int, int]:
-    """End sessions of the shop in the middle of a transaction.
+    """Terminate up to `most` of the shop's sessions in the middle of a transaction.
 
-    Returns how many were ended, and how many of them had written already.
+    Returns how many were terminated, and how many of those had already written.
     """
     rows = stage.places.shop.read(_END_SOME, stage.places.schema, most)
     ended = [wrote for done, wrote in rows if done]
@@ -115,7 +115,7 @@ def end_sessions(stage: Stage, most: int) -> tuple[int, int]:
 
 @asynccontextmanager
 async def read_only(stage: Stage) -> AsyncIterator[None]:
-    """Let the server refuse every write, in sessions that are there too, as a standby does."""
+    """Make the server refuse writes during the block, in existing sessions too."""
     stage.places.shop.read("ALTER SYSTEM SET default_transaction_read_only = on")
     stage.places.shop.read("SELECT pg_reload_conf()")
     stage.marks.begin(_LANE, "fault", "read-only")

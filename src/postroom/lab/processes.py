@@ -1,4 +1,4 @@
-"""The lab's processes, seen from their supervisor."""
+"""Start, signal and monitor the lab's child processes."""
 
 import asyncio
 import os
@@ -18,18 +18,18 @@ _GLANCE = 0.02
 
 
 class Actor:
-    """One process of the shop; it may be started again after its end."""
+    """One process of the shop, which can be restarted after it exits."""
 
     def __init__(self, brief: Brief, nursery: Nursery, marks: Marks) -> None:
         """Prepare the process; `start` starts it."""
         self.brief = brief
         self.kills = 0
-        """How often it was ended by SIGKILL before the lab tidied up."""
+        """How many times it died from SIGKILL, not counting the final cleanup."""
         self.exit_code: int | None = None
-        """How it ended last; None while it runs."""
+        """The last exit code; None while it runs."""
         self.frozen = False
         self.accidents: list[str] = []
-        """Ends that nobody asked for, in words."""
+        """Descriptions of unexpected exits."""
         self._marks = marks
         self._nursery = nursery
         self._pid: int | None = None
@@ -38,16 +38,16 @@ class Actor:
 
     @property
     def name(self) -> str:
-        """The process's name in journals and pictures."""
+        """The process's name in journals and timelines."""
         return self.brief.name
 
     @property
     def running(self) -> bool:
-        """Whether the process is there, frozen or not."""
+        """Whether the process is alive, even if frozen."""
         return self._pid is not None and self.exit_code is None
 
     def start(self, **changes: object) -> None:
-        """Start the process, with changes to its brief."""
+        """Start the process, with these changes to its `Brief`."""
         self.brief = self.brief.but(**changes)
         self.exit_code = None
         self.frozen = False
@@ -55,23 +55,23 @@ class Actor:
         self._marks.begin(self.name, "alive")
 
     def kill(self) -> None:
-        """End it by SIGKILL."""
+        """Send SIGKILL."""
         self._send(signal.SIGKILL)
 
     def terminate(self) -> None:
-        """Ask it to end, by SIGTERM."""
+        """Send SIGTERM."""
         self._send(signal.SIGTERM)
 
     def freeze(self) -> None:
-        """Stop it in its tracks, by SIGSTOP."""
+        """Send SIGSTOP."""
         self._send(signal.SIGSTOP)
 
     def thaw(self) -> None:
-        """Let it go on, by SIGCONT."""
+        """Send SIGCONT."""
         self._send(signal.SIGCONT)
 
     def look(self, *, tidying: bool = False) -> None:
-        """Notice what became of it: its end, or that it is frozen."""
+        """Poll whether the process has exited or is frozen."""
         if self._pid is None or self.exit_code is not None:
             return
         code = self._nursery.exit_code(self._pid)
@@ -90,15 +90,15 @@ class Actor:
             self.accidents.append(f"{self.name} ended with exit code {code}: {self.complaint()}")
 
     def said(self, event: str = "") -> Sequence[Record]:
-        """Return what it wrote into its journal, in all its lives."""
+        """Return its journal records across all restarts, optionally of one event only."""
         return [line for line in self._journal.records() if not event or line["event"] == event]
 
     def said_now(self, event: str) -> Sequence[Record]:
-        """Return what it wrote into its journal in its present life."""
+        """Return its journal records of this event since the last start."""
         return [line for line in self.said(event) if line["pid"] == self._pid]
 
     def complaints(self) -> str:
-        """Return all that it wrote to its standard error, in all its lives."""
+        """Return its standard error output across all restarts."""
         try:
             return self._errors.read_text(errors="replace")
         except FileNotFoundError:
@@ -112,7 +112,7 @@ class Actor:
     def _send(self, number: int) -> None:
         self.look()
         if self._pid is not None and self.running:
-            # It may have ended since the look; only then is nobody there.
+            # It may have exited since the poll.
             with suppress(ProcessLookupError):
                 os.kill(self._pid, number)
 
@@ -144,7 +144,7 @@ def _is_stopped_elsewhere(pid: int) -> bool:
 
 
 async def end(actors: Sequence[Actor], *, patience: float = 3) -> None:
-    """Ask every process to end, and wait for it, but no longer than `patience` seconds."""
+    """Send SIGTERM to every process, and wait up to `patience` seconds for them to exit."""
     for actor in actors:
         actor.look(tidying=True)
         actor.thaw()
@@ -159,7 +159,7 @@ async def end(actors: Sequence[Actor], *, patience: float = 3) -> None:
 
 
 def kill(actors: Sequence[Actor], *, patience: float = 3) -> None:
-    """End every process that still runs, at once."""
+    """Send SIGKILL to every running process, and wait up to `patience` seconds."""
     for actor in actors:
         actor.kill()
     until = time.monotonic() + patience

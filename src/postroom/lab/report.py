@@ -1,4 +1,4 @@
-"""What the lab found, as data."""
+"""The results of a lab run, and their JSON form."""
 
 import json
 from collections.abc import Mapping, Sequence
@@ -14,34 +14,34 @@ FIGURES = ("lost", "duplicate_effects", "out_of_order", "stuck", "ghosts")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Result:
-    """What became of one scenario."""
+    """The result of one scenario."""
 
     name: str
     summary: str
     verdict: Verdict
     killed: Mapping[str, int] = field(default_factory=dict)
-    """How many processes were ended by SIGKILL, by the part that they played."""
+    """The number of processes killed with SIGKILL, by role."""
     recovery_seconds: float
-    """From the end of the last fault until nothing was on its way any more."""
+    """Time from the end of the last fault until the backlog drained."""
     seconds: float
-    """How long all of it took."""
+    """The scenario's total duration."""
     checks: Sequence[tuple[str, bool]] = ()
-    """What the scenario asked beyond the figures."""
+    """The scenario's own checks, as (description, passed)."""
     marks: Marks = field(default_factory=Marks)
 
     @property
     def kills(self) -> int:
-        """How many processes were ended by SIGKILL."""
+        """The total number of processes killed with SIGKILL."""
         return sum(self.killed.values())
 
     @property
     def passed(self) -> bool:
-        """Whether all figures are zero and all that the scenario asked held."""
+        """Whether all `FIGURES` are zero and all checks passed."""
         return self.verdict.clean and not self.failed
 
     @property
     def failed(self) -> Sequence[str]:
-        """What did not hold, in words."""
+        """The descriptions of the failed checks."""
         return [what for what, held in self.checks if not held]
 
     def figures(self) -> Mapping[str, int]:
@@ -78,17 +78,17 @@ class Report:
     plant: str = ""
     scenarios: Sequence[Result] = ()
     skipped: Mapping[str, str] = field(default_factory=dict)
-    """Scenarios that could not be played here, and why."""
+    """The reason for each skipped scenario, by name."""
     naive: Result | None = None
     """The same storm on "save, then publish"; None when it was not run."""
     store: str = "sqlite"
     broker: str = "sqlite"
     kept: str = ""
-    """What the names of the schemas begin with that are left on a server."""
+    """The name prefix of the schemas kept on a server."""
 
     @property
     def passed(self) -> bool:
-        """Whether every scenario did; the baseline is not asked."""
+        """Whether every scenario passed; the baseline is ignored."""
         return all(result.passed for result in self.scenarios)
 
     def caught(self) -> Mapping[str, Mapping[str, int]]:

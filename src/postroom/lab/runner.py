@@ -1,4 +1,4 @@
-"""Runs scenarios: a few at a time, each in a shop of its own."""
+"""Run scenarios, a few at a time, each in its own shop."""
 
 import asyncio
 import time
@@ -29,7 +29,7 @@ _NEEDS = {
     "server": "PostgreSQL of its own",
 }
 TOGETHER = 3
-"""Scenarios at a time: most of each is waiting for leases to end."""
+"""The number of concurrent scenarios. They mostly wait for leases to expire."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,25 +38,25 @@ class Plan:
 
     seed: int
     seconds: float = 15
-    """How long the storm lasts, and the same storm on the baseline."""
+    """The duration of the storm, and of the baseline."""
     only: Sequence[str] = ()
-    """Names of scenarios; all where empty."""
+    """Scenario names; empty for all."""
     plant: str = ""
     store: str = SQLITE
-    """`sqlite`, `postgresql` (a server of its own), or the address of a PostgreSQL database."""
+    """`sqlite`, `postgresql` (the lab starts a server), or a PostgreSQL URL."""
     broker: str = EMBEDDED
-    """`embedded`, the name of a broker that the lab starts, or the address of one."""
+    """`embedded`, the name of a broker that the lab starts, or a broker URL."""
     messages: int = 0
-    """How many orders `contending-writers` places; 0 is as many as it does by itself."""
+    """How many orders `contending-writers` places; 0 for its default."""
 
     def chosen(self) -> Sequence[Scenario]:
         """Return the scenarios to run, the storm excepted."""
         return [one for one in self._wanted() if self._fits(one)]
 
     def unfit(self) -> Mapping[str, str]:
-        """Return why scenarios that were wanted do not apply to a broker that was named.
+        """Return the reason for each selected scenario that this broker does not support.
 
-        Those that need a server are no part of the lab on the embedded broker, and not missed.
+        Empty for the embedded broker, where scenarios that need a server are silently omitted.
         """
         if self.broker == EMBEDDED:
             return {}
@@ -72,7 +72,7 @@ class Plan:
         return scenario.of_broker in {"", *brokers.offers(self.broker)}
 
     def includes(self, name: str) -> bool:
-        """Say whether to run the storm, or the baseline."""
+        """Return whether to run `name`, which is the storm or the baseline."""
         if self.only:
             return name in self.only
         return not self.plant
@@ -87,7 +87,7 @@ class Started:
 
 @dataclass(frozen=True, slots=True)
 class Skipped:
-    """A scenario cannot be played here."""
+    """A scenario cannot run here."""
 
     name: str
     why: str
@@ -97,7 +97,7 @@ Progress = Callable[[Started | Skipped | Result], None]
 
 
 def names() -> Sequence[tuple[str, str, str]]:
-    """Return the name, what it needs and the summary of everything that can be run."""
+    """Return the name, requirements and summary of every scenario."""
     return [
         (one.name, _NEEDS[one.needs] or brokers.offered_by(one.of_broker), one.summary)
         for one in (*SCENARIOS, _storm(0, 0), _naive(0, 0))
@@ -105,10 +105,10 @@ def names() -> Sequence[tuple[str, str, str]]:
 
 
 async def run(plan: Plan, root: Path, progress: Progress, *, keep: bool = False) -> Report:
-    """Run what the plan says, in folders below `root`, which goes away unless it is kept.
+    """Run the plan in folders under `root`, which is removed afterwards unless `keep` is set.
 
-    Raises DriverMissing, ServerMissing, Unusable or NoBroker where the store or the broker of the
-    plan cannot be had.
+    Raises DriverMissing, ServerMissing, Unusable or NoBroker if the plan's store or broker is
+    unavailable.
     """
     will = Will(root / "will.json", folders=[] if keep else [str(root)])
     will.write()
@@ -153,7 +153,7 @@ class _Run:
         )
 
     async def _all_of(self, scenarios: Sequence[Scenario]) -> list[Result]:
-        """Play some beside each other, and then those that are timed, each by itself."""
+        """Run the untimed scenarios concurrently, then the timed ones one at a time."""
         results: dict[str, Result] = {}
         places = asyncio.Semaphore(TOGETHER)
 
@@ -206,7 +206,7 @@ class _Run:
         return result
 
     async def _judged(self, scenario: Scenario, stage: Stage) -> tuple[float, ledger.Verdict]:
-        """Play it; return how long it took to recover, and what the books say."""
+        """Run the scenario; return the recovery time and the verdict."""
         try:
             await stage.open()
             with stage.recording_timeouts():
@@ -244,7 +244,7 @@ def _naive(seconds: float, seed: int) -> Scenario:
 
 
 async def _recover(scenario: Scenario, stage: Stage) -> float:
-    """Make everything healthy and wait until it is quiet; return how long that took."""
+    """Remove all faults and wait for the backlog to drain; return the recovery time."""
     if stage.healed_at is None:
         stage.healed()
     if scenario.name != NAIVE:

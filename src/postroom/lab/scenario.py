@@ -1,4 +1,4 @@
-"""What a scenario is."""
+"""The definition of a scenario."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -11,33 +11,33 @@ Needs = Literal["", "sqlite", "postgresql", "server"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scenario:
-    """A fault, provoked for real in a shop at work."""
+    """A fault to inject into a running shop, and its requirements."""
 
     name: str
     summary: str
     """What happens in it, in one line."""
     play: Callable[[Stage], Awaitable[None]]
-    """Provokes it; making everything healthy again and judging is done for it afterwards."""
+    """Injects the fault. The runner handles recovery and verification afterwards."""
     customers: int = 10
     plants: tuple[str, ...] = ()
-    """The wrong variants that it must catch."""
+    """The planted bugs that it must catch."""
     figures: tuple[str, ...] = ()
     """The figures by which it catches them."""
     needs: Needs = ""
-    """Which store it needs; any where empty. `server` is one that the lab has started."""
+    """The required store; empty for any. `server` means a PostgreSQL started by the lab."""
     alone: bool = False
-    """Whether it does something to the database server that nobody else would like."""
+    """Whether it disrupts the database server, and so needs a dedicated one."""
     of_broker: str = ""
-    """What it needs of the broker, of `lab.broker.WHY_NOT`; nothing special where empty."""
+    """The required broker capability, a key of `lab.broker.WHY_NOT`; empty for none."""
     alone_at_broker: bool = False
-    """Whether it does something to the broker's server that nobody else would like."""
+    """Whether it disrupts the broker server, and so needs a dedicated one."""
     shared: bool = False
-    """Whether several processes of a consumer must receive at once, whatever the order."""
+    """Whether several processes of a consumer must receive at once, at the cost of ordering."""
     at_broker: bool = False
-    """Whether nobody consumes, and what the broker took is judged."""
+    """Whether it runs without consumers and verifies the arrivals at the broker."""
     patience: float = LIMIT
-    """Seconds that the shop may need afterwards to finish its work, as long as anything moves."""
+    """Seconds allowed for the backlog to drain afterwards, as long as there is progress."""
     timed: bool = False
-    """Whether it asks how soon everything goes on: then it is played by itself."""
+    """Whether it measures recovery time, and so must run alone."""
     lacks: Callable[[], str] = str
-    """Says what it lacks on this machine; empty where it can be played."""
+    """Returns the reason why it cannot run on this machine, or an empty string."""

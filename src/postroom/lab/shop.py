@@ -1,4 +1,4 @@
-"""The shop's own business: orders on one side, effects on the other."""
+"""The shop's business logic: write orders and their effects."""
 
 import time
 from collections.abc import Sequence
@@ -57,19 +57,19 @@ class OrderPlaced:
     amount: int
     """In cents."""
     note: str = ""
-    """What the customer wrote; the consumers stumble over some of it."""
+    """Free text; `POISON` and `SMUDGED` make handlers fail."""
 
 
 POISON = "poison"
-"""A note that no consumer can read."""
+"""A note that always makes handlers fail."""
 SMUDGED = "smudged"
-"""A note that a consumer can read when it looks again and again."""
+"""A note that makes handlers fail before attempt `LOOKS`."""
 LOOKS = 3
-"""So often it has to look."""
+"""The first attempt at which a `SMUDGED` order succeeds."""
 
 
 def routes(topic: str) -> Routes:
-    """Return where the shop's messages go: all to that topic."""
+    """Return routes that send all messages to `topic`."""
     return Routes([Route(topic=topic)])
 
 
@@ -90,15 +90,14 @@ def customer(number: int) -> str:
 
 
 def readable(order: OrderPlaced, look: int) -> bool:
-    """Say whether a consumer that looks at the order for that time, from 1, can read it."""
+    """Return whether handling the order succeeds at attempt `look`, counted from 1."""
     return order.note != POISON and (order.note != SMUDGED or look >= LOOKS)
 
 
 def place(till: Till, name: str, *, amount: int, note: str = "") -> Message:
-    """Place a customer's next order and announce it, in the till's transaction.
+    """Write a customer's next order and put its message, in the open transaction.
 
-    Every order of a customer contends on the customer's row and counts it up under its lock, so
-    the count is the order of the commits.
+    The order number is incremented under the customer's row lock, so it records commit order.
     """
     n = next_number(till, name)
     order = OrderPlaced(customer=name, n=n, amount=amount, note=note)
@@ -108,20 +107,20 @@ def place(till: Till, name: str, *, amount: int, note: str = "") -> Message:
 
 
 def next_number(till: Till, name: str) -> int:
-    """Count a customer's orders up; nobody else can until the transaction ends."""
+    """Increment and return a customer's order count, locking the row until the transaction ends."""
     sql = "UPDATE customers SET orders = orders + 1 WHERE name = ? RETURNING orders"
     ((n,),) = till.rows(sql, name)
     return int(n)
 
 
 def write_order(till: Till, order: OrderPlaced, sent: Message) -> None:
-    """Write the order down, in the till's transaction."""
+    """Insert the order row in the open transaction."""
     sql, values = order_row(order, sent)
     till.rows(sql, *values)
 
 
 def order_row(order: OrderPlaced, sent: Message) -> Write:
-    """Return what writes an order down, with the id of the message that announces it."""
+    """Return the statement that inserts an order with the id of its message."""
     return (
         "INSERT INTO orders (message_id, customer, n, amount, placed_at) VALUES (?, ?, ?, ?, ?)",
         (sent.id, order.customer, order.n, order.amount, time.time()),
@@ -129,10 +128,9 @@ def order_row(order: OrderPlaced, sent: Message) -> Write:
 
 
 def effect(order: OrderPlaced, message_id: str) -> Sequence[Write]:
-    """Return what writes down that an order was shipped, or billed.
+    """Return the statements that record an order as shipped or billed.
 
-    The customer's row is locked first, so that the places of a customer's effects are the order
-    of their commits.
+    The customer's row is locked first, so that `place` records commit order per customer.
     """
     return (
         (_SERVE, (order.customer,)),

@@ -1,4 +1,4 @@
-"""One shop on stage: its files, its processes, and what a scenario does to them."""
+"""The scenario API: control a shop's processes, inject faults, wait and record checks."""
 
 import asyncio
 import time
@@ -24,19 +24,19 @@ from postroom.message import State
 PATIENCE = 8 * LEASE
 """Seconds without any progress after which the remaining messages count as stuck."""
 LIMIT = 60.0
-"""No wait of a scenario is longer."""
+"""The maximum timeout of `Stage.until` and the default of `Stage.still`, in seconds."""
 _GLANCE = 0.03
 _SAMPLE = 0.25
 _SELDOM = 20
-"""Times that taking a sample takes must pass before the next: nobody shall notice the lab."""
+"""The minimum pause between samples, as a multiple of a sample's duration, to limit overhead."""
 
 
 class Unmet(Exception):
-    """Something that a scenario waited for did not happen."""
+    """A scenario timed out waiting for a condition."""
 
 
 class Stage:
-    """What a scenario acts on."""
+    """One running shop, as controlled by a scenario."""
 
     def __init__(
         self,
@@ -49,48 +49,48 @@ class Stage:
         messages: int = 0,
         timed: bool = False,
     ) -> None:
-        """Set a shop up at that site."""
+        """Prepare a shop at this site; `open` creates it."""
         self.site = site
         self.places = site.places
         self.through = site.places.address
-        """The address by which processes reach the databases."""
+        """The database URL that new processes use."""
         self.server_kills = 0
-        """How often the databases' server was ended by SIGKILL."""
+        """How many times the database server was killed with SIGKILL."""
         self.broker_kills = 0
-        """How often the broker was."""
+        """How many times the broker was killed with SIGKILL."""
         self.messages = messages
-        """How many orders a scenario shall place that can place any number; 0: as it likes."""
+        """The number of orders for scenarios that accept one; 0 for their default."""
         self.seed = seed
         self.plant = plant
         self.marks = Marks()
         self.actors: dict[str, Actor] = {}
         self.checks: list[tuple[str, bool]] = []
-        """What the scenario asked beyond the ledger, and whether it held."""
+        """The scenario's own checks, as (description, passed)."""
         self.excused: set[str] = set()
-        """Ids that lost their place in the order: dead under `continue`, then replayed."""
+        """Ids exempt from the order check: dead under `continue`, then replayed."""
         self.restarts = False
-        """Whether a process that was killed is started again at once."""
+        """Whether processes that exit are restarted at once."""
         self.customers = customers
         self._nursery = nursery
         self._timed = timed
         self.healed_at: float | None = None
-        """When the last fault was over."""
+        """The monotonic time at which the last fault ended."""
         self._quiet_at: float | None = None
         self._tending: asyncio.Task[None] | None = None
         self._at_the_end: list[Callable[[], None]] = []
 
     async def open(self) -> None:
-        """Create the files, and begin to look after the processes."""
+        """Create the files, tables and topology, and start monitoring processes."""
         self.places.create()
         await books.prepare(self.places, self.customers)
         self._tending = asyncio.create_task(self._tend())
 
     async def rest(self) -> None:
-        """Ask every process to end, so that nobody has anything in hand when the judge looks."""
+        """Stop every process, so that no message is in flight during verification."""
         await end(list(self.actors.values()))
 
     async def close(self) -> None:
-        """End every process that is left."""
+        """Stop or kill all remaining processes, and run the cleanup callbacks."""
         actors = list(self.actors.values())
         try:
             if self._tending is not None:
@@ -105,18 +105,18 @@ class Stage:
                 await asyncio.to_thread(work)
 
     def at_the_end(self, work: Callable[[], None]) -> None:
-        """Have something done when the judge and all processes are."""
+        """Register a cleanup callback, to run after verification and after all processes exit."""
         self._at_the_end.append(work)
 
     def move(self, address: str) -> None:
-        """Look for the databases at another address; processes do so when they start."""
+        """Switch to another database URL, for the lab and for newly created processes."""
         self.places.move(address)
         self.through = address
 
     # Processes
 
     def start(self, role: str, name: str = "", **fields: Any) -> Actor:
-        """Start a process that plays this part."""
+        """Start a process with this role."""
         number = sum(actor.brief.role == role for actor in self.actors.values()) + 1
         brief = Brief(
             role=role,
@@ -148,12 +148,12 @@ class Stage:
         ]
 
     def actors_of(self, role: str) -> Sequence[Actor]:
-        """Return all processes that play this part."""
+        """Return all processes with this role."""
         return [actor for actor in self.actors.values() if actor.brief.role == role]
 
     @property
     def killed(self) -> Mapping[str, int]:
-        """How many processes were ended by SIGKILL so far, by part; a server counts as one."""
+        """The number of processes killed with SIGKILL, by role; a server counts as one."""
         counts = Counter({"server": self.server_kills, "broker": self.broker_kills})
         for actor in self.actors.values():
             counts[actor.brief.role.removeprefix("naive-")] += actor.kills
@@ -161,13 +161,13 @@ class Stage:
 
     @property
     def kills(self) -> int:
-        """How many that were in all."""
+        """The total number of processes killed with SIGKILL."""
         return sum(self.killed.values())
 
     # Waiting
 
     async def until(self, what: str, condition: Callable[[], bool], seconds: float = 30) -> None:
-        """Wait until the condition holds; raises Unmet when it does not in time."""
+        """Wait until the condition holds. Raises Unmet on timeout."""
         end = time.monotonic() + min(seconds, LIMIT)
         while not _holds(condition):
             if time.monotonic() > end:
@@ -175,7 +175,7 @@ class Stage:
             await asyncio.sleep(_GLANCE)
 
     async def ready(self, *actors: Actor) -> None:
-        """Wait until these processes (all, where none is named) work."""
+        """Wait until these processes (by default all) are ready or have exited."""
         for actor in actors or tuple(self.actors.values()):
             await self.until(f"{actor.name} starts", partial(_has_started, actor))
 
@@ -185,7 +185,7 @@ class Stage:
             await self.until(f"{actor.name} ends", partial(_has_ended, actor), seconds)
 
     async def frozen(self, actor: Actor, seconds: float = 30) -> None:
-        """Wait until a process has stopped in its tracks."""
+        """Wait until a process is frozen."""
         await self.until(f"{actor.name} freezes", lambda: actor.frozen, seconds)
 
     async def moving(self, count: int = 5, seconds: float = 30) -> None:
@@ -196,7 +196,7 @@ class Stage:
         )
 
     async def goes_on(self, after: str, seconds: float) -> None:
-        """Ask that an order placed now is taken, sent and dealt with by everybody in that time."""
+        """Check that an order placed now takes effect in every consumer within `seconds`."""
         if not self._timed:
             raise RuntimeError("its neighbours would decide how soon that is: say `timed=True`")
         began = time.monotonic()
@@ -238,7 +238,7 @@ class Stage:
             await asyncio.sleep(max(_GLANCE, (time.monotonic() - began) * 2))
 
     async def settle_down(self, *, relays: int = 1, consumers: int = 1) -> None:
-        """Make everything healthy again: no faults, and every process of the kinds running."""
+        """Remove all faults, stop the order services, and start missing relays and consumers."""
         Faults().write(self.places.faults)
         self.restarts = False
         for actor in self.actors.values():
@@ -251,7 +251,7 @@ class Stage:
         await self.ready(*(a for a in self.actors.values() if a.running))
 
     async def _close_the_shop(self) -> None:
-        """Let the order services write what they were told to, and take no more orders."""
+        """Stop order services that have no fixed count, and wait for all of them to exit."""
         services = self.actors_of("orders")
         for service in services:
             if not service.brief.orders:
@@ -279,14 +279,14 @@ class Stage:
     # Faults
 
     def fault(self, text: str = "", **fields: Any) -> None:
-        """Put faults of the broker in force; without fields, none."""
+        """Set the active broker faults; without fields, clear them."""
         Faults(**fields).write(self.places.faults)
         self.marks.end("broker", "fault")
         if fields:
             self.marks.begin("broker", "fault", text)
 
     async def lock(self, name: str) -> Actor:
-        """Have another process keep every writer out of a database; returns once it does."""
+        """Start a process that blocks all writers of a database; return once it has the lock."""
         locker = self.start("locker", database=name)
         await self.ready(locker)
         if not locker.said_now("ready"):
@@ -295,24 +295,24 @@ class Stage:
         return locker
 
     async def unlock(self, locker: Actor) -> None:
-        """Let the database go."""
+        """Release the lock by stopping the process that holds it."""
         locker.terminate()
         await self.ended(locker)
         self.marks.end(locker.brief.database, "fault")
 
     def healed(self) -> None:
-        """Note that the last fault is over: the time to recover begins."""
+        """Mark the end of the last fault, from which recovery time is measured."""
         self.healed_at = time.monotonic()
         self._quiet_at = None
 
     @property
     def recovery(self) -> float:
-        """Seconds from the end of the last fault until nothing was on its way any more."""
+        """Seconds from the end of the last fault until the backlog drained."""
         if self.healed_at is None:
             return 0.0
         return (self._quiet_at or time.monotonic()) - self.healed_at
 
-    # What the lab's own process does in the shop
+    # Direct access to the shop
 
     def place(self, number: int, *, amount: int = 1000, note: str = "") -> str:
         """Place one order for that customer; return its message's id."""
@@ -324,7 +324,7 @@ class Stage:
 
     @asynccontextmanager
     async def desk(self) -> AsyncIterator[Desk]:
-        """Work at the outbox as a person would."""
+        """Yield a `Desk` for the shop's outbox."""
         store = self.places.shop.store(patience=timedelta(seconds=LIMIT))
         await store.open()
         try:
@@ -332,10 +332,10 @@ class Stage:
         finally:
             await store.close()
 
-    # What the scenario asks
+    # Checks
 
     def check(self, what: str, held: bool) -> None:
-        """Note something that must hold beyond the ledger's figures."""
+        """Record the result of a scenario-specific check."""
         self.checks.append((what, held))
 
     @contextmanager
@@ -347,18 +347,18 @@ class Stage:
             self.check(f"timed out waiting until: {unmet}", held=False)
 
     def look_for_accidents(self) -> None:
-        """Note processes that ended in a way that nobody asked for."""
+        """Record a failed check for each unexpected process exit."""
         for actor in self.actors.values():
             actor.look()
             for accident in actor.accidents:
                 self.check(accident, held=False)
 
     def resent(self) -> int:
-        """Count the copies that the broker took beyond the first of each message."""
+        """Count the duplicates that the broker accepted."""
         return books.resent(self.places)
 
     def states(self) -> dict[str, int]:
-        """Count the rows of the outbox by state; every state is named."""
+        """Count the outbox rows by state, including states with no rows."""
         counted = books.states(self.places.shop)
         return {state.value: counted.get(state.value, 0) for state in State}
 
@@ -379,7 +379,7 @@ class Stage:
 
 
 def _holds(condition: Callable[[], bool]) -> bool:
-    """Say whether it holds; what cannot be looked at now does not."""
+    """Evaluate the condition; False if a database or broker is unavailable."""
     try:
         return condition()
     except Unusable:

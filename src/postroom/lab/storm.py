@@ -1,4 +1,4 @@
-"""The storm: random blows to everything, by a schedule that a seed decides."""
+"""The storm: inject random faults into all components, on a seeded schedule."""
 
 import asyncio
 import math
@@ -20,43 +20,43 @@ Kind = Literal[
 Part = Literal["orders", "relay", "consumer"]
 
 _EVERY = 0.45
-"""Seconds between two blows, on average."""
+"""The mean interval between faults, in seconds."""
 _RELAYS = 3
 _SERVICES = 3
 _EACH_CONSUMER = 2
 _SMUDGED = 0.05
-"""Which part of the orders consumers cannot read at first."""
+"""Fraction of orders whose first attempts fail in the consumers."""
 _STARTS = 100
-"""Starts without an end that no message is given up for: here all of them are the storm's."""
+"""The consumers' crash-loop limit; high, because the storm causes every crash, not a message."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Blow:
-    """One thing that the storm does."""
+    """One scheduled fault."""
 
     at: float
-    """Seconds after its beginning."""
+    """Seconds after the start of the storm."""
     kind: Kind
     part: Part
     which: int
-    """Of the processes that play the part, or of the files that can be locked."""
+    """Selects the process of that role, or the database to lock, modulo their number."""
     lasts: float = 0
-    """How long a process is frozen, or a file locked."""
+    """Seconds that a freeze, lock or server outage lasts."""
 
 
 _KINDS: Mapping[Kind, float] = {"kill": 14, "freeze": 2, "stop": 1, "lock": 2}
 _SERVER_KINDS: Mapping[Kind, float] = {"crash": 1, "restart": 1, "cut": 2}
-"""What can be done to a server: end it with and without warning, and end sessions."""
+"""Weights of database server faults: kill, clean restart and terminated sessions."""
 _BROKER_KINDS: Mapping[Kind, float] = {"broker-crash": 0.6, "broker-restart": 0.2}
-"""The same for a broker, which takes seconds to come back; many of these blows miss it."""
+"""Weights of broker faults. Many are skipped, because a broker takes seconds to restart."""
 
 
 def schedule(
     seed: int, seconds: float, *, server: bool = False, broker: bool = False
 ) -> Sequence[Blow]:
-    """Return the blows; a longer storm of the same seed begins in the same way.
+    """Return the fault schedule; a longer storm with the same seed starts the same way.
 
-    With a database server or a broker of the lab's own these suffer too.
+    `server` and `broker` add faults for a database server or broker that the lab started.
     """
     chance = random.Random(seed)  # noqa: S311
     kinds = {
@@ -98,11 +98,11 @@ _FIRST = (
     Blow(at=4, kind="broker-crash", part="relay", which=0, lasts=0.5),
     Blow(at=5, kind="crash", part="relay", which=0, lasts=0.5),
 )
-"""Every storm has one real outage of the broker, and of a server, near its beginning."""
+"""Fixed early faults, so that every storm has an outage of the broker and the database server."""
 
 
 class Storm:
-    """Strikes a shop for a while; whatever dies is started again."""
+    """Injects scheduled faults into a shop, and restarts processes that exit."""
 
     def __init__(self, seconds: float, seed: int, *, naive: bool = False) -> None:
         """Follow the schedule of that seed."""
@@ -111,17 +111,17 @@ class Storm:
         self._naive = naive
         self._pending: set[asyncio.Task[None]] = set()
         self._server = asyncio.Lock()
-        """Held by who has ended the database server."""
+        """Held while the database server is down."""
         self._spared_until = 0.0
-        """Until when the broker is left alone, by the clock of the loop."""
+        """The event loop time until which broker faults are skipped."""
 
     @property
     def patience(self) -> float:
-        """Seconds that the shop may need afterwards: a long storm leaves a long backlog."""
+        """Seconds allowed for the backlog to drain; a longer storm leaves a larger backlog."""
         return LIMIT + self._seconds
 
     async def play(self, stage: Stage) -> None:
-        """Open the shop, strike, and let it be."""
+        """Start the shop, inject the faults, and let it recover."""
         await self._start(stage)
         stage.restarts = True
         loop = asyncio.get_running_loop()
@@ -154,7 +154,7 @@ class Storm:
         await stage.ready()
 
     async def _close(self, stage: Stage) -> None:
-        """End the order services, so that the ledger can be drawn up."""
+        """Stop the order services before verification; restart the baseline's consumers."""
         services = [actor for actor in stage.actors.values() if "orders" in actor.brief.role]
         for actor in services:
             actor.thaw()
@@ -216,7 +216,7 @@ class Storm:
             await power.start(stage)
 
     async def _end_broker(self, stage: Stage, blow: Blow) -> None:
-        """End the broker, unless it is down, or has not been up for as long as it was down."""
+        """Restart the broker, unless it is down or has been up for less time than it was down."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         if began < self._spared_until:
@@ -232,7 +232,7 @@ class Storm:
         databases = ("shop", *stage.places.consumers)
         names = databases if stage.places.broker_address else ("broker", "broker", *databases)
         with suppress(Unmet):
-            # It is not to be had while its server is down.
+            # Locking fails while the database server is down.
             locker = await stage.lock(names[blow.which % len(names)])
             await asyncio.sleep(blow.lasts)
             await stage.unlock(locker)

@@ -1,4 +1,4 @@
-"""The picture: one page with a timeline for each scenario, in plain HTML and SVG."""
+"""Render a report as one HTML page with an SVG timeline per scenario."""
 
 from collections.abc import Iterator, Sequence
 from html import escape
@@ -63,7 +63,7 @@ def _page(report: Report) -> Iterator[str]:
         yield f"<span class='key' style='background:var(--{kind})'></span><small>{text}</small>"
     yield "</p>"
     results = [*report.scenarios, *([report.naive] if report.naive else [])]
-    # The longest is the most telling picture.
+    # Most kills first: those timelines show the most.
     for result in sorted(results, key=lambda one: one.kills, reverse=True):
         yield from _picture(result)
     yield "</body></html>"

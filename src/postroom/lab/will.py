@@ -1,4 +1,4 @@
-"""What is removed when the lab is gone, however that came: a file that the nursery reads."""
+"""List the servers, schemas and folders to remove when the lab exits or is killed."""
 
 import json
 import os
@@ -18,39 +18,39 @@ _GLANCE = 0.02
 
 @dataclass(slots=True)
 class Will:
-    """Written down anew whenever it changes, before what it names is made."""
+    """The cleanup manifest. Each resource is written to the file before it is created."""
 
     path: Path
     folders: list[str] = field(default_factory=list)
     servers: dict[str, tuple[str, ...]] = field(default_factory=dict)
-    """Folders of servers, and the files inside that have the numbers of processes."""
+    """The PID files of each server, by its folder."""
     schemas: list[tuple[str, str]] = field(default_factory=list)
-    """Addresses of PostgreSQL databases, and what names of schemas in them begin with."""
+    """Pairs of a PostgreSQL URL and a schema name prefix."""
     brokers: list[str] = field(default_factory=list)
-    """Shops' addresses of brokers in which something was made."""
+    """Broker URLs of shops whose topology must be removed."""
 
     def add_server(self, home: Path, *pid_files: str) -> None:
-        """Have a server ended, and its folder removed."""
+        """Register a server to be stopped, and its folder to be removed."""
         self.servers[str(home)] = pid_files
         self.write()
 
     def drop_server(self, home: Path) -> None:
-        """Forget a server that is gone."""
+        """Unregister a server that has been removed."""
         self.servers.pop(str(home), None)
         self.write()
 
     def add_broker(self, address: str) -> None:
-        """Have everything removed that the lab made there."""
+        """Register a shop's broker topology to be removed."""
         self.brokers.append(address)
         self.write()
 
     def drop_broker(self, address: str) -> None:
-        """Forget a broker where nothing is left."""
+        """Unregister a topology that has been removed."""
         self.brokers.remove(address)
         self.write()
 
     def write(self) -> None:
-        """Write it down; only its owner may read it, since addresses may have passwords."""
+        """Write the file atomically, with mode 0600 because URLs may contain passwords."""
         fresh = self.path.with_suffix(".new")
         record = {name: value for name, value in asdict(self).items() if name != "path"}
         file = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
@@ -60,12 +60,12 @@ class Will:
 
 
 def execute(path: Path) -> None:
-    """Do what the will says; what is gone already is no matter."""
+    """Remove everything in the manifest, ignoring what no longer exists."""
     try:
         record = json.loads(path.read_text())
     except FileNotFoundError:
         return
-    # What is in servers first: they may be some that are ended here.
+    # Schemas and topologies first: they may be on servers that are stopped below.
     for address, prefix in record["schemas"]:
         drop_schemas(address, prefix)
     for address in record["brokers"]:
@@ -80,7 +80,7 @@ def execute(path: Path) -> None:
 
 
 def drop_schemas(address: str, prefix: str) -> None:
-    """Drop every schema of that database whose name begins so."""
+    """Drop every schema in the database whose name starts with `prefix`."""
     if find_spec("asyncpg") is None:
         return
     from postroom.lab.databases.line import Line  # noqa: PLC0415 - an extra
@@ -99,15 +99,15 @@ def drop_schemas(address: str, prefix: str) -> None:
 
 
 def _clear(address: str) -> None:
-    """Remove what the lab made in a broker, if it still answers."""
-    from postroom.lab.brokers import shop_broker  # noqa: PLC0415 - it knows the will
+    """Remove what the lab created in a broker, if it is still reachable."""
+    from postroom.lab.brokers import shop_broker  # noqa: PLC0415 - loaded only when needed
 
     with suppress(Unusable):
         shop_broker(address, Path()).remove()
 
 
 def _end(home: Path, pid_file: str) -> None:
-    """End a process of the server of that folder, if it runs."""
+    """Stop the process in `pid_file`, if it runs and belongs to the server in `home`."""
     try:
         pid = int((home / pid_file).read_text().split()[0])
         files = [Path(f"/proc/{pid}/{name}").read_bytes() for name in ("cmdline", "environ")]
