@@ -196,6 +196,20 @@ async def test_a_key_goes_on_when_patience_is_over(
     assert stale(simple) == 1
 
 
+async def test_a_gap_is_skipped_when_the_stored_versions_fill_whole_pages(simple, monkeypatch):
+    monkeypatch.setattr("postroom.consumer.gaps._PAGE", 1)
+    brief = ParkGaps(patience=timedelta(milliseconds=50))
+    await simple.publish(*versions("ann", (1, 3)))
+
+    await simple.consume(
+        simple.consumer(mode="direct", versions=brief, **QUICK),
+        until=lambda: simple.count(events.Committed) == 2,
+    )
+
+    assert numbers(simple.effects(), "ann") == [1, 3]
+    assert simple.count(events.GapSkipped) == 1
+
+
 async def test_only_so_many_versions_are_waited_for(simple: Billing) -> None:
     await simple.publish(*versions("ann", (1, *range(9, 2, -1))))
 

@@ -113,7 +113,7 @@ class Gaps:
             query = Query(route=entry.route, key=entry.message.key, states=states, after_seq=after)
             found = await self._store.find(query, limit=_PAGE)
             candidates = (one for one in found if one.blocks or one.state is not State.DEAD)
-            first = min(first, *candidates, key=_version)
+            first = min((first, *candidates), key=_version)
             if len(found) < _PAGE:
                 return first
             after = found[-1].seq
