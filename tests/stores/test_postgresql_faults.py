@@ -391,4 +391,5 @@ async def test_errors_of_the_client_library_are_told_apart() -> None:
     unreachable: list[Any] = [OSError("no route"), asyncpg.ConnectionDoesNotExistError("gone")]
 
     assert all(isinstance(translate(one, "here"), StoreUnavailable) for one in unreachable)
+    assert translate(EOFError(), "here").reason == "here: EOFError"
     assert not isinstance(translate(asyncpg.DataError("bad"), "here"), StoreUnavailable)

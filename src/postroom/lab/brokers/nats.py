@@ -170,7 +170,7 @@ class NatsShop:
         try:
             return self._line.run(ask())
         except (Error, OSError, TimeoutError) as error:
-            raise Unusable(f"NATS: {error or type(error).__name__}") from error
+            raise Unusable(f"NATS: {str(error) or type(error).__name__}") from error
 
 
 async def _heard(_: Exception) -> None:

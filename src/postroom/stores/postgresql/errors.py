@@ -64,4 +64,4 @@ def translate(error: BaseException, place: str) -> StoreError:
         return StoreUnavailable(f"{place}: no answer in time; is the server up and reachable?")
     if isinstance(error, ValueError) and isinstance(error, asyncpg.InterfaceError):
         return StoreError(f"{place}: {error}")
-    return StoreUnavailable(f"{place}: {error or type(error).__name__}")
+    return StoreUnavailable(f"{place}: {str(error) or type(error).__name__}")

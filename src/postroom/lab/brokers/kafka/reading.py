@@ -59,7 +59,7 @@ class Reader:
             self._admin = self._admin or AdminClient(self._config)
             yield self._admin
         except (KafkaException, TimeoutError) as error:
-            raise Unusable(f"Kafka: {error or type(error).__name__}") from error
+            raise Unusable(f"Kafka: {str(error) or type(error).__name__}") from error
 
     def committed(
         self, groups: Sequence[str], topic: str, partitions: int

@@ -165,4 +165,4 @@ class Wire:
             yield
         except OSError as error:
             self.close()
-            raise Unusable(f"RabbitMQ: {error or type(error).__name__}") from error
+            raise Unusable(f"RabbitMQ: {str(error) or type(error).__name__}") from error
