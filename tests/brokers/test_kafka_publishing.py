@@ -125,6 +125,20 @@ async def test_many_that_fit_are_not_made_one_that_does_not(
     assert not any(sender.careful for sender in broker._producing._idle)
 
 
+@pytest.fixture
+def full_batches(monkeypatch):
+    """Send a batch only when it is full or flushed.
+
+    On a busy machine a partial batch can go first and be accepted. If the next one is refused, the
+    outcome of the first may be unknown.
+    """
+    monkeypatch.setattr(
+        "postroom.brokers.kafka.sender.Producer",
+        lambda config: Producer({**config, "linger.ms": config["delivery.timeout.ms"] // 2}),
+    )
+
+
+@pytest.mark.usefixtures("full_batches")
 async def test_a_refusal_by_the_broker_stops_its_key_and_no_other(
     broker: KafkaBroker, log: Ground, topic: str
 ) -> None:
@@ -151,6 +165,7 @@ async def test_a_refusal_by_the_broker_stops_its_key_and_no_other(
     assert len(found) == len(set(found))
 
 
+@pytest.mark.usefixtures("full_batches")
 async def test_a_refused_batch_is_not_overtaken_by_the_next(
     broker: KafkaBroker, log: Ground, topic: str
 ) -> None:
@@ -159,22 +174,18 @@ async def test_a_refused_batch_is_not_overtaken_by_the_next(
     set_topic(log.servers, topic, max_message_bytes="600000")
     batch = [message(str(n), topic=topic, key="k", payload=b"x" * 4000) for n in range(320)]
 
-    assert await outcome(broker, *batch) == [None] * 320
+    assert await outcome(broker, *batch, timeout=timedelta(seconds=60)) == [None] * 320
 
     assert ids(log.servers, topic) == ["first", *(str(n) for n in range(320))]
 
 
+@pytest.mark.usefixtures("full_batches")
 async def test_what_a_producer_takes_no_more_was_not_sent(
-    broker: KafkaBroker, log: Ground, topic: str, monkeypatch: pytest.MonkeyPatch
+    broker: KafkaBroker, log: Ground, topic: str
 ) -> None:
     """The refusal of the first batch ends the producer while the rest is being given to it."""
     assert await outcome(broker, message("first", topic=topic)) == [None]
     set_topic(log.servers, topic, max_message_bytes="600000")
-    # Send only full batches. On a busy machine a partial one would go first and be accepted.
-    monkeypatch.setattr(
-        "postroom.brokers.kafka.sender.Producer",
-        lambda config: Producer({**config, "linger.ms": config["delivery.timeout.ms"] // 2}),
-    )
     batch = [message(str(n), topic=topic, key="k", payload=b"x" * 1000) for n in range(3_000)]
 
     results = await outcome(broker, *batch, timeout=timedelta(seconds=150))
@@ -183,6 +194,7 @@ async def test_what_a_producer_takes_no_more_was_not_sent(
     assert ids(log.servers, topic) == ["first", *(one.id for one in batch)]
 
 
+@pytest.mark.usefixtures("full_batches")
 async def test_one_that_a_compacted_topic_refuses_spoils_no_other(
     broker: KafkaBroker, log: Ground
 ) -> None:
@@ -196,6 +208,7 @@ async def test_one_that_a_compacted_topic_refuses_spoils_no_other(
     assert ids(log.servers, topic) == [str(n) for n in range(10) if n != 5]
 
 
+@pytest.mark.usefixtures("full_batches")
 async def test_a_key_that_goes_to_two_topics_stops_in_both(
     broker: KafkaBroker, log: Ground, topic: str
 ) -> None:
