@@ -174,7 +174,7 @@ async def test_a_refused_batch_is_not_overtaken_by_the_next(
     set_topic(log.servers, topic, max_message_bytes="600000")
     batch = [message(str(n), topic=topic, key="k", payload=b"x" * 4000) for n in range(320)]
 
-    assert await outcome(broker, *batch, timeout=timedelta(seconds=60)) == [None] * 320
+    assert await outcome(broker, *batch) == [None] * 320
 
     assert ids(log.servers, topic) == ["first", *(str(n) for n in range(320))]
 

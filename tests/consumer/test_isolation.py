@@ -58,7 +58,7 @@ def at(level: str, billing: PostgresqlBilling) -> Callable[[], Any]:
 
 async def until_two_wait(billing: PostgresqlBilling) -> None:
     """Return once two transactions wait for the one that wrote the inbox row."""
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(10):
         while await asyncio.to_thread(billing.query, WAITING) != [(2,)]:
             await asyncio.sleep(0.02)
 
