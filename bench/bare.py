@@ -16,7 +16,7 @@ from typing import Any
 from bench import stage
 from postroom.lane import LANES
 from postroom.message import Message
-from postroom.stores.queries import load_queries
+from postroom.stores.sql.queries import load_queries
 
 _SQL = load_queries("postroom.stores.sqlite", "postroom_")
 _ROWS = _SQL["ready-rows"].replace("{columns}", _SQL["columns"])

@@ -12,9 +12,9 @@ from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.store import Swept
 from postroom.stores.postgresql import PostgresqlStore, database
-from postroom.stores.postgresql.database import Doing
-from postroom.stores.postgresql.reader import Reader
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.database import Procedure
+from postroom.stores.postgresql.read_connection import ReadConnection
+from postroom.stores.postgresql.transaction import Transaction
 
 
 class TimedStore(PostgresqlStore):
@@ -69,7 +69,7 @@ def buffers() -> Iterator[list[int]]:
     """Give the buffers that each read touched while the block runs."""
     seen: list[int] = []
 
-    class Explaining(Work):
+    class Explaining(Transaction):
         async def rows(self, query: str, **values: object) -> Sequence[Any]:
             if query == "read":
                 sql = f"explain (analyze, buffers, format json) {self.sql[query]}"
@@ -78,11 +78,11 @@ def buffers() -> Iterator[list[int]]:
                 seen.append(plan["Shared Hit Blocks"] + plan["Shared Read Blocks"])
             return await super().rows(query, **values)
 
-    async def through_the_pool(reader: Reader, doing: Doing[Any]) -> Any:
-        return await reader._database.read(doing)  # noqa: SLF001 - where it can be explained
+    async def through_the_pool(reader: ReadConnection, procedure: Procedure[Any]) -> Any:
+        return await reader._database.read(procedure)  # noqa: SLF001 - where it can be explained
 
     with (
-        patch.object(database, "Work", Explaining),
-        patch.object(Reader, "read", through_the_pool),
+        patch.object(database, "Transaction", Explaining),
+        patch.object(ReadConnection, "read", through_the_pool),
     ):
         yield seen

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from postroom.lab.servers.proxy import Proxy
-from postroom.stores.postgresql import waiting
+from postroom.stores.postgresql import listener as listener_module
 from tests.field.conftest import SERVERS
 from tests.field.relaying import relaying
 from tests.postgresql import ground
@@ -38,8 +38,8 @@ async def test_field_05_listener_ended(server: Server) -> None:
 
 @pytest.mark.parametrize("server", SERVERS)
 async def test_field_05_silent_wire(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(waiting, "ASK", 0.2)
-    monkeypatch.setattr(waiting, "ANSWER", 1.0)
+    monkeypatch.setattr(listener_module, "ASK", 0.2)
+    monkeypatch.setattr(listener_module, "ANSWER", 1.0)
     address = urlsplit(server.url)
     with ground(server.url) as place, Proxy(address.hostname or "", address.port or 5432) as proxy:
         through = address._replace(netloc=f"{address.username}@127.0.0.1:{proxy.port}").geturl()

@@ -20,13 +20,13 @@ from postroom.relay.hands import Batch, Hands
 from postroom.relay.step import Step
 from postroom.relay.tenure import Tenure
 from postroom.relay.verdict import Judge
-from postroom.stores.memory import lanes as memory_lanes
+from postroom.stores.memory import leases as memory_lanes
 from postroom.stores.memory import store as memory_store
 from postroom.stores.memory.tables import Tables, applied
 from postroom.stores.postgresql.names import Names, queries
 from postroom.stores.sqlite import leases as sqlite_leases
 from postroom.stores.sqlite import reading as sqlite_reading
-from postroom.stores.sqlite.work import Work
+from postroom.stores.sqlite.session import Session
 from tests.properties.test_machine import MemoryMachine, OutboxMachine, SqliteMachine
 from tests.properties.test_machine_postgresql import machine_on, run
 from tests.servers import Server, needed, postgresql_servers
@@ -44,7 +44,7 @@ def settle_without_a_fence(patch: pytest.MonkeyPatch) -> None:
 
 
 def settle_without_a_fence_on_sqlite(patch: pytest.MonkeyPatch) -> None:
-    def owned(_work: Work, lanes: Iterable[Lane]) -> set[tuple[str, int]]:
+    def owned(_work: Session, lanes: Iterable[Lane]) -> set[tuple[str, int]]:
         return {(lane.route, lane.number) for lane in lanes}
 
     patch.setattr(sqlite_leases, "owned", owned)

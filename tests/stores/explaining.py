@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from postroom.stores.postgresql import database
-from postroom.stores.postgresql.reader import Reader
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.read_connection import ReadConnection
+from postroom.stores.postgresql.transaction import Transaction
 
 Seen = dict[str, list[dict[str, Any]]]
 """The plans of a query, by its name."""
@@ -19,7 +19,7 @@ def seen(monkeypatch: pytest.MonkeyPatch) -> Seen:
     """The plans of all queries that a test runs; what they change is undone."""
     seen: Seen = {}
 
-    class Explaining(Work):
+    class Explaining(Transaction):
         async def rows(self, query: str, **values: object) -> Any:
             await self.explain(query, values)
             return await super().rows(query, **values)
@@ -40,11 +40,11 @@ def seen(monkeypatch: pytest.MonkeyPatch) -> Seen:
             await self.connection.execute("rollback to before")
             seen.setdefault(query, []).append(json.loads(text)[0]["Plan"])
 
-    def stay_closed(_reader: Reader) -> None:
+    def stay_closed(_reader: ReadConnection) -> None:
         """Leave the read to the pool, where it can be explained."""
 
-    monkeypatch.setattr(database, "Work", Explaining)
-    monkeypatch.setattr(Reader, "open", stay_closed)
+    monkeypatch.setattr(database, "Transaction", Explaining)
+    monkeypatch.setattr(ReadConnection, "open", stay_closed)
     return seen
 
 

@@ -21,7 +21,7 @@ from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.database import Patience
 from postroom.stores.postgresql.marks import Marks
 from postroom.stores.postgresql.names import identifier
-from postroom.stores.postgresql.searches import Progress
+from postroom.stores.postgresql.search_budget import Progress
 from postroom.testing.clock import ManualClock
 from tests.waiting import until
 

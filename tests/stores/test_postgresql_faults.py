@@ -20,7 +20,7 @@ from postroom.message import State
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.errors import translate
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.transaction import Transaction
 from tests.servers import missing
 from tests.stores.postgresql import SECOND, Ground, ids, lease, message, sent, waiting
 
@@ -230,11 +230,11 @@ async def test_a_transaction_that_met_another_is_run_again(ground: Ground, state
     store = await ground.store()
     runs = 0
 
-    async def unlucky(work: Work) -> int:
+    async def unlucky(tx: Transaction) -> int:
         nonlocal runs
         runs += 1
         if runs < 3:
-            await work.script(f"do $$ begin raise exception using errcode = '{state}'; end $$")
+            await tx.script(f"do $$ begin raise exception using errcode = '{state}'; end $$")
         return runs
 
     assert await store._database.write(unlucky) == 3
@@ -243,8 +243,8 @@ async def test_a_transaction_that_met_another_is_run_again(ground: Ground, state
 async def test_a_transaction_that_meets_others_for_ever_is_given_up(ground: Ground) -> None:
     store = await ground.store()
 
-    async def unlucky(work: Work) -> None:
-        await work.script("do $$ begin raise exception using errcode = '40001'; end $$")
+    async def unlucky(tx: Transaction) -> None:
+        await tx.script("do $$ begin raise exception using errcode = '40001'; end $$")
 
     with pytest.raises(StoreUnavailable, match="40001"):
         await store._database.write(unlucky)
@@ -261,8 +261,8 @@ async def test_a_transaction_that_meets_others_for_ever_is_given_up(ground: Grou
 async def test_what_waiting_may_cure_is_an_outage(ground: Ground, state: str) -> None:
     store = await ground.store()
 
-    async def unlucky(work: Work) -> None:
-        await work.script(f"do $$ begin raise exception using errcode = '{state}'; end $$")
+    async def unlucky(tx: Transaction) -> None:
+        await tx.script(f"do $$ begin raise exception using errcode = '{state}'; end $$")
 
     with pytest.raises(StoreUnavailable, match=state):
         await store._database.write(unlucky)
@@ -272,8 +272,8 @@ async def test_what_waiting_may_cure_is_an_outage(ground: Ground, state: str) ->
 async def test_what_waiting_cannot_cure_is_none(ground: Ground, state: str) -> None:
     store = await ground.store()
 
-    async def wrong(work: Work) -> None:
-        await work.script(f"do $$ begin raise exception using errcode = '{state}'; end $$")
+    async def wrong(tx: Transaction) -> None:
+        await tx.script(f"do $$ begin raise exception using errcode = '{state}'; end $$")
 
     with pytest.raises(StoreError, match=state) as caught:
         await store._database.write(wrong)

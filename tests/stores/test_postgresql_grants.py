@@ -170,7 +170,7 @@ async def relay(staff: Staff) -> None:
     assert store._listener is not None
     await ground.sql("select setval('postroom_asleep', 0)")
     assert await store._listener._listen()
-    await store._listener._work(store._listener._connection, 9).rows("sleep", length=1)
+    await store._listener._wrap(store._listener._connection, 9).rows("sleep", length=1)
     await store._keep_marks(lanes)
     await store.stats()
     await store.give(lanes[:1])

@@ -11,7 +11,7 @@ from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore, reading
 from postroom.stores.postgresql.marks import Candidate
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.transaction import Transaction
 from tests.stores.postgresql import (
     LEASE,
     RENEWAL,
@@ -167,11 +167,11 @@ async def test_the_position_is_read_before_a_transaction_is_taken(
     lanes = await lease(store)
     async with ground.connected() as late, late.transaction():
 
-        async def position(work: Work) -> Candidate:
+        async def position(tx: Transaction) -> Candidate:
             names = ("own-transaction", "position") if wrong else ("position", "own-transaction")
             found = {}
             for name in names:
-                found[name] = await work.value(name)
+                found[name] = await tx.value(name)
                 if len(found) == 1:
                     await put(late, store, message("between"))
             return Candidate(found["position"], found["own-transaction"])
@@ -259,9 +259,9 @@ async def test_a_desk_lowers_the_mark_while_the_owner_raises_it(
     lowering, raised = asyncio.Event(), asyncio.Event()
     change = desk._database.write
 
-    async def slowly(work: Any, **options: Any) -> Any:
-        async def paused(unit: Work) -> Any:
-            result = await work(unit)
+    async def slowly(tx: Any, **options: Any) -> Any:
+        async def paused(unit: Transaction) -> Any:
+            result = await tx(unit)
             lowering.set()
             await raised.wait()
             return result
@@ -276,7 +276,7 @@ async def test_a_desk_lowers_the_mark_while_the_owner_raises_it(
     raised.set()
     await replaying
     worth = store._marks.worth_keeping(lanes)
-    await store._database.write(lambda work: reading.keep(work, worth))
+    await store._database.write(lambda tx: reading.keep(tx, worth))
 
     assert await lost(ground, store, lanes) == ([] if plant is None else ["parked"])
 
@@ -352,7 +352,7 @@ async def test_marks_are_forgotten_with_the_connections(ground: Ground) -> None:
     assert await ground.raised(store, lanes)
     before = mark(store, lanes)
 
-    pid = await store._database.read(lambda work: work.value("backend"))
+    pid = await store._database.read(lambda tx: tx.value("backend"))
     await ground.sql("select pg_terminate_backend($1)", pid)
     await lease(store)
 

@@ -14,7 +14,7 @@ import pytest
 from postroom._clock import Clock
 from postroom.store import Store
 from postroom.stores.postgresql import PostgresqlStore
-from postroom.stores.postgresql.waiting import Listener
+from postroom.stores.postgresql.listener import Listener
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
 from tests.postgresql import AWKWARD

@@ -3,10 +3,10 @@
 import asyncio
 from datetime import UTC, datetime
 
+from postroom.stores.actions import Plan
 from postroom.stores.postgresql import pruning
 from postroom.stores.postgresql.pruning import Progress
-from postroom.stores.postgresql.work import Work
-from postroom.stores.selection import Plan
+from postroom.stores.postgresql.transaction import Transaction
 from tests.stores.postgresql import Ground, ids, lease, message, put, sent
 
 FILL = """
@@ -22,9 +22,9 @@ async def test_a_prune_in_the_middle_blocks_no_put_and_no_relay(ground: Ground) 
     await ground.put(message("before"))
     deleted, end = asyncio.Event(), asyncio.Event()
 
-    async def slowly(work: Work) -> Progress:
+    async def slowly(tx: Transaction) -> Progress:
         plan = Plan(sent_before=datetime.now(UTC), inbox_before=None, actor="ada")
-        progress = await pruning.step(work, plan, Progress(), 500)
+        progress = await pruning.step(tx, plan, Progress(), 500)
         deleted.set()
         await end.wait()
         return progress

@@ -8,8 +8,8 @@ import pytest
 
 from postroom.errors import StoreUnavailable
 from postroom.lane import Lane
-from postroom.stores.postgresql import PostgresqlStore, reader, reading
-from postroom.stores.postgresql.reader import Reader
+from postroom.stores.postgresql import PostgresqlStore, read_connection, reading
+from postroom.stores.postgresql.read_connection import ReadConnection
 from tests.stores.postgresql import Ground, ids, lease, message, sent
 from tests.waiting import until
 
@@ -22,7 +22,7 @@ async def owning(ground: Ground) -> tuple[PostgresqlStore, Sequence[Lane]]:
     return store, lanes
 
 
-def own(store: PostgresqlStore) -> Reader:
+def own(store: PostgresqlStore) -> ReadConnection:
     """Return what the store reads with."""
     assert store._reader is not None
     return store._reader
@@ -70,7 +70,7 @@ async def test_no_transaction_stays_open_behind_a_read(ground: Ground) -> None:
 async def test_a_connection_that_was_ended_is_replaced(
     ground: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(reader, "PAUSE", 0.0)
+    monkeypatch.setattr(read_connection, "PAUSE", 0.0)
     store, lanes = await owning(ground)
     await ground.put(message("a"))
     before = await backend(store)

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from postroom.lab.servers.proxy import Proxy
-from postroom.stores.postgresql import PostgresqlStore, waiting
+from postroom.stores.postgresql import PostgresqlStore, listener
 from tests.stores.postgresql import Ground, message
 
 LONG = timedelta(hours=1)
@@ -67,12 +67,12 @@ async def notifications(ground: Ground, store: PostgresqlStore, *inserts: str) -
 async def test_plain_sql_of_any_client_wakes(ground: Ground) -> None:
     store = await asleep(ground)
     assert await quiet(store)
-    waiting = asyncio.ensure_future(soon(store))
+    listener = asyncio.ensure_future(soon(store))
     await asyncio.sleep(0)
 
     await ground.sql(PLAIN, "a")
 
-    await waiting
+    await listener
 
 
 async def test_nobody_notifies_while_nobody_sleeps(ground: Ground) -> None:
@@ -129,7 +129,7 @@ async def test_commits_that_follow_each_other_share_one_word(
     ground: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever was woken says only after a while that it sleeps again, and then looks once more."""
-    monkeypatch.setattr(waiting, "REST", 1.0)
+    monkeypatch.setattr(listener, "REST", 1.0)
     store = await asleep(ground)
     await ground.sql(PLAIN, "wakes")
     await soon(store)
@@ -146,7 +146,7 @@ async def test_nobody_is_told_while_each_look_finds_something(
     ground: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In a busy time the relay asks by itself, so that no writer pays for telling it."""
-    monkeypatch.setattr(waiting, "BUSY", 3600.0)
+    monkeypatch.setattr(listener, "BUSY", 3600.0)
     store = await asleep(ground)
     assert store._listener is not None
     await ground.sql(PLAIN, "wakes")
@@ -168,7 +168,7 @@ async def test_a_writer_that_gives_up_costs_no_more_than_a_poll(
     ground: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It has taken the word of the sleeper back, and told nobody."""
-    monkeypatch.setattr(waiting, "ASK", 0.05)
+    monkeypatch.setattr(listener, "ASK", 0.05)
     store = await asleep(ground)
     async with ground.connected() as writer:
         transaction = writer.transaction()
@@ -209,18 +209,18 @@ async def test_a_listener_that_was_ended_mends_itself(ground: Ground) -> None:
     store = await asleep(ground)
     assert store._listener is not None
     pid = store._listener._connection.get_server_pid()
-    waiting = asyncio.ensure_future(soon(store))
+    listener = asyncio.ensure_future(soon(store))
     await asyncio.sleep(0)
 
     await ground.sql("select pg_terminate_backend($1)", pid)
-    await waiting
+    await listener
     for _ in range(3):
         await store.wait(NOW)
-    waiting = asyncio.ensure_future(soon(store))
+    listener = asyncio.ensure_future(soon(store))
     await asyncio.sleep(0)
     await ground.put(message("a"))
 
-    await waiting
+    await listener
     assert store._listener._connection.get_server_pid() != pid
 
 
@@ -228,17 +228,17 @@ async def test_a_silent_wire_is_noticed(
     ground: Ground, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Packets are dropped and nobody says so: the wait ends, and the next one listens anew."""
-    monkeypatch.setattr(waiting, "ASK", 0.05)
-    monkeypatch.setattr(waiting, "ANSWER", 0.3)
+    monkeypatch.setattr(listener, "ASK", 0.05)
+    monkeypatch.setattr(listener, "ANSWER", 0.3)
     server = urlsplit(ground.url)
     address = server._replace(netloc=f"{server.username}@127.0.0.1:{proxy.port}").geturl()
     store = await asleep(ground, address)
-    monkeypatch.setattr(waiting, "ANSWER", 0.1)
+    monkeypatch.setattr(listener, "ANSWER", 0.1)
     proxy.silence()
 
     await soon(store)
     proxy.restore()
-    monkeypatch.setattr(waiting, "ANSWER", 5.0)
+    monkeypatch.setattr(listener, "ANSWER", 5.0)
     for _ in range(3):
         await store.wait(NOW)
     waits = asyncio.ensure_future(soon(store))
@@ -259,12 +259,12 @@ async def test_an_outage_leaves_nothing_but_the_time_out(ground: Ground, proxy: 
 
 async def test_close_ends_a_wait(ground: Ground) -> None:
     store = await asleep(ground)
-    waiting = asyncio.ensure_future(soon(store))
+    listener = asyncio.ensure_future(soon(store))
     await asyncio.sleep(0)
 
     await store.close()
 
-    await waiting
+    await listener
 
 
 async def test_sleeping_leaves_no_dead_rows(ground: Ground) -> None:

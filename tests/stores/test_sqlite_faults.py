@@ -253,7 +253,7 @@ async def test_migrating_waits_for_who_has_the_file(
 def test_a_file_that_cannot_be_logged_ahead_is_refused(tmp_path: Path) -> None:
     store = SqliteStore(tmp_path / "store.db")
     with closing(sqlite3.connect(":memory:")) as connection:
-        work = store._work(connection)
+        work = store._session(connection)
 
         with pytest.raises(StoreUnavailable, match="local disk"):
             migrate(work, store._migrations, SECOND, store.path)

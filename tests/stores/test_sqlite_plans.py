@@ -14,7 +14,7 @@ from postroom.lane import lane_of
 from postroom.message import Message, State
 from postroom.outcome import Retry, Sent, Settled
 from postroom.store import Query
-from postroom.stores.queries import load_queries
+from postroom.stores.sql.queries import load_queries
 from postroom.stores.sqlite import SqliteStore
 
 Put = Callable[..., None]

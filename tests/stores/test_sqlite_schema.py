@@ -13,7 +13,7 @@ import pytest
 from postroom.errors import SchemaMismatch, StoreError
 from postroom.message import Message
 from postroom.store import Addressed
-from postroom.stores.queries import Migration
+from postroom.stores.sql.queries import Migration
 from postroom.stores.sqlite import SqliteStore
 
 Shape = list[tuple[str, str, str]]

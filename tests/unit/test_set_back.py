@@ -2,7 +2,7 @@
 
 import pytest
 
-from postroom.stores.selection import set_back
+from postroom.stores.actions import set_back
 
 LOWEST = -(2**63)
 

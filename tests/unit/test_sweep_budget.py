@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from postroom.stores.postgresql.searches import LONGEST_PAUSE, SHARE, Progress
+from postroom.stores.postgresql.search_budget import LONGEST_PAUSE, SHARE, Progress
 from postroom.testing.clock import ManualClock
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 from postroom import _forks
 from postroom.events import Event
 from postroom.lane import Lane
-from postroom.stores.sharing import Place
+from postroom.stores.balancing import LaneId
 from postroom.stores.sqlite import SqliteStore
-from postroom.stores.sqlite.work import Work
+from postroom.stores.sqlite.session import Session
 
 WRITE_LOCKED = "write-locked"
 """The point inside a relay's settle transaction, while it holds SQLite's write lock."""
@@ -65,8 +65,8 @@ class TrappedSqliteStore(SqliteStore):
         super().__init__(path)
         self._trap = trap
 
-    def _owned(self, work: Work, lanes: Iterable[Lane]) -> set[Place]:
-        owned = super()._owned(work, lanes)
+    def _owned(self, session: Session, lanes: Iterable[Lane]) -> set[LaneId]:
+        owned = super()._owned(session, lanes)
         self._trap.reach(WRITE_LOCKED)
         return owned
 

@@ -4,9 +4,9 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
 from postroom.store import InboxStatus, RelayStatus, inbox_route
+from postroom.stores.actions import STRETCHES, Plan, stretch_of
 from postroom.stores.memory.tables import Mark
 from postroom.stores.rows import is_served
-from postroom.stores.selection import STRETCHES, Plan, stretch_of
 
 
 def inboxes(

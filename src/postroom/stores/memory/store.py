@@ -19,20 +19,19 @@ from postroom.store import (
     Swept,
     consumer_of,
 )
-from postroom.stores.memory import inboxes
-from postroom.stores.memory import lanes as leases
-from postroom.stores.memory.tables import Key, Tables, applied, is_before, key_of, place_of
+from postroom.stores.actions import RELEASE, Plan, described, discard_of, replay_of
+from postroom.stores.balancing import LaneId
+from postroom.stores.memory import inboxes, leases
+from postroom.stores.memory.locks import CommitSignal, WriteLock
+from postroom.stores.memory.statements import MemoryWriter
+from postroom.stores.memory.tables import Key, Tables, applied, is_before, key_of, lane_id_of
 from postroom.stores.memory.transaction import MemoryTransaction
-from postroom.stores.memory.turns import Bell, Turns
-from postroom.stores.memory.writing import Writing
-from postroom.stores.selection import RELEASE, Plan, described, discard_of, replay_of
-from postroom.stores.sharing import Place
 
 _FEATURES = StoreFeatures(wakes=True, durable=False, many_processes=False)
 _UNSENT = (State.READY, State.WAITING, State.HELD)
 
 
-class MemoryStore(Writing):
+class MemoryStore(MemoryWriter):
     """An in-memory outbox and inbox for tests. Thread-safe; rows last as long as the object.
 
         store = MemoryStore()
@@ -46,9 +45,9 @@ class MemoryStore(Writing):
         self._clock = clock or SystemClock()
         self._release_chunk = release_chunk
         self._tables = Tables()
-        self._guard = threading.RLock()
-        self._turns = Turns()
-        self._bell = Bell()
+        self._mutex = threading.RLock()
+        self._write_lock = WriteLock()
+        self._commits = CommitSignal()
 
     @property
     def name(self) -> str:
@@ -79,7 +78,11 @@ class MemoryStore(Writing):
     def begin(self) -> MemoryTransaction:
         """Return a transaction for `with` or `async with`; entering it waits for earlier ones."""
         return MemoryTransaction(
-            self._tables, self._guard, self._turns, clock=self._clock, committed=self._bell.ring
+            self._tables,
+            self._mutex,
+            self._write_lock,
+            clock=self._clock,
+            committed=self._commits.notify,
         )
 
     # Methods for the relay
@@ -95,26 +98,26 @@ class MemoryStore(Writing):
     ) -> Sequence[Lane]:
         """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns."""
         now = to_micros(self._clock.now())
-        with self._guard:
+        with self._mutex:
             leases.renew(self._tables, relay, routes, lease, now)
             gone = leases.gone(self._tables, renewal, now)
             leases.balance(self._tables, relay, gone, busy)
             leases.forget(self._tables, gone)
             owned = leases.owned_by(self._tables, relay)
-            return [Lane(*place, self._tables.lanes[place].epoch) for place in owned]
+            return [Lane(*lane_id, self._tables.lanes[lane_id].epoch) for lane_id in owned]
 
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""
-        with self._guard:
+        with self._mutex:
             leases.change_owner(self._tables, self._tables.owned(lanes), None)
-        self._bell.ring()
+        self._commits.notify()
 
     async def leave(self, relay: str) -> None:
         """Give up all of the relay's lanes and deregister the relay."""
-        with self._guard:
+        with self._mutex:
             leases.change_owner(self._tables, leases.owned_by(self._tables, relay), None)
             self._tables.relays.pop(relay, None)
-        self._bell.ring()
+        self._commits.notify()
 
     async def read(
         self,
@@ -126,7 +129,7 @@ class MemoryStore(Writing):
         skip: Collection[int] = (),
     ) -> Sequence[Entry]:
         """Return ready rows of these lanes, in `seq` order within each lane."""
-        with self._guard:
+        with self._mutex:
             blocking = self._tables.blocking()
             rows = self._ready({(lane.route, lane.number) for lane in lanes}, per_lane, skip)
         batch: list[Entry] = []
@@ -144,10 +147,10 @@ class MemoryStore(Writing):
         now = self._clock.now()
         done: set[int] = set()
         unblocked: list[Key] = []
-        with self._guard:
-            places = self._tables.owned(lanes)
+        with self._mutex:
+            lane_ids = self._tables.owned(lanes)
             for item in settled:
-                entry = self._tables.ours(item.entry, places)
+                entry = self._tables.ours(item.entry, lane_ids)
                 if entry is None:
                     continue
                 done.add(entry.seq)
@@ -159,14 +162,14 @@ class MemoryStore(Writing):
                 key = key_of(entry)
                 if key is not None and not after.blocks:
                     unblocked.append(key)
-            self._tables.free_held(unblocked, places, self._release_chunk)
+            self._tables.free_held(unblocked, lane_ids, self._release_chunk)
         return frozenset(done)
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
         """Hold these ready rows behind their key's head; return how many the relay still owned."""
-        with self._guard:
-            places = self._tables.owned(lanes)
-            rows = [self._tables.ours(entry, places) for entry in entries]
+        with self._mutex:
+            lane_ids = self._tables.owned(lanes)
+            rows = [self._tables.ours(entry, lane_ids) for entry in entries]
             held = [row for row in rows if row is not None and key_of(row) is not None]
             for row in held:
                 self._tables.change(replace(row, state=State.HELD, blocks=True))
@@ -179,22 +182,22 @@ class MemoryStore(Writing):
     async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
         """Make the due rows of these lanes ready, at most `limit` rows of each kind."""
         now = self._clock.now()
-        with self._guard:
-            places = self._tables.owned(lanes)
-            due = self._due(State.WAITING, places, now)[:limit]
+        with self._mutex:
+            lane_ids = self._tables.owned(lanes)
+            due = self._due(State.WAITING, lane_ids, now)[:limit]
             for row in due:
                 self._tables.change(replace(row, state=State.READY, blocks=False, due_at=None))
-            scheduled = self._due(State.SCHEDULED, places, now)[:limit]
+            scheduled = self._due(State.SCHEDULED, lane_ids, now)[:limit]
             for row in scheduled:
                 self._tables.move_to_end(replace(row, state=State.READY, due_at=None))
-            self._unblock_expired(places, now, limit)
+            self._unblock_expired(lane_ids, now, limit)
             if orphans:
-                self._delete_resolved(places)
-            freed = self._free_orphans(places, limit) if orphans else 0
+                self._delete_resolved(lane_ids)
+            freed = self._free_orphans(lane_ids, limit) if orphans else 0
             later = [
                 row.due_at
                 for row in self._tables.outbox.values()
-                if row.due_at is not None and place_of(row) in places
+                if row.due_at is not None and lane_id_of(row) in lane_ids
             ]
         return Swept(
             due=len(due), scheduled=len(scheduled), freed=freed, next_due=min(later, default=None)
@@ -202,7 +205,7 @@ class MemoryStore(Writing):
 
     async def wait(self, timeout: timedelta) -> None:
         """Wait for the timeout, a commit, an operator's change, or lanes being given up."""
-        await self._bell.wait(timeout, self._clock)
+        await self._commits.wait(timeout, self._clock)
 
     # Methods for operators
 
@@ -211,7 +214,7 @@ class MemoryStore(Writing):
         counts: dict[str, dict[State, int]] = {}
         oldest: dict[str, datetime] = {}
         inbox: dict[str, int] = {}
-        with self._guard:
+        with self._mutex:
             for row in self._tables.outbox.values():
                 states = counts.setdefault(row.route, {})
                 states[row.state] = states.get(row.state, 0) + 1
@@ -232,12 +235,12 @@ class MemoryStore(Writing):
 
     async def find(self, query: Query, *, limit: int) -> Sequence[Entry]:
         """Return matching rows in `seq` order."""
-        with self._guard:
+        with self._mutex:
             return self._tables.matching(query, tuple(State), limit)
 
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Make matching dead rows ready, and sent or waiting ones if named; return how many."""
-        with self._guard:
+        with self._mutex:
             action = replay_of(query)
             rows = self._tables.matching(query, action.states, limit)
             self._tables.forget(() if dry_run else rows)
@@ -262,7 +265,7 @@ class MemoryStore(Writing):
 
         Ready rows are deleted too if the query names that state and an inbox route.
         """
-        with self._guard:
+        with self._mutex:
             rows = self._tables.matching(query, discard_of(query).states, limit)
             for row in () if dry_run else rows:
                 self._tables.discard(row, at=self._clock.now())
@@ -270,7 +273,7 @@ class MemoryStore(Writing):
 
     async def release(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Unblock keys: matching dead rows stop blocking the later messages of their key."""
-        with self._guard:
+        with self._mutex:
             dead = self._tables.matching(query, RELEASE.states, len(self._tables.outbox))
             rows = [row for row in dead if row.blocks][:limit]
             for row in () if dry_run else rows:
@@ -279,7 +282,7 @@ class MemoryStore(Writing):
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
         """Return the consumers with inbox rows, by name."""
-        with self._guard:
+        with self._mutex:
             return inboxes.inboxes(self._tables.inbox, window, self._relay_statuses())
 
     async def prune(
@@ -293,7 +296,7 @@ class MemoryStore(Writing):
     ) -> tuple[int, int]:
         """Delete sent rows and inbox rows older than these; return how many of each."""
         plan = Plan(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
-        with self._guard:
+        with self._mutex:
             sent = [
                 row
                 for row in self._tables.outbox.values()
@@ -311,64 +314,64 @@ class MemoryStore(Writing):
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
         """Return the audit log, newest first."""
-        with self._guard:
+        with self._mutex:
             return self._tables.audit[::-1][:limit]
 
-    def _ready(self, places: set[Place], per_lane: int, skip: Collection[int]) -> list[Entry]:
+    def _ready(self, lane_ids: set[LaneId], per_lane: int, skip: Collection[int]) -> list[Entry]:
         """Return ready rows: the first of each lane, then the second of each, and so on."""
-        taken: dict[Place, int] = {}
+        taken: dict[LaneId, int] = {}
         rows: list[tuple[int, Entry]] = []
         for row in self._tables.outbox.values():
-            place = place_of(row)
-            rank = taken.get(place, 0)
-            if row.state is State.READY and place in places and row.seq not in skip:
-                taken[place] = rank + 1
+            lane_id = lane_id_of(row)
+            rank = taken.get(lane_id, 0)
+            if row.state is State.READY and lane_id in lane_ids and row.seq not in skip:
+                taken[lane_id] = rank + 1
                 if rank < per_lane:
                     rows.append((rank, row))
         return [row for _, row in sorted(rows, key=lambda ranked: ranked[0])]
 
-    def _due(self, state: State, places: Collection[Place], now: datetime) -> list[Entry]:
+    def _due(self, state: State, lane_ids: Collection[LaneId], now: datetime) -> list[Entry]:
         """Return the due rows in this state, earliest due time first."""
         rows = [
             (row.due_at, row)
             for row in self._tables.outbox.values()
             if row.state is state
             and row.due_at is not None
-            and place_of(row) in places
+            and lane_id_of(row) in lane_ids
             # Skip rows that an open transaction has changed.
             and row.seq not in self._tables.locked
         ]
         return [row for due_at, row in sorted(rows, key=lambda due: due[0]) if due_at <= now]
 
-    def _unblock_expired(self, places: Collection[Place], now: datetime, limit: int) -> None:
+    def _unblock_expired(self, lane_ids: Collection[LaneId], now: datetime, limit: int) -> None:
         rows = [
             row
             for row in self._tables.outbox.values()
             if row.state is State.DEAD
             and row.blocks
-            and place_of(row) in places
+            and lane_id_of(row) in lane_ids
             and row.message.expires_at is not None
             and row.message.expires_at <= now
         ]
         for row in rows[:limit]:
             self._tables.change(replace(row, blocks=False))
 
-    def _delete_resolved(self, places: Collection[Place]) -> None:
+    def _delete_resolved(self, lane_ids: Collection[LaneId]) -> None:
         """Delete dead inbox rows whose message has since taken effect through a duplicate."""
         for row in [self._tables.outbox[seq] for seq in self._tables.stored]:
             if (
                 row.state is State.DEAD
-                and place_of(row) in places
+                and lane_id_of(row) in lane_ids
                 and (consumer_of(row.route), row.message.id) in self._tables.inbox
             ):
                 self._tables.remove(row)
 
-    def _free_orphans(self, places: Collection[Place], limit: int) -> int:
+    def _free_orphans(self, lane_ids: Collection[LaneId], limit: int) -> int:
         freed = 0
         for key, rows in self._tables.blocking().items():
             chunk = min(self._release_chunk, limit - freed)
             if rows[0].state is State.HELD and chunk > 0:
-                freed += self._tables.free_held([key], places, chunk)
+                freed += self._tables.free_held([key], lane_ids, chunk)
         return freed
 
     def _relay_statuses(self) -> list[RelayStatus]:
@@ -385,7 +388,7 @@ class MemoryStore(Writing):
                     at=self._clock.now(), actor=actor, action=action, detail=detail, count=count
                 )
             )
-            self._bell.ring()
+            self._commits.notify()
         return count
 
 

@@ -10,9 +10,9 @@ from postroom.lane import Lane
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Outcome, Retry, Sent
 from postroom.store import AuditRecord, Query, consumer_of
-from postroom.stores.liveness import Sighting
-from postroom.stores.selection import set_back
-from postroom.stores.sharing import Place
+from postroom.stores.actions import set_back
+from postroom.stores.balancing import LaneId
+from postroom.stores.heartbeats import Heartbeat
 
 Key = tuple[str, str]
 """Route and ordering key."""
@@ -58,8 +58,8 @@ class Tables:
         self.inbox: dict[Mark, datetime] = {}
         self.starts: dict[Mark, Starts] = {}
         self.versions: dict[Mark, Version] = {}
-        self.lanes: dict[Place, LaneRow] = {}
-        self.relays: dict[str, Sighting] = {}
+        self.lanes: dict[LaneId, LaneRow] = {}
+        self.relays: dict[str, Heartbeat] = {}
         self.audit: list[AuditRecord] = []
         self.ids: set[tuple[str, str]] = set()
         """Route and message id of every row."""
@@ -94,7 +94,7 @@ class Tables:
         """Replace the row with the seq of this entry."""
         self.outbox[entry.seq] = entry
 
-    def owned(self, lanes: Collection[Lane]) -> frozenset[Place]:
+    def owned(self, lanes: Collection[Lane]) -> frozenset[LaneId]:
         """Return the lanes whose epoch still matches the caller's (the fencing check)."""
         rows = ((lane, self.lanes.get((lane.route, lane.number))) for lane in lanes)
         return frozenset(
@@ -103,18 +103,18 @@ class Tables:
             if row is not None and row.owner is not None and row.epoch == lane.epoch
         )
 
-    def ours(self, entry: Entry, places: Collection[Place]) -> Entry | None:
+    def ours(self, entry: Entry, lane_ids: Collection[LaneId]) -> Entry | None:
         """Return the entry's current row, if it is ready and in one of these lanes."""
         row = self.outbox.get(entry.seq)
         if row is None or row.message.id != entry.message.id or row.state is not State.READY:
             return None
-        return row if place_of(row) in places else None
+        return row if lane_id_of(row) in lane_ids else None
 
     def blocking(self) -> dict[Key, list[Entry]]:
         """Return the blocking rows of each key, in order."""
         return self._by_key(lambda entry: entry.blocks)
 
-    def free_held(self, keys: Collection[Key], places: Collection[Place], chunk: int) -> int:
+    def free_held(self, keys: Collection[Key], lane_ids: Collection[LaneId], chunk: int) -> int:
         """Make the held rows of these keys ready if no unsent row precedes them; return how many.
 
         Frees only the first `chunk` rows of each key, which preserves order. A ready row before
@@ -124,7 +124,7 @@ class Tables:
         freed = 0
         for key in set(keys):
             for entry in unsent.get(key, ())[:chunk]:
-                if entry.state is not State.HELD or place_of(entry) not in places:
+                if entry.state is not State.HELD or lane_id_of(entry) not in lane_ids:
                     break
                 self.change(replace(entry, state=State.READY, blocks=False))
                 freed += 1
@@ -173,7 +173,7 @@ class Tables:
         return rows
 
 
-def place_of(entry: Entry) -> Place:
+def lane_id_of(entry: Entry) -> LaneId:
     """Return the lane of a row."""
     return entry.route, entry.lane
 

@@ -9,10 +9,10 @@ from typing import Self
 from postroom._clock import Clock
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
-from postroom.stores.memory.draft import Draft
+from postroom.stores.memory.changes import Changes
+from postroom.stores.memory.locks import Ticket, WriteLock
+from postroom.stores.memory.statements import MemoryStatement
 from postroom.stores.memory.tables import Tables
-from postroom.stores.memory.turns import Turn, Turns
-from postroom.stores.memory.writing import Deed
 
 
 class MemoryTransaction:
@@ -27,31 +27,31 @@ class MemoryTransaction:
         self,
         tables: Tables,
         guard: threading.RLock,
-        turns: Turns,
+        turns: WriteLock,
         *,
         clock: Clock,
         committed: Callable[[], None],
     ) -> None:
         self._tables = tables
-        self._guard = guard
-        self._turns = turns
+        self._mutex = guard
+        self._write_lock = turns
         self._committed = committed
-        self._turn: Turn | None = turns.take_if_free()
+        self._ticket: Ticket | None = turns.take_if_free()
         self._ended = False
-        self._draft = Draft(tables, clock)
+        self._changes = Changes(tables, clock)
 
     @property
     def in_transaction(self) -> bool:
         """Whether it can run statements: begun, and neither committed nor rolled back."""
-        return self._turn is not None and not self._ended
+        return self._ticket is not None and not self._ended
 
     def run(self, statement: Statement) -> int:
         """Run a statement that the store built; return how many rows it affected."""
         self._require_open()
-        if not isinstance(statement, Deed):
+        if not isinstance(statement, MemoryStatement):
             raise ValueError("this statement was not made by a memory store")  # noqa: TRY004
-        with self._guard:
-            return statement.do(self._draft)
+        with self._mutex:
+            return statement.do(self._changes)
 
     def execute(self, statement: Statement, /) -> int:
         """Run a statement; an alias of `run` that matches the interface of connections."""
@@ -60,10 +60,10 @@ class MemoryTransaction:
     def commit(self) -> None:
         """Make all writes visible atomically, and end the transaction."""
         self._require_open()
-        with self._guard:
-            self._draft.commit()
+        with self._mutex:
+            self._changes.commit()
         self._end()
-        if self._draft.rows:
+        if self._changes.rows:
             self._committed()
 
     def rollback(self) -> None:
@@ -75,18 +75,18 @@ class MemoryTransaction:
     def savepoint(self) -> Iterator[Self]:
         """Roll back only the block's writes if the block raises."""
         self._require_open()
-        before = self._draft.copy()
+        before = self._changes.copy()
         try:
             yield self
         except BaseException:
-            self._draft = before
+            self._changes = before
             raise
 
     def __enter__(self) -> Self:
         """Begin, after waiting for the earlier transactions of other threads."""
         self._require_not_ended()
-        if self._turn is None:
-            self._turn = self._turns.wait()
+        if self._ticket is None:
+            self._ticket = self._write_lock.wait()
         return self
 
     def __exit__(
@@ -104,8 +104,8 @@ class MemoryTransaction:
     async def __aenter__(self) -> Self:
         """Begin, after waiting for the earlier transactions of other tasks and threads."""
         self._require_not_ended()
-        if self._turn is None:
-            self._turn = await self._turns.wait_async()
+        if self._ticket is None:
+            self._ticket = await self._write_lock.wait_async()
         return self
 
     async def __aexit__(
@@ -119,15 +119,15 @@ class MemoryTransaction:
 
     def _end(self) -> None:
         self._ended = True
-        with self._guard:
+        with self._mutex:
             self._tables.locked.clear()
-        if self._turn is not None:
-            self._turns.end(self._turn)
+        if self._ticket is not None:
+            self._write_lock.end(self._ticket)
 
     def _require_open(self) -> None:
         self._require_not_ended()
-        if self._turn is None:
-            self._turn = self._turns.wait()
+        if self._ticket is None:
+            self._ticket = self._write_lock.wait()
 
     def _require_not_ended(self) -> None:
         if self._ended:

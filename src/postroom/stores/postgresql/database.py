@@ -22,10 +22,10 @@ from postroom.stores.postgresql.errors import (
     schema_at_fault,
     translate,
 )
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.transaction import Transaction
 
 T = TypeVar("T")
-Doing = Callable[[Work], Awaitable[T]]
+Procedure = Callable[[Transaction], Awaitable[T]]
 
 OLDEST_SERVER = 13
 """The first version with pg_current_xact_id()."""
@@ -82,7 +82,7 @@ class Database:
         self._pool: asyncpg.Pool | None = None
         self.on_lost: Callable[[], None] = lambda: None
         """Called when a connection ends, because cached state may describe a different server."""
-        self.check: Doing[None] = _unchecked
+        self.check: Procedure[None] = _unchecked
         """Raises SchemaMismatch unless the tables have the required version."""
         self._checked = False
 
@@ -145,32 +145,34 @@ class Database:
         """The timeout for one statement."""
         return self._patience.statement
 
-    async def read(self, work: Doing[T], *, slow: bool = False, checked: bool = True) -> T:
-        """Run `work` in a read-only READ COMMITTED transaction and return its result."""
+    async def read(self, procedure: Procedure[T], *, slow: bool = False, checked: bool = True) -> T:
+        """Run `procedure` in a read-only READ COMMITTED transaction and return its result."""
         if checked:
             await self._ensure()
-        return await self._run("begin-read", work, slow=slow)
+        return await self._run("begin-read", procedure, slow=slow)
 
-    async def write(self, work: Doing[T], *, slow: bool = False, checked: bool = True) -> T:
-        """Run `work` in a transaction and return its result after the commit.
+    async def write(
+        self, procedure: Procedure[T], *, slow: bool = False, checked: bool = True
+    ) -> T:
+        """Run `procedure` in a transaction and return its result after the commit.
 
         A cancelled caller waits for the transaction to end, so the work is done completely or not
-        at all. After a deadlock or serialization failure, `work` is run again from the start.
+        at all. After a deadlock or serialization failure, `procedure` is run again from the start.
         """
         if checked:
             await self._ensure()
-        return await to_its_end(self._run("begin-write", work, slow=slow))
+        return await to_its_end(self._run("begin-write", procedure, slow=slow))
 
     async def _ensure(self) -> None:
         if self._pool is not None and not self._checked:
             await self._run("begin-read", self.check, slow=False)
             self._checked = True
 
-    async def _run(self, begin: str, work: Doing[T], *, slow: bool) -> T:
+    async def _run(self, begin: str, procedure: Procedure[T], *, slow: bool) -> T:
         patience = self._patience.slow if slow else self._patience.statement
         for left in reversed(range(_TRIES)):
             try:
-                return await self._transaction(begin, work, patience)
+                return await self._transaction(begin, procedure, patience)
             except _NotBegun as error:
                 if not left:
                     raise translate(error.cause, self.place) from error.cause
@@ -178,15 +180,15 @@ class Database:
                 if again(error) and left:
                     await asyncio.sleep(random.uniform(0.001, 0.02))  # noqa: S311
                     continue
-                if work is self.check:  # `explained` would rerun the check endlessly
+                if procedure is self.check:  # `explained` would rerun the check endlessly
                     raise translate(error, self.place) from error
                 raise await self.explained(error) from error
         raise AssertionError("unreachable")
 
-    async def _transaction(self, begin: str, work: Doing[T], patience: timedelta) -> T:
+    async def _transaction(self, begin: str, procedure: Procedure[T], patience: timedelta) -> T:
         seconds = patience.total_seconds() + 1
         async with self._begun(self._begin(begin, patience), seconds) as connection:
-            result = await work(Work(connection, self._sql, self._now(), seconds))
+            result = await procedure(Transaction(connection, self._sql, self._now(), seconds))
             await connection.execute("commit", timeout=seconds)
             return result
 
@@ -302,7 +304,7 @@ async def _connect(connecting: Awaitable[Any]) -> Any:
         raise
 
 
-async def _unchecked(_work: Work) -> None:
+async def _unchecked(_tx: Transaction) -> None:
     """Skip the schema check."""
 
 

@@ -1,9 +1,9 @@
 """Find schema drift in PostgreSQL's catalog, which every role may read."""
 
 from postroom.diagnostics import Problem
-from postroom.stores.drift import RESTORE, Column, Table, differences, expected_tables
 from postroom.stores.postgresql.names import Names, migrations
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.transaction import Transaction
+from postroom.stores.sql.drift import RESTORE, Column, Table, differences, expected_tables
 
 _SEQUENCES = ("place", "asleep")
 _FUNCTIONS = {
@@ -13,10 +13,10 @@ _FUNCTIONS = {
 }
 
 
-async def find_drift(work: Work, names: Names) -> list[Problem]:
+async def find_drift(tx: Transaction, names: Names) -> list[Problem]:
     """Return how the database differs from what the migrations create."""
     expected = expected_tables(migrations(Names(None, names.prefix)))
-    found = {name: await _table(work, names.qualified(name)) for name in expected}
+    found = {name: await _table(tx, names.qualified(name)) for name in expected}
     problems = list(differences(expected, found, names.qualified))
     problems += [
         Problem(
@@ -24,20 +24,20 @@ async def find_drift(work: Work, names: Names) -> list[Problem]:
             fix=f"run: alter table {name} set logged",
         )
         for name in map(names.qualified, expected)
-        if await work.value("catalog-unlogged", name=name)
+        if await tx.value("catalog-unlogged", name=name)
     ]
     problems += [
         Problem(problem=f"the sequence {name} is missing", fix=RESTORE)
         for name in map(names.quoted, _SEQUENCES)
-        if not await work.value("tables", name=name)
+        if not await tx.value("tables", name=name)
     ]
     problems += [
         Problem(problem=f"the function {names.quoted(name)} is missing", fix=RESTORE)
         for name, arguments in _FUNCTIONS.items()
-        if not await work.value("catalog-function", name=names.quoted(name) + arguments)
+        if not await tx.value("catalog-function", name=names.quoted(name) + arguments)
     ]
     sequence = names.quoted("place")
-    if await work.value("catalog-unordered", name=sequence):
+    if await tx.value("catalog-unordered", name=sequence):
         problems.append(
             Problem(
                 problem=f"the sequence {sequence} does not hand out ascending values, "
@@ -48,11 +48,11 @@ async def find_drift(work: Work, names: Names) -> list[Problem]:
     return problems
 
 
-async def _table(work: Work, name: str) -> Table:
+async def _table(tx: Transaction, name: str) -> Table:
     table = Table()
-    for column, kind, has_default in await work.rows("catalog-columns", name=name):
+    for column, kind, has_default in await tx.rows("catalog-columns", name=name):
         table.columns[column] = Column(kind, has_default)
-    for index, sql, is_key, columns in await work.rows("catalog-indexes", name=name):
+    for index, sql, is_key, columns in await tx.rows("catalog-indexes", name=name):
         if is_key:
             table.keys.append(columns)
         else:

@@ -6,16 +6,16 @@ from datetime import timedelta
 
 from postroom._clock import span_micros
 from postroom.lane import LANES, Lane
-from postroom.stores.liveness import Sighting, judged
-from postroom.stores.postgresql.work import Work
-from postroom.stores.sharing import Place, share
+from postroom.stores.balancing import LaneId, share
+from postroom.stores.heartbeats import Heartbeat, classify
+from postroom.stores.postgresql.transaction import Transaction
 
 
-async def relays(work: Work) -> tuple[list[Sighting], int]:
+async def relays(tx: Transaction) -> tuple[list[Heartbeat], int]:
     """Return the last heartbeat of every registered relay, and the database's time."""
-    rows = await work.rows("relays")
+    rows = await tx.rows("relays")
     found = [
-        Sighting(
+        Heartbeat(
             name=name,
             seen_at=seen,
             lease=lease,
@@ -28,7 +28,7 @@ async def relays(work: Work) -> tuple[list[Sighting], int]:
 
 
 async def lease(
-    work: Work,
+    tx: Transaction,
     relay: str,
     routes: Mapping[str, bool],
     times: tuple[timedelta, timedelta],
@@ -40,24 +40,24 @@ async def lease(
     """
     length, renewal = map(span_micros, times)
     # Serialize renewals, or two relays could both acquire the same free lanes.
-    await work.value("lease-lock")
-    await work.change("renew", name=relay, lease=length, routes=json.dumps(dict(routes)))
-    known, now = await relays(work)
+    await tx.value("lease-lock")
+    await tx.change("renew", name=relay, lease=length, routes=json.dumps(dict(routes)))
+    known, now = await relays(tx)
     others = [other for other in known if other.name != relay]
-    gone, suspects = judged(others, now, renewal)
+    gone, suspects = classify(others, now, renewal)
     for name in suspects:
-        await work.change("suspect", name=name)
+        await tx.change("suspect", name=name)
     live = {other.name: other.routes for other in others if other.name not in gone}
     live[relay] = dict(routes)
-    lanes = await _lanes(work, routes)
+    lanes = await _lanes(tx, routes)
     owners = {place: owner for place, (_, owner) in lanes.items()}
     shares = share(relay, live, owners, {(lane.route, lane.number) for lane in busy})
-    await _pass(work, shares.give, None)
-    await _pass(work, shares.take, relay)
+    await _pass(tx, shares.give, None)
+    await _pass(tx, shares.take, relay)
     if shares.give or shares.take or gone:
-        lanes = await _lanes(work, ())
+        lanes = await _lanes(tx, ())
     if forgotten := gone - {owner for _, owner in lanes.values() if owner is not None}:
-        await work.change("forget", names=list(forgotten))
+        await tx.change("forget", names=list(forgotten))
     return [
         Lane(route, number, epoch)
         for (route, number), (epoch, owner) in lanes.items()
@@ -65,10 +65,10 @@ async def lease(
     ]
 
 
-async def give(work: Work, lanes: Iterable[Lane]) -> None:
+async def give(tx: Transaction, lanes: Iterable[Lane]) -> None:
     """Give up these lanes if the relay still owns them."""
     given = sorted(lanes)
-    await work.change(
+    await tx.change(
         "give-lanes",
         routes=[lane.route for lane in given],
         numbers=[lane.number for lane in given],
@@ -76,29 +76,29 @@ async def give(work: Work, lanes: Iterable[Lane]) -> None:
     )
 
 
-async def leave(work: Work, relay: str) -> None:
+async def leave(tx: Transaction, relay: str) -> None:
     """Give up all of the relay's lanes and deregister the relay."""
-    await work.value("lease-lock")
-    await work.change("leave-lanes", owner=relay)
-    await work.change("forget", names=[relay])
+    await tx.value("lease-lock")
+    await tx.change("leave-lanes", owner=relay)
+    await tx.change("forget", names=[relay])
 
 
-async def _lanes(work: Work, routes: Iterable[str]) -> dict[Place, tuple[int, str | None]]:
+async def _lanes(tx: Transaction, routes: Iterable[str]) -> dict[LaneId, tuple[int, str | None]]:
     """Return the epoch and owner of every lane, after creating the lanes of new routes."""
-    rows = await work.rows("lanes")
+    rows = await tx.rows("lanes")
     found = {(route, number): (epoch, owner) for route, number, epoch, owner in rows}
     missing = [
         route for route in routes if any((route, number) not in found for number in range(LANES))
     ]
     if not missing:
         return found
-    await work.change("new-lanes", routes=missing)
-    return await _lanes(work, ())
+    await tx.change("new-lanes", routes=missing)
+    return await _lanes(tx, ())
 
 
-async def _pass(work: Work, places: Sequence[Place], owner: str | None) -> None:
+async def _pass(tx: Transaction, places: Sequence[LaneId], owner: str | None) -> None:
     if places:
-        await work.change(
+        await tx.change(
             "pass-lanes",
             routes=[route for route, _ in places],
             numbers=[number for _, number in places],

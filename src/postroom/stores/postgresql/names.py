@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 
-from postroom.stores.queries import Migration, load_migrations, load_queries
+from postroom.stores.sql.queries import Migration, load_migrations, load_queries
 
 _PACKAGE = "postroom.stores.postgresql"
 _OBJECTS = (

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
+from postroom.stores.actions import Plan
 from postroom.stores.postgresql.desk import record
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import micros
-from postroom.stores.selection import Plan
 
 _START = -(2**63)
 
@@ -30,29 +30,29 @@ class Progress:
     done: bool = False
 
 
-async def count(work: Work, plan: Plan) -> tuple[int, int]:
+async def count(tx: Transaction, plan: Plan) -> tuple[int, int]:
     """Return how many sent rows and inbox rows the plan would delete."""
     sent = inbox = 0
     if plan.sent_before is not None:
-        sent = await work.value("count-sent-before", before=micros(plan.sent_before))
-    for consumer, before in await _inboxes(work, plan):
-        inbox += await work.value("count-inbox-before", consumer=consumer, before=micros(before))
+        sent = await tx.value("count-sent-before", before=micros(plan.sent_before))
+    for consumer, before in await _inboxes(tx, plan):
+        inbox += await tx.value("count-inbox-before", consumer=consumer, before=micros(before))
     return sent, inbox
 
 
-async def step(work: Work, plan: Plan, progress: Progress, limit: int) -> Progress:
+async def step(tx: Transaction, plan: Plan, progress: Progress, limit: int) -> Progress:
     """Delete at most `limit` rows and count them in one audit record; return the new progress."""
-    sent, sent_from = await _delete(work, "prune-sent", plan.sent_before, progress.sent_from, limit)
-    inbox, inboxes, inbox_from = await _forget(work, plan, progress, limit - sent)
+    sent, sent_from = await _delete(tx, "prune-sent", plan.sent_before, progress.sent_from, limit)
+    inbox, inboxes, inbox_from = await _forget(tx, plan, progress, limit - sent)
     beside = [
-        await _forget_beside(work, query, plan.beside_before, limit)
+        await _forget_beside(tx, query, plan.beside_before, limit)
         for query in ("prune-starts", "prune-versions")
     ]
     number = progress.record
     if sent + inbox and number is None:
-        number = await record(work, "prune", plan.actor, plan.detail, sent + inbox)
+        number = await record(tx, "prune", plan.actor, plan.detail, sent + inbox)
     elif sent + inbox:
-        await work.change("record-more", number=number, count=sent + inbox)
+        await tx.change("record-more", number=number, count=sent + inbox)
     return Progress(
         sent=progress.sent + sent,
         inbox=progress.inbox + inbox,
@@ -64,22 +64,22 @@ async def step(work: Work, plan: Plan, progress: Progress, limit: int) -> Progre
     )
 
 
-async def _inboxes(work: Work, plan: Plan) -> Sequence[tuple[str, datetime]]:
-    return plan.inboxes([consumer for consumer, _, _ in await work.rows("inboxes")])
+async def _inboxes(tx: Transaction, plan: Plan) -> Sequence[tuple[str, datetime]]:
+    return plan.inboxes([consumer for consumer, _, _ in await tx.rows("inboxes")])
 
 
 async def _forget(
-    work: Work, plan: Plan, progress: Progress, limit: int
+    tx: Transaction, plan: Plan, progress: Progress, limit: int
 ) -> tuple[int, Sequence[tuple[str, datetime]], int]:
     """Delete inbox rows, one consumer at a time; return the count and where to resume."""
     inboxes = progress.inboxes
     if inboxes is None:
-        inboxes = await _inboxes(work, plan)
+        inboxes = await _inboxes(tx, plan)
     gone, after = 0, progress.inbox_from
     while inboxes and gone < limit:
         consumer, before = inboxes[0]
         count, after = await _delete(
-            work, "prune-inbox", before, after, limit - gone, consumer=consumer
+            tx, "prune-inbox", before, after, limit - gone, consumer=consumer
         )
         gone += count
         if gone < limit:
@@ -88,19 +88,17 @@ async def _forget(
 
 
 async def _delete(
-    work: Work, query: str, before: datetime | None, after: int, limit: int, **more: object
+    tx: Transaction, query: str, before: datetime | None, after: int, limit: int, **more: object
 ) -> tuple[int, int]:
     """Delete one batch; return the count and where to resume."""
     if before is None or limit <= 0:
         return 0, after
-    ((gone, last),) = await work.rows(
-        query, after=after, before=micros(before), limit=limit, **more
-    )
+    ((gone, last),) = await tx.rows(query, after=after, before=micros(before), limit=limit, **more)
     return gone, after if last is None else last
 
 
-async def _forget_beside(work: Work, query: str, before: datetime | None, limit: int) -> int:
+async def _forget_beside(tx: Transaction, query: str, before: datetime | None, limit: int) -> int:
     """Delete old start counts or key versions; return how many."""
     if before is None or limit <= 0:
         return 0
-    return await work.change(query, before=micros(before), limit=limit)
+    return await tx.change(query, before=micros(before), limit=limit)

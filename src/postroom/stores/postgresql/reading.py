@@ -6,7 +6,7 @@ from typing import Any
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.stores.postgresql.marks import Candidate, Mark, Marks, Seen
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import entry_of
 
 _SEQ, _ROUTE, _NUMBER, _MARK, _NUDGES, _OLDEST, _POSITION, _FILE = 0, *range(21, 28)
@@ -16,7 +16,7 @@ _VERIFIED_AT_ONCE = 16
 
 
 async def read(
-    work: Work,
+    tx: Transaction,
     marks: Marks,
     lanes: Sequence[Lane],
     *,
@@ -27,7 +27,7 @@ async def read(
 ) -> list[Entry] | None:
     """Return entries, oldest first, or None if the marks are invalid. Runs one statement."""
     known, highest = marks.of(lanes), marks.highest
-    rows = await work.rows(
+    rows = await tx.rows(
         "read",
         served=list({lane.route for lane in lanes}),
         routes=[lane.route for lane in lanes],
@@ -52,20 +52,20 @@ async def read(
     return [entry_of(row, typed=True) for row in rows if row[_SEQ] is not None]
 
 
-async def any_hidden(work: Work, lanes: Sequence[Lane]) -> bool:
+async def any_hidden(tx: Transaction, lanes: Sequence[Lane]) -> bool:
     """Return whether any of the lanes has a ready row at or below its stored mark."""
     for start in range(0, len(lanes), _VERIFIED_AT_ONCE):
         some = lanes[start : start + _VERIFIED_AT_ONCE]
         routes, numbers = [lane.route for lane in some], [lane.number for lane in some]
-        if await work.value("hidden-by-marks", routes=routes, numbers=numbers):
+        if await tx.value("hidden-by-marks", routes=routes, numbers=numbers):
             return True
     return False
 
 
-async def position(work: Work) -> Candidate:
+async def position(tx: Transaction) -> Candidate:
     """Return a new candidate for the marks; the position must be read before the transaction id."""
-    place = await work.value("position")
-    return Candidate(place, await work.value("own-transaction"))
+    place = await tx.value("position")
+    return Candidate(place, await tx.value("own-transaction"))
 
 
 def _seen(lanes: Sequence[Lane], rows: Sequence[Any]) -> dict[Lane, Seen]:
@@ -79,9 +79,9 @@ def _seen(lanes: Sequence[Lane], rows: Sequence[Any]) -> dict[Lane, Seen]:
     }
 
 
-async def keep(work: Work, marks: Sequence[tuple[Lane, Mark]]) -> None:
+async def keep(tx: Transaction, marks: Sequence[tuple[Lane, Mark]]) -> None:
     """Save these marks in their lanes' rows, unless `nudges` has changed since."""
-    await work.change(
+    await tx.change(
         "keep-marks",
         routes=[lane.route for lane, _ in marks],
         numbers=[lane.number for lane, _ in marks],

@@ -8,10 +8,10 @@ from postroom._clock import span_micros
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Dead, Retry, Sent, Settled
+from postroom.stores.balancing import LaneId
 from postroom.stores.postgresql.marks import Marks, known
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import storable
-from postroom.stores.sharing import Place
 
 CHUNK = 500
 """The most held rows of one key that become ready at once."""
@@ -23,7 +23,7 @@ Blocked = tuple[str, int, int]
 
 
 async def settle(
-    work: Work, marks: Marks, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
+    tx: Transaction, marks: Marks, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
 ) -> frozenset[int]:
     """Settle the rows that the relay still owns; each route's first statement locks its lanes."""
     done: set[int] = set()
@@ -31,26 +31,26 @@ async def settle(
         mine = [one for one in settled if one.entry.route == route]
         if not mine:
             continue
-        ours, keys = await _settle(work, owned, mine, keep=keep)
+        ours, keys = await _settle(tx, owned, mine, keep=keep)
         done |= ours
         if keys:
             passed = [one.entry for one in mine if one.entry.seq in ours]
-            await release(work, marks, owned, _behind(passed, keys), room=ROOM)
+            await release(tx, marks, owned, _behind(passed, keys), room=ROOM)
     return frozenset(done)
 
 
-async def hold(work: Work, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
+async def hold(tx: Transaction, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
     """Hold the rows among these that the relay still owns."""
     held = 0
     for route, owned in by_route(lanes).items():
         mine = [entry for entry in entries if entry.route == route]
         if mine:
-            held += await work.change("hold", **_fence(owned), **_which(mine))
+            held += await tx.change("hold", **_fence(owned), **_which(mine))
     return held
 
 
 async def release(
-    work: Work, marks: Marks, lanes: Sequence[Lane], blocked: Sequence[Blocked], *, room: int
+    tx: Transaction, marks: Marks, lanes: Sequence[Lane], blocked: Sequence[Blocked], *, room: int
 ) -> int:
     """Make these keys' first held rows ready if no blocking row precedes them; return how many.
 
@@ -58,7 +58,7 @@ async def release(
     the next sweep.
     """
     route = lanes[0].route
-    freed: int = await work.value(
+    freed: int = await tx.value(
         "release",
         route=route,
         keys=[key for key, _, _ in blocked],
@@ -69,13 +69,13 @@ async def release(
         **known(lanes, marks),
     )
     if freed == room:
-        await note_orphans(work, {(route, lane) for _, lane, _ in blocked})
+        await note_orphans(tx, {(route, lane) for _, lane, _ in blocked})
     return freed
 
 
-async def note_orphans(work: Work, places: Collection[Place]) -> None:
+async def note_orphans(tx: Transaction, places: Collection[LaneId]) -> None:
     """Flag these lanes, which must be locked, so that their owners search for orphaned rows."""
-    await work.change(
+    await tx.change(
         "note-orphaned",
         routes=[route for route, _ in places],
         numbers=[number for _, number in places],
@@ -90,9 +90,9 @@ def by_route(lanes: Iterable[Lane]) -> Mapping[str, list[Lane]]:
     return routes
 
 
-async def fence(work: Work, lanes: Sequence[Lane]) -> set[int]:
+async def fence(tx: Transaction, lanes: Sequence[Lane]) -> set[int]:
     """Lock these lanes of one route; return the numbers of those that the relay still owns."""
-    return {row[0] for row in await work.rows("fence", **_fence(lanes))}
+    return {row[0] for row in await tx.rows("fence", **_fence(lanes))}
 
 
 def _fence(lanes: Sequence[Lane]) -> dict[str, object]:
@@ -111,7 +111,7 @@ def _which(entries: Sequence[Entry]) -> dict[str, object]:
 
 
 async def _settle(
-    work: Work, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
+    tx: Transaction, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
 ) -> tuple[set[int], set[str]]:
     """Return the settled seqs, and those of their keys that can continue and have blocking rows."""
     sent = [one.entry for one in settled if isinstance(one.outcome, Sent)]
@@ -119,10 +119,10 @@ async def _settle(
     rows: list[Any] = []
     if other:
         values = _which([one.entry for one in other]) | _changes(other)
-        rows += await work.rows("settle-other", **_fence(lanes), **values)
+        rows += await tx.rows("settle-other", **_fence(lanes), **values)
     if sent:
         query = "settle-sent" if keep else "settle-gone"
-        rows += await work.rows(query, **_fence(lanes), **_which(sent))
+        rows += await tx.rows(query, **_fence(lanes), **_which(sent))
     return (
         {seq for seq, _ in rows if seq is not None},
         {key for _, key in rows if key is not None},

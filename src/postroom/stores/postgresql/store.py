@@ -16,22 +16,30 @@ from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
 from postroom.store import Addressed, AuditRecord, InboxStatus, Query, Stats, StoreFeatures, Swept
-from postroom.stores.postgresql import desk, leases, pruning, reading, settling, sweeping, writing
+from postroom.stores.actions import RELEASE, Action, Plan, discard_of, replay_of
+from postroom.stores.postgresql import (
+    desk,
+    leases,
+    pruning,
+    reading,
+    settling,
+    statements,
+    sweeping,
+)
 from postroom.stores.postgresql.connector import Password
 from postroom.stores.postgresql.database import Database, Patience
 from postroom.stores.postgresql.drift import find_drift
+from postroom.stores.postgresql.listener import Listener
 from postroom.stores.postgresql.marks import LOOKBACK, Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
-from postroom.stores.postgresql.reader import Reader
+from postroom.stores.postgresql.read_connection import ReadConnection
 from postroom.stores.postgresql.schema import migrate, printed, require_utf8, version_of
-from postroom.stores.postgresql.searches import Progress
-from postroom.stores.postgresql.waiting import Listener
-from postroom.stores.postgresql.work import Work
-from postroom.stores.queries import check_prefix
+from postroom.stores.postgresql.search_budget import Progress
+from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import used_lanes
-from postroom.stores.selection import RELEASE, Action, Plan, discard_of, replay_of
-from postroom.stores.version import check_version
-from postroom.stores.writing import Values, Writing
+from postroom.stores.sql.migrations import check_version
+from postroom.stores.sql.queries import check_prefix
+from postroom.stores.sql.statements import Values, Writing
 
 _REPLAYED_AT_ONCE = 1_000
 """The most rows that a replay changes in one transaction."""
@@ -87,20 +95,20 @@ class PostgresqlStore(Writing):
         self._database.check = self._check
         self._database.on_lost = self._forget
         self._listener: Listener | None = None
-        self._reader: Reader | None = None
+        self._reader: ReadConnection | None = None
 
     # In the caller's transaction
 
     def insert(self, messages: Sequence[Addressed]) -> Statement:
         """Return the statement that adds these rows, in this order."""
-        return writing.insert(self._sql, messages, self._now())
+        return statements.insert(self._sql, messages, self._now())
 
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
-        return writing.statement(self._sql, name, rows, self._now())
+        return statements.statement(self._sql, name, rows, self._now())
 
     async def located(self) -> Statement:
         """Return the statement that affects 1 row in a transaction in this database, else 0."""
-        ((number, started),) = await self._database.read(lambda work: work.rows("place"))
+        ((number, started),) = await self._database.read(lambda tx: tx.rows("place"))
         return Statement(self._sql["here"], [{"number": number, "started": started}], "here")
 
     # The connections and the tables
@@ -110,7 +118,7 @@ class PostgresqlStore(Writing):
         await self._database.open()
         if self._listener is None:
             self._listener = Listener(self._database, self._wrap)
-            self._reader = Reader(self._database, self._wrap_prepared)
+            self._reader = ReadConnection(self._database, self._wrap_prepared)
 
     async def close(self) -> None:
         """Wait for running work, and disconnect; idempotent."""
@@ -131,7 +139,7 @@ class PostgresqlStore(Writing):
         Creates the schema if it does not exist. Safe when several processes start at once.
         """
         return await self._database.write(
-            lambda work: migrate(work, self._names, self._migrations, self._database.place),
+            lambda tx: migrate(tx, self._names, self._migrations, self._database.place),
             slow=True,
             checked=False,
         )
@@ -142,7 +150,7 @@ class PostgresqlStore(Writing):
 
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from what the migrations create."""
-        return await self._database.read(lambda work: find_drift(work, self._names), slow=True)
+        return await self._database.read(lambda tx: find_drift(tx, self._names), slow=True)
 
     # Methods for the relay
 
@@ -162,7 +170,7 @@ class PostgresqlStore(Writing):
         """
         await self._keep_marks()
         lanes = await self._database.write(
-            lambda work: leases.lease(work, relay, routes, (lease, renewal), busy)
+            lambda tx: leases.lease(tx, relay, routes, (lease, renewal), busy)
         )
         self._marks.keep_only(lanes)
         if lanes and self._reader is not None:
@@ -172,12 +180,12 @@ class PostgresqlStore(Writing):
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""
         await self._keep_marks(lanes)
-        await self._database.write(lambda work: leases.give(work, lanes))
+        await self._database.write(lambda tx: leases.give(tx, lanes))
 
     async def leave(self, relay: str) -> None:
         """Give up all of the relay's lanes and deregister the relay."""
         await self._keep_marks(self._marks.lanes)
-        await self._database.write(lambda work: leases.leave(work, relay))
+        await self._database.write(lambda tx: leases.leave(tx, relay))
 
     async def read(
         self,
@@ -224,7 +232,7 @@ class PostgresqlStore(Writing):
         if not used:
             return frozenset()
         return await self._database.write(
-            lambda work: settling.settle(work, self._marks, used, settled, keep=keep)
+            lambda tx: settling.settle(tx, self._marks, used, settled, keep=keep)
         )
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
@@ -232,11 +240,11 @@ class PostgresqlStore(Writing):
         used = used_lanes(lanes, entries)
         if not used:
             return 0
-        return await self._database.write(lambda work: settling.hold(work, used, entries))
+        return await self._database.write(lambda tx: settling.hold(tx, used, entries))
 
     async def now(self) -> datetime:
         """Return the time of the database server."""
-        return from_micros(await self._database.read(lambda work: work.value("clock")))
+        return from_micros(await self._database.read(lambda tx: tx.value("clock")))
 
     async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
         """Make the due rows of these lanes ready; writes nothing when nothing is due."""
@@ -253,20 +261,20 @@ class PostgresqlStore(Writing):
         found = await self._look(lanes, orphans=orphans)
         if found.incomplete:
             await self._database.read(
-                lambda work: sweeping.search(
-                    work, self._marks, lanes, self._progress, found, limit=limit
+                lambda tx: sweeping.search(
+                    tx, self._marks, lanes, self._progress, found, limit=limit
                 )
             )
         if not found.anything:
             return Swept(next_due=found.next_due)
         swept = await self._database.write(
-            lambda work: sweeping.sweep(work, self._marks, lanes, found, limit=limit)
+            lambda tx: sweeping.sweep(tx, self._marks, lanes, found, limit=limit)
         )
         return replace(swept, next_due=(await self._look(lanes, orphans=False)).next_due)
 
     async def _look(self, lanes: Sequence[Lane], *, orphans: bool) -> sweeping.Found:
         return await (self._reader or self._database).read(
-            lambda work: sweeping.look(work, lanes, self._progress, orphans=orphans)
+            lambda tx: sweeping.look(tx, lanes, self._progress, orphans=orphans)
         )
 
     async def wait(self, timeout: timedelta) -> None:
@@ -288,14 +296,14 @@ class PostgresqlStore(Writing):
     async def stats(self) -> Stats:
         """Return counts and ages."""
 
-        async def count(work: Work) -> Stats:
-            return await desk.stats(work, await version_of(work, self._names))
+        async def count(tx: Transaction) -> Stats:
+            return await desk.stats(tx, await version_of(tx, self._names))
 
         return await self._database.read(count, slow=True)
 
     async def find(self, query: Query, *, limit: int) -> Sequence[Entry]:
         """Return matching rows in `seq` order."""
-        return await self._database.read(lambda work: desk.find(work, query, limit), slow=True)
+        return await self._database.read(lambda tx: desk.find(tx, query, limit), slow=True)
 
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Make matching dead rows ready, and sent or waiting ones if named; return how many.
@@ -306,7 +314,7 @@ class PostgresqlStore(Writing):
         if dry_run or limit <= _REPLAYED_AT_ONCE:
             return await self._act(action, query, limit=limit, actor=actor, dry_run=dry_run)
         count = await self._database.write(
-            lambda work: desk.set_versions_back(work, query, action, limit), slow=True
+            lambda tx: desk.set_versions_back(tx, query, action, limit), slow=True
         )
         # A row that matches again after its replay has a later seq than all rows counted here.
         done, changed = 0, 1
@@ -329,7 +337,7 @@ class PostgresqlStore(Writing):
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
         """Return the consumers that have inbox rows, by name; fast for any table size."""
-        return await self._database.read(lambda work: desk.inboxes(work, window), slow=True)
+        return await self._database.read(lambda tx: desk.inboxes(tx, window), slow=True)
 
     async def prune(
         self,
@@ -347,7 +355,7 @@ class PostgresqlStore(Writing):
         """
         plan = Plan(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
         if dry_run:
-            return await self._database.read(lambda work: pruning.count(work, plan), slow=True)
+            return await self._database.read(lambda tx: pruning.count(tx, plan), slow=True)
         progress = pruning.Progress()
         while not progress.done:
             step = partial(pruning.step, plan=plan, progress=progress, limit=limit)
@@ -356,18 +364,18 @@ class PostgresqlStore(Writing):
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
         """Return the audit log, newest first."""
-        return await self._database.read(lambda work: desk.audit(work, limit))
+        return await self._database.read(lambda tx: desk.audit(tx, limit))
 
     async def _act(
         self, action: Action, query: Query, *, limit: int, actor: str, dry_run: bool
     ) -> int:
         if dry_run:
             matches = await self._database.read(
-                lambda work: desk.matching(work, query, action, limit), slow=True
+                lambda tx: desk.matching(tx, query, action, limit), slow=True
             )
             return len(matches)
         return await self._database.write(
-            lambda work: desk.act(work, action, query, limit=limit, actor=actor), slow=True
+            lambda tx: desk.act(tx, action, query, limit=limit, actor=actor), slow=True
         )
 
     async def _verify_marks(self, lanes: Sequence[Lane]) -> None:
@@ -380,21 +388,21 @@ class PostgresqlStore(Writing):
                 if not isinstance(error.__cause__, QueryCanceledError):
                     raise
                 # A bloated index needs the long timeout; a locked table must fail as usual.
-                await self._database.read(lambda work: work.value("touch-outbox"))
+                await self._database.read(lambda tx: tx.value("touch-outbox"))
                 hidden = await self._database.read(search, slow=True)
             if hidden:
                 await self._reset_marks()
             self._marks.verified.update(new)
 
     async def _reset_marks(self) -> None:
-        await self._database.write(lambda work: work.change("reset-marks"))
+        await self._database.write(lambda tx: tx.change("reset-marks"))
         self._marks.forget()
 
     async def _keep_marks(self, lanes: Collection[Lane] | None = None) -> None:
         """Save marks for the next owner: those of lanes being given up, or all periodically."""
         worth = self._marks.worth_keeping(lanes)
         if worth:
-            await self._database.write(lambda work: reading.keep(work, worth))
+            await self._database.write(lambda tx: reading.keep(tx, worth))
             self._marks.kept(worth)
 
     def _forget(self) -> None:
@@ -406,13 +414,15 @@ class PostgresqlStore(Writing):
     def _now(self) -> int | None:
         return None if self._clock is None else to_micros(self._clock.now())
 
-    def _wrap(self, connection: Any, patience: float) -> Work:
-        return Work(connection, self._sql, None, patience)
+    def _wrap(self, connection: Any, patience: float) -> Transaction:
+        return Transaction(connection, self._sql, None, patience)
 
-    def _wrap_prepared(self, connection: Any, patience: float, prepared: Mapping[str, Any]) -> Work:
-        return Work(connection, self._sql, self._now(), patience, prepared)
+    def _wrap_prepared(
+        self, connection: Any, patience: float, prepared: Mapping[str, Any]
+    ) -> Transaction:
+        return Transaction(connection, self._sql, self._now(), patience, prepared)
 
-    async def _check(self, work: Work) -> None:
-        await require_utf8(work, self._database.place)
-        found = await version_of(work, self._names)
+    async def _check(self, tx: Transaction) -> None:
+        await require_utf8(tx, self._database.place)
+        found = await version_of(tx, self._names)
         check_version(found, self._migrations, self._database.place)

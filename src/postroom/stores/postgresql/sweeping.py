@@ -11,9 +11,9 @@ from postroom.lane import Lane
 from postroom.message import State
 from postroom.store import Swept
 from postroom.stores.postgresql.marks import Marks, known
-from postroom.stores.postgresql.searches import FIRST, KeySearch, Progress, Searches
+from postroom.stores.postgresql.search_budget import FIRST, KeySearch, Progress, Searches
 from postroom.stores.postgresql.settling import Blocked, by_route, fence, release
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.transaction import Transaction
 
 KEYS = 1_000
 """The most blocked keys that one sweep checks; the next sweep continues after them."""
@@ -77,13 +77,15 @@ class Found:
         return nearest_moment(min(moments)) if moments else None
 
 
-async def look(work: Work, lanes: Sequence[Lane], progress: Progress, *, orphans: bool) -> Found:
+async def look(
+    tx: Transaction, lanes: Sequence[Lane], progress: Progress, *, orphans: bool
+) -> Found:
     """Find the due rows and the searches to run, with one read for each route."""
     found = Found()
     for route, owned in by_route(lanes).items():
         searches = progress.of(route)
         todo = found.routes[route] = Todo()
-        rows = await _look(work, owned, searches)
+        rows = await _look(tx, owned, searches)
         *_, orphaned, check_dead, now = rows[0]
         for number, due_at, parked_until, *_ in rows:
             if due_at is not None:
@@ -102,24 +104,30 @@ async def look(work: Work, lanes: Sequence[Lane], progress: Progress, *, orphans
 
 
 async def search(
-    work: Work, marks: Marks, lanes: Sequence[Lane], progress: Progress, found: Found, *, limit: int
+    tx: Transaction,
+    marks: Marks,
+    lanes: Sequence[Lane],
+    progress: Progress,
+    found: Found,
+    *,
+    limit: int,
 ) -> None:
     """Run the searches that `look` requested, and add their results to `found`."""
     for route, owned in by_route(lanes).items():
         searches, todo = progress.of(route), found.routes[route]
         if todo.expired:
-            rows = await work.rows("expired-parked", route=route, numbers=todo.expired, limit=limit)
+            rows = await tx.rows("expired-parked", route=route, numbers=todo.expired, limit=limit)
             todo.parked = [tuple(row) for row in rows]
         if todo.check_dead:
-            todo.resolved = await _resolved(work, owned, searches)
+            todo.resolved = await _resolved(tx, owned, searches)
         if todo.reason:
-            todo.orphans += await _orphans(work, owned, searches.keys, todo.reason)
+            todo.orphans += await _orphans(tx, owned, searches.keys, todo.reason)
         if todo.below and found.below is None:
-            found.below = await _below(work, marks, owned, searches)
+            found.below = await _below(tx, marks, owned, searches)
 
 
 async def sweep(
-    work: Work, marks: Marks, lanes: Sequence[Lane], found: Found, *, limit: int
+    tx: Transaction, marks: Marks, lanes: Sequence[Lane], found: Found, *, limit: int
 ) -> Swept:
     """Apply `found` to the lanes that the relay still owns; at most `limit` rows of each kind."""
     swept = Swept()
@@ -127,30 +135,30 @@ async def sweep(
         todo = found.routes[route]
         if not todo.anything:
             continue
-        numbers = await fence(work, owned)
+        numbers = await fence(tx, owned)
         ours = [lane for lane in owned if lane.number in numbers]
         if ours:
-            swept = await _sweep(work, marks, ours, todo, swept, limit)
+            swept = await _sweep(tx, marks, ours, todo, swept, limit)
     if found.below is not None:
         lane, seq = found.below
-        await work.change("nudge-lane", route=lane.route, number=lane.number, seq=seq)
+        await tx.change("nudge-lane", route=lane.route, number=lane.number, seq=seq)
     return swept
 
 
-async def _look(work: Work, lanes: Sequence[Lane], searches: Searches) -> Sequence[Any]:
+async def _look(tx: Transaction, lanes: Sequence[Lane], searches: Searches) -> Sequence[Any]:
     """Return a row for each lane of one route."""
     route, numbers = lanes[0].route, [lane.number for lane in lanes]
     whole = searches.times.left
     since = [FIRST if whole else searches.since.get(each, FIRST) for each in numbers]
     with searches.times if whole else nullcontext():
-        rows = await work.rows("look", route=route, numbers=numbers, since=since)
+        rows = await tx.rows("look", route=route, numbers=numbers, since=since)
     for number, due_at, *_, now in rows:
         searches.since[number] = min(now, now if due_at is None else due_at) - _LATE
     return rows
 
 
 async def _below(
-    work: Work, marks: Marks, lanes: Sequence[Lane], searches: Searches
+    tx: Transaction, marks: Marks, lanes: Sequence[Lane], searches: Searches
 ) -> tuple[Lane, int] | None:
     """Search one lane for a ready row below its mark, rotating through the lanes.
 
@@ -161,13 +169,13 @@ async def _below(
     lane = lanes[searches.lane]
     (mark,) = marks.of([lane])
     with searches.below:
-        seq = await work.value("ready-below", route=lane.route, number=lane.number, mark=mark.place)
+        seq = await tx.value("ready-below", route=lane.route, number=lane.number, mark=mark.place)
     return None if seq is None else (lane, seq)
 
 
-async def _resolved(work: Work, lanes: Sequence[Lane], searches: Searches) -> list[Blocked]:
+async def _resolved(tx: Transaction, lanes: Sequence[Lane], searches: Searches) -> list[Blocked]:
     """Return the rows in the next page of dead rows that their consumer has handled."""
-    rows = await work.rows(
+    rows = await tx.rows(
         "dead-page",
         route=lanes[0].route,
         numbers=[lane.number for lane in lanes],
@@ -179,12 +187,12 @@ async def _resolved(work: Work, lanes: Sequence[Lane], searches: Searches) -> li
 
 
 async def _orphans(
-    work: Work, lanes: Sequence[Lane], keys: KeySearch, reason: object
+    tx: Transaction, lanes: Sequence[Lane], keys: KeySearch, reason: object
 ) -> list[Blocked]:
     """Return the keys of these lanes whose first blocking row is itself held."""
     route, numbers = lanes[0].route, {lane.number for lane in lanes}
     with keys.budget:
-        rows = await work.rows("blocked-keys", route=route, after=keys.after, limit=KEYS)
+        rows = await tx.rows("blocked-keys", route=route, after=keys.after, limit=KEYS)
     keys.turn(reason, rows[-1][0] if len(rows) == KEYS else None)
     return [
         (key, lane, 0) for _, key, lane, state in rows if state == State.HELD and lane in numbers
@@ -192,31 +200,31 @@ async def _orphans(
 
 
 async def _sweep(
-    work: Work, marks: Marks, lanes: Sequence[Lane], todo: Todo, swept: Swept, limit: int
+    tx: Transaction, marks: Marks, lanes: Sequence[Lane], todo: Todo, swept: Swept, limit: int
 ) -> Swept:
     route, numbers = lanes[0].route, {lane.number for lane in lanes}
     due = [number for number in todo.due if number in numbers]
     values = {"route": route, "numbers": due, "since": [todo.due[number] for number in due]}
     waiting = scheduled = freed = 0
     if due and (room := limit - swept.due):
-        waiting = await work.value(
+        waiting = await tx.value(
             "promote-waiting", state="waiting", limit=room, **values, **known(lanes, marks)
         )
     if due and (room := limit - swept.scheduled):
-        scheduled = await work.value("promote-scheduled", state="scheduled", limit=room, **values)
+        scheduled = await tx.value("promote-scheduled", state="scheduled", limit=room, **values)
     parked = [one for one in todo.parked if one[1] in numbers]
     if parked:
-        await work.change("unblock", seqs=[seq for _, _, seq in parked])
+        await tx.change("unblock", seqs=[seq for _, _, seq in parked])
     resolved = [one for one in todo.resolved if one[1] in numbers]
     if resolved:
-        await work.change("delete-dead", seqs=[seq for _, _, seq in resolved])
+        await tx.change("delete-dead", seqs=[seq for _, _, seq in resolved])
     blocked = [
         one
         for one in (*parked, *resolved, *todo.orphans)
         if one[0] is not None and one[1] in numbers
     ]
     if blocked:
-        freed = await release(work, marks, lanes, blocked, room=limit - swept.freed)
+        freed = await release(tx, marks, lanes, blocked, room=limit - swept.freed)
     return replace(
         swept,
         due=swept.due + waiting,

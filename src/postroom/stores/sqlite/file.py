@@ -13,9 +13,9 @@ from postroom._forks import check
 from postroom._notice import VERSION
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.stores.sqlite.errors import code_of, needs_reconnect, translate
+from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.thread import ConnectionThread
 from postroom.stores.sqlite.watcher import Watcher
-from postroom.stores.sqlite.work import Work
 
 T = TypeVar("T")
 
@@ -27,13 +27,13 @@ class File:
         self,
         path: Path,
         busy: timedelta,
-        work: Callable[[sqlite3.Connection], Work],
-        check: Callable[[Work], None],
+        wrap: Callable[[sqlite3.Connection], Session],
+        check: Callable[[Session], None],
     ) -> None:
-        """Open nothing yet; `work` wraps a connection, and `check` raises on a schema mismatch."""
+        """Open nothing yet; `wrap` wraps a connection, and `check` raises on a schema mismatch."""
         self._path = path
         self._busy = busy
-        self._work = work
+        self._wrap = wrap
         self._check = check
         self._checked = False
         self._worker: ConnectionThread | None = None
@@ -84,24 +84,24 @@ class File:
                 "make the directory and check its permissions"
             ) from error
 
-    async def run(self, work: Callable[[Work], T], *, checked: bool = True) -> T:
-        """Run `work` on the worker thread and return its result; translates SQLite errors."""
+    async def run(self, job: Callable[[Session], T], *, checked: bool = True) -> T:
+        """Run `job` on the worker thread and return its result; translates SQLite errors."""
         thread = self._opened(self._worker)
 
         def guarded(connection: sqlite3.Connection) -> T:
-            unit = self._work(connection)
+            session = self._wrap(connection)
             try:
                 if checked and not self._checked:
-                    self._check(unit)
+                    self._check(session)
                     self._checked = True
-                return work(unit)
+                return job(session)
             except sqlite3.Error as error:
                 if needs_reconnect(error):
                     thread.drop()
                     self._seen = None
                 if code_of(error) == sqlite3.SQLITE_BUSY:
                     self._checked = False  # it may be locked because it is not in WAL mode
-                raise self._explained(error, unit if checked else None) from error
+                raise self._explained(error, session if checked else None) from error
 
         return await thread.run(guarded)
 
@@ -127,7 +127,7 @@ class File:
 
     async def _version(self) -> int:
         return await self.run(
-            lambda work: int(work.connection.execute(VERSION).fetchone()[0]), checked=False
+            lambda session: int(session.connection.execute(VERSION).fetchone()[0]), checked=False
         )
 
     def _opened(self, thread: T | None) -> T:
@@ -181,13 +181,13 @@ class File:
             raise translate(error, self._path, self._busy) from error
         return connection
 
-    def _explained(self, error: sqlite3.Error, unit: Work | None) -> StoreError:
+    def _explained(self, error: sqlite3.Error, session: Session | None) -> StoreError:
         """Return the error to raise; a generic SQL error usually means that a table is missing."""
-        if unit is not None and code_of(error) == sqlite3.SQLITE_ERROR:
+        if session is not None and code_of(error) == sqlite3.SQLITE_ERROR:
             self._checked = False
             try:
                 with suppress(sqlite3.Error):
-                    self._check(unit)
+                    self._check(session)
             except SchemaMismatch as mismatch:
                 return mismatch
         return translate(error, self._path, self._busy)

@@ -6,27 +6,27 @@ from datetime import timedelta
 
 from postroom._clock import span_micros
 from postroom.lane import LANES, Lane
-from postroom.stores.liveness import Sighting, judged
-from postroom.stores.sharing import Place, share
-from postroom.stores.sqlite.work import Work
+from postroom.stores.balancing import LaneId, share
+from postroom.stores.heartbeats import Heartbeat, classify
+from postroom.stores.sqlite.session import Session
 
 
-def relays(work: Work) -> list[Sighting]:
+def relays(session: Session) -> list[Heartbeat]:
     """Return the last heartbeat of every registered relay."""
     return [
-        Sighting(
+        Heartbeat(
             name=name,
             seen_at=seen,
             lease=lease,
             suspected_at=suspected,
             routes=json.loads(text),
         )
-        for name, seen, lease, suspected, text in work.rows("relays")
+        for name, seen, lease, suspected, text in session.rows("relays")
     ]
 
 
 def lease(
-    work: Work,
+    session: Session,
     relay: str,
     routes: Mapping[str, bool],
     times: tuple[timedelta, timedelta],
@@ -36,24 +36,24 @@ def lease(
 
     `times` holds the lease's length and the renewal interval.
     """
-    now = work.now()
+    now = session.now()
     length, renewal = map(span_micros, times)
-    work.change("renew", name=relay, seen_at=now, lease=length, routes=json.dumps(dict(routes)))
-    others = [other for other in relays(work) if other.name != relay]
-    gone, suspects = judged(others, now, renewal)
+    session.change("renew", name=relay, seen_at=now, lease=length, routes=json.dumps(dict(routes)))
+    others = [other for other in relays(session) if other.name != relay]
+    gone, suspects = classify(others, now, renewal)
     for name in suspects:
-        work.change("suspect", name=name, suspected_at=now)
+        session.change("suspect", name=name, suspected_at=now)
     live = {other.name: other.routes for other in others if other.name not in gone}
     live[relay] = dict(routes)
-    lanes = _lanes(work, routes)
+    lanes = _lanes(session, routes)
     owners = {place: owner for place, (_, owner) in lanes.items()}
     shares = share(relay, live, owners, {(lane.route, lane.number) for lane in busy})
-    _pass(work, shares.give, None)
-    _pass(work, shares.take, relay)
+    _pass(session, shares.give, None)
+    _pass(session, shares.take, relay)
     if gone:
-        _forget(work, gone)
+        _forget(session, gone)
     if shares.give or shares.take:
-        lanes = _lanes(work, ())
+        lanes = _lanes(session, ())
     return [
         Lane(route, number, epoch)
         for (route, number), (epoch, owner) in lanes.items()
@@ -61,23 +61,23 @@ def lease(
     ]
 
 
-def give(work: Work, lanes: Iterable[Lane]) -> None:
+def give(session: Session, lanes: Iterable[Lane]) -> None:
     """Give up these lanes if the relay still owns them."""
-    work.change_each(
+    session.change_each(
         "give-lane",
         [{"route": lane.route, "number": lane.number, "epoch": lane.epoch} for lane in lanes],
     )
 
 
-def leave(work: Work, relay: str) -> None:
+def leave(session: Session, relay: str) -> None:
     """Give up all of the relay's lanes and deregister the relay."""
-    work.change("leave-lanes", owner=relay)
-    work.change("forget", name=relay)
+    session.change("leave-lanes", owner=relay)
+    session.change("forget", name=relay)
 
 
-def owned(work: Work, lanes: Iterable[Lane]) -> set[Place]:
+def owned(session: Session, lanes: Iterable[Lane]) -> set[LaneId]:
     """Return the lanes among these that the relay still owns, judged by their epochs."""
-    execute, query = work.connection.execute, work.sql["owned"]
+    execute, query = session.connection.execute, session.sql["owned"]
     return {
         (lane.route, lane.number)
         for lane in lanes
@@ -85,9 +85,11 @@ def owned(work: Work, lanes: Iterable[Lane]) -> set[Place]:
     }
 
 
-def _lanes(work: Work, routes: Iterable[str]) -> dict[Place, tuple[int, str | None]]:
+def _lanes(session: Session, routes: Iterable[str]) -> dict[LaneId, tuple[int, str | None]]:
     """Return the epoch and owner of every lane, after creating the lanes of new routes."""
-    found = {(route, number): (epoch, owner) for route, number, epoch, owner in work.rows("lanes")}
+    found = {
+        (route, number): (epoch, owner) for route, number, epoch, owner in session.rows("lanes")
+    }
     missing = [
         (route, number)
         for route in routes
@@ -96,20 +98,22 @@ def _lanes(work: Work, routes: Iterable[str]) -> dict[Place, tuple[int, str | No
     ]
     if not missing:
         return found
-    work.change_each("new-lane", [{"route": route, "number": number} for route, number in missing])
-    return _lanes(work, ())
+    session.change_each(
+        "new-lane", [{"route": route, "number": number} for route, number in missing]
+    )
+    return _lanes(session, ())
 
 
-def _pass(work: Work, places: Sequence[Place], owner: str | None) -> None:
+def _pass(session: Session, places: Sequence[LaneId], owner: str | None) -> None:
     if places:
-        work.change_each(
+        session.change_each(
             "pass-lane",
             [{"route": route, "number": number, "owner": owner} for route, number in places],
         )
 
 
-def _forget(work: Work, gone: frozenset[str]) -> None:
+def _forget(session: Session, gone: frozenset[str]) -> None:
     """Delete the rows of expired relays that no longer own a lane."""
-    owning = {owner for _, owner in _lanes(work, ()).values()}
+    owning = {owner for _, owner in _lanes(session, ()).values()}
     for name in gone - owning:
-        work.change("forget", name=name)
+        session.change("forget", name=name)

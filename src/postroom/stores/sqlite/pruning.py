@@ -3,10 +3,10 @@
 from dataclasses import dataclass
 from datetime import datetime
 
+from postroom.stores.actions import Plan
 from postroom.stores.rows import micros
-from postroom.stores.selection import Plan
 from postroom.stores.sqlite.desk import record
-from postroom.stores.sqlite.work import Work
+from postroom.stores.sqlite.session import Session
 
 
 @dataclass(slots=True)
@@ -21,51 +21,51 @@ class Progress:
     done: bool = False
 
 
-def count(work: Work, plan: Plan) -> tuple[int, int]:
+def count(session: Session, plan: Plan) -> tuple[int, int]:
     """Return how many sent rows and inbox rows the plan would delete."""
-    with work.reading():
+    with session.reading():
         return (
             0
             if plan.sent_before is None
-            else work.value("count-sent-before", before=micros(plan.sent_before)),
+            else session.value("count-sent-before", before=micros(plan.sent_before)),
             sum(
-                work.value("count-inbox-before", consumer=consumer, before=micros(before))
-                for consumer, before in _inboxes(work, plan)
+                session.value("count-inbox-before", consumer=consumer, before=micros(before))
+                for consumer, before in _inboxes(session, plan)
             ),
         )
 
 
-def step(work: Work, plan: Plan, progress: Progress, limit: int) -> None:
+def step(session: Session, plan: Plan, progress: Progress, limit: int) -> None:
     """Delete at most `limit` rows and count them in one audit record; needs the write lock."""
-    sent = _delete(work, "prune-sent", plan.sent_before, limit)
-    inbox = _forget(work, plan, progress, limit - sent)
+    sent = _delete(session, "prune-sent", plan.sent_before, limit)
+    inbox = _forget(session, plan, progress, limit - sent)
     progress.sent += sent
     progress.inbox += inbox
     beside = [
-        _delete(work, query, plan.beside_before, limit)
+        _delete(session, query, plan.beside_before, limit)
         for query in ("prune-starts", "prune-versions")
     ]
     progress.done = limit <= 0 or max(sent + inbox, *beside) < limit
     if sent + inbox == 0:
         return
     if progress.record is None:
-        progress.record = record(work, "prune", plan.actor, plan.detail, sent + inbox)
+        progress.record = record(session, "prune", plan.actor, plan.detail, sent + inbox)
     else:
-        work.change("record-more", number=progress.record, count=sent + inbox)
+        session.change("record-more", number=progress.record, count=sent + inbox)
 
 
-def _inboxes(work: Work, plan: Plan) -> list[tuple[str, datetime]]:
-    return plan.inboxes(consumer for consumer, _, _ in work.rows("inboxes"))
+def _inboxes(session: Session, plan: Plan) -> list[tuple[str, datetime]]:
+    return plan.inboxes(consumer for consumer, _, _ in session.rows("inboxes"))
 
 
-def _forget(work: Work, plan: Plan, progress: Progress, limit: int) -> int:
+def _forget(session: Session, plan: Plan, progress: Progress, limit: int) -> int:
     """Delete inbox rows, one consumer at a time; return how many."""
     if progress.inboxes is None:
-        progress.inboxes = _inboxes(work, plan)
+        progress.inboxes = _inboxes(session, plan)
     gone = 0
     while progress.inboxes and gone < limit:
         consumer, before = progress.inboxes[0]
-        gone += work.change(
+        gone += session.change(
             "prune-inbox", consumer=consumer, before=micros(before), limit=limit - gone
         )
         if gone < limit:
@@ -73,7 +73,7 @@ def _forget(work: Work, plan: Plan, progress: Progress, limit: int) -> int:
     return gone
 
 
-def _delete(work: Work, query: str, before: datetime | None, limit: int) -> int:
+def _delete(session: Session, query: str, before: datetime | None, limit: int) -> int:
     if before is None or limit <= 0:
         return 0
-    return work.change(query, before=micros(before), limit=limit)
+    return session.change(query, before=micros(before), limit=limit)

@@ -10,13 +10,13 @@ from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.stores.rows import entry_of
 from postroom.stores.sqlite.errors import code_of
-from postroom.stores.sqlite.work import Work
+from postroom.stores.sqlite.session import Session
 
 _PAYLOAD = 19
 
 
 def read(
-    work: Work,
+    session: Session,
     lanes: Sequence[Lane],
     *,
     limit: int,
@@ -25,15 +25,15 @@ def read(
     skip: Collection[int],
 ) -> list[Entry]:
     """Return entries, oldest first, from one snapshot and without locking."""
-    with work.reading():
-        seqs = choose(work, lanes, limit=limit, per_lane=per_lane, skip=skip)
+    with session.reading():
+        seqs = choose(session, lanes, limit=limit, per_lane=per_lane, skip=skip)
         if not seqs:
             return []
-        return [entry_of(row) for row in _within(max_bytes, _ready_rows(work, seqs))]
+        return [entry_of(row) for row in _within(max_bytes, _ready_rows(session, seqs))]
 
 
 def choose(
-    work: Work, lanes: Sequence[Lane], *, limit: int, per_lane: int, skip: Collection[int]
+    session: Session, lanes: Sequence[Lane], *, limit: int, per_lane: int, skip: Collection[int]
 ) -> list[int]:
     """Return the sorted seqs to read. Lanes get equal shares, and unused ones are redistributed."""
     chosen: list[int] = []
@@ -44,7 +44,7 @@ def choose(
         quota = max(1, (limit - len(chosen)) // len(hungry))
         for lane in list(hungry):
             wanted = min(quota, per_lane - taken[lane], limit - len(chosen))
-            seqs = _ready_seqs(work, lane, after=last[lane], count=wanted, skip=skip)
+            seqs = _ready_seqs(session, lane, after=last[lane], count=wanted, skip=skip)
             chosen += seqs
             taken[lane] += len(seqs)
             if len(seqs) < wanted or taken[lane] >= per_lane:
@@ -56,11 +56,11 @@ def choose(
     return sorted(chosen)
 
 
-def fetch(work: Work, sql: str, values: Mapping[str, object]) -> Iterator[Sequence[Any]]:
+def fetch(session: Session, sql: str, values: Mapping[str, object]) -> Iterator[Sequence[Any]]:
     """Yield rows; text that is not UTF-8 is returned as bytes instead of failing the query."""
     done = 0
     try:
-        for row in work.connection.execute(sql, values):
+        for row in session.connection.execute(sql, values):
             yield row
             done += 1
     except sqlite3.OperationalError as error:
@@ -69,18 +69,18 @@ def fetch(work: Work, sql: str, values: Mapping[str, object]) -> Iterator[Sequen
             raise
     else:
         return
-    work.connection.text_factory = _text_or_bytes
+    session.connection.text_factory = _text_or_bytes
     try:
-        rows = work.connection.execute(sql, values).fetchall()
+        rows = session.connection.execute(sql, values).fetchall()
     finally:
-        work.connection.text_factory = str
+        session.connection.text_factory = str
     yield from rows[done:]
 
 
 def _ready_seqs(
-    work: Work, lane: Lane, *, after: int, count: int, skip: Collection[int]
+    session: Session, lane: Lane, *, after: int, count: int, skip: Collection[int]
 ) -> list[int]:
-    rows = work.connection.execute(work.sql["ready-seqs"], (lane.route, lane.number, after))
+    rows = session.connection.execute(session.sql["ready-seqs"], (lane.route, lane.number, after))
     fresh = (seq for (seq,) in rows if seq not in skip)
     try:
         return list(islice(fresh, count))
@@ -88,9 +88,9 @@ def _ready_seqs(
         rows.close()
 
 
-def _ready_rows(work: Work, seqs: Iterable[int]) -> Iterator[Sequence[Any]]:
-    sql = work.sql["ready-rows"].replace("{columns}", work.sql["columns"])
-    return fetch(work, sql, {"seqs": json.dumps(seqs)})
+def _ready_rows(session: Session, seqs: Iterable[int]) -> Iterator[Sequence[Any]]:
+    sql = session.sql["ready-rows"].replace("{columns}", session.sql["columns"])
+    return fetch(session, sql, {"seqs": json.dumps(seqs)})
 
 
 def _within(max_bytes: int, rows: Iterator[Sequence[Any]]) -> Iterator[Sequence[Any]]:

@@ -7,10 +7,10 @@ from contextlib import closing, suppress
 from datetime import timedelta
 
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.stores.queries import Migration
+from postroom.stores.sql.migrations import check_not_newer
+from postroom.stores.sql.queries import Migration
 from postroom.stores.sqlite.errors import code_of
-from postroom.stores.sqlite.work import Work
-from postroom.stores.version import check_not_newer
+from postroom.stores.sqlite.session import Session
 
 _PAUSE = 0.02
 _OLDEST_LIBRARY = (3, 24)
@@ -37,35 +37,35 @@ def _has_json() -> bool:
     return False
 
 
-def version_of(work: Work) -> int:
+def version_of(session: Session) -> int:
     """Return the schema version, or 0 if there are no tables."""
-    if not work.value("tables"):
+    if not session.value("tables"):
         return 0
-    return int(work.value("version") or 0)
+    return int(session.value("version") or 0)
 
 
 def migrate(
-    work: Work, migrations: Sequence[Migration], busy: timedelta, place: object
+    session: Session, migrations: Sequence[Migration], busy: timedelta, place: object
 ) -> list[str]:
     """Apply pending migrations, each in its own transaction; return their names.
 
     Raises SchemaMismatch, and changes nothing, if the schema is newer than these migrations.
     """
-    check_not_newer(version_of(work), migrations, place)
-    _use_wal(work, time.monotonic() + busy.total_seconds())
+    check_not_newer(version_of(session), migrations, place)
+    _use_wal(session, time.monotonic() + busy.total_seconds())
     applied = []
     for migration in migrations:
-        with work.writing():
+        with session.writing():
             # Checked under the lock, because another process may have just applied it.
-            if version_of(work) >= migration.version:
+            if version_of(session) >= migration.version:
                 continue
             for statement in statements(migration.sql):
-                work.connection.execute(statement)
-            work.change(
+                session.connection.execute(statement)
+            session.change(
                 "migrated",
                 version=migration.version,
                 name=migration.name,
-                applied_at=work.now(),
+                applied_at=session.now(),
             )
         applied.append(migration.name)
     return applied
@@ -94,7 +94,7 @@ def statements(script: str) -> Iterator[str]:
             statement = ""
 
 
-def keep_wal(work: Work) -> None:
+def keep_wal(session: Session) -> None:
     """Switch back to WAL mode if the file was replaced by a copy that does not use it.
 
     `VACUUM INTO` creates such copies. Without WAL, one open reader blocks all writers, including
@@ -102,14 +102,14 @@ def keep_wal(work: Work) -> None:
     file locked.
     """
     with suppress(sqlite3.OperationalError):
-        work.connection.execute("pragma journal_mode = wal")
+        session.connection.execute("pragma journal_mode = wal")
 
 
-def _use_wal(work: Work, deadline: float) -> None:
+def _use_wal(session: Session, deadline: float) -> None:
     """Switch the file to WAL mode; polls, because SQLite does not wait for this lock."""
     while True:
         try:
-            mode = work.connection.execute("pragma journal_mode = wal").fetchone()[0]
+            mode = session.connection.execute("pragma journal_mode = wal").fetchone()[0]
         except sqlite3.OperationalError as error:
             if code_of(error) != sqlite3.SQLITE_BUSY or time.monotonic() > deadline:
                 raise

@@ -7,10 +7,10 @@ from typing import assert_never
 from postroom._clock import span_micros
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Retry, Sent, Settled
+from postroom.stores.balancing import LaneId
 from postroom.stores.rows import text_of
-from postroom.stores.sharing import Place
 from postroom.stores.sqlite.reading import fetch
-from postroom.stores.sqlite.work import Work
+from postroom.stores.sqlite.session import Session
 
 CHUNK = 500
 """The most held rows of one key that become ready at once."""
@@ -22,11 +22,11 @@ Key = tuple[str, str]
 
 
 def settle(
-    work: Work, places: set[Place], settled: Sequence[Settled], *, keep: bool
+    session: Session, places: set[LaneId], settled: Sequence[Settled], *, keep: bool
 ) -> frozenset[int]:
     """Settle the rows that the relay still owns; `places` must be read under this write lock."""
-    ours = still_ready(work, places, [one.entry for one in settled])
-    now = work.now()
+    ours = still_ready(session, places, [one.entry for one in settled])
+    now = session.now()
     sent: list[Entry] = []
     passed: list[Entry] = []
     for one in settled:
@@ -38,33 +38,33 @@ def settle(
                 sent.append(entry)
                 passed.append(entry)
             case Retry():
-                _retry(work, entry, outcome, now)
+                _retry(session, entry, outcome, now)
                 if not outcome.blocks:
                     passed.append(entry)
             case Dead():
-                _bury(work, entry, outcome, now)
+                _bury(session, entry, outcome, now)
                 if not outcome.blocks:
                     passed.append(entry)
             case _:
                 assert_never(outcome)
     if keep:
-        work.change_each("sent", [(now, entry.seq) for entry in sent])
+        session.change_each("sent", [(now, entry.seq) for entry in sent])
     else:
-        work.change_each("delete", [(entry.seq,) for entry in sent])
-    _release_behind(work, passed)
+        session.change_each("delete", [(entry.seq,) for entry in sent])
+    _release_behind(session, passed)
     return frozenset(ours)
 
 
-def hold(work: Work, places: set[Place], entries: Iterable[Entry]) -> int:
+def hold(session: Session, places: set[LaneId], entries: Iterable[Entry]) -> int:
     """Hold the rows among these that the relay still owns; needs the write lock."""
-    ours = still_ready(work, places, list(entries))
-    return work.change_each("hold", [(seq,) for seq in sorted(ours)])
+    ours = still_ready(session, places, list(entries))
+    return session.change_each("hold", [(seq,) for seq in sorted(ours)])
 
 
-def still_ready(work: Work, places: Collection[Place], entries: Sequence[Entry]) -> set[int]:
+def still_ready(session: Session, places: Collection[LaneId], entries: Sequence[Entry]) -> set[int]:
     """Return the seqs of entries that are still ready, have the same id, and are in these lanes."""
     ids = {entry.seq: entry.message.id for entry in entries}
-    rows = fetch(work, work.sql["still-ready"], {"seqs": json.dumps(list(ids))})
+    rows = fetch(session, session.sql["still-ready"], {"seqs": json.dumps(list(ids))})
     return {
         seq
         for seq, message_id, route, lane in rows
@@ -72,7 +72,7 @@ def still_ready(work: Work, places: Collection[Place], entries: Sequence[Entry])
     }
 
 
-def release(work: Work, place: Place, one: int, *, after: int, limit: int) -> int:
+def release(session: Session, place: LaneId, one: int, *, after: int, limit: int) -> int:
     """Make a key's first held rows ready if no blocking row precedes them; return how many.
 
     The key is read from row `one`, so it need not be valid text; `place` is its lane. Does nothing
@@ -80,7 +80,7 @@ def release(work: Work, place: Place, one: int, *, after: int, limit: int) -> in
     held again.
     """
     route, lane = place
-    rows = work.rows("blockers", route=route, one=one, limit=limit)
+    rows = session.rows("blockers", route=route, one=one, limit=limit)
     free: list[tuple[int]] = []
     for seq, state in rows:
         if state != State.HELD:
@@ -89,33 +89,33 @@ def release(work: Work, place: Place, one: int, *, after: int, limit: int) -> in
     if not free:
         return 0
     ahead = {"after": after, "before": free[0][0], "look": _LOOK}
-    if work.rows("ready-among", route=route, lane=lane, one=one, **ahead):
+    if session.rows("ready-among", route=route, lane=lane, one=one, **ahead):
         return 0
-    return work.change_each("ready", free)
+    return session.change_each("ready", free)
 
 
-def _release_behind(work: Work, passed: Iterable[Entry]) -> None:
+def _release_behind(session: Session, passed: Iterable[Entry]) -> None:
     last: dict[Key, Entry] = {}
     for entry in passed:
         if entry.message.key is not None:
             last[entry.route, entry.message.key] = entry
     for route in {route for route, _ in last}:
-        if not work.connection.execute(work.sql["some-blocker"], (route,)).fetchone():
+        if not session.connection.execute(session.sql["some-blocker"], (route,)).fetchone():
             continue
         keys = json.dumps([key for one, key in last if one == route])
-        for (key,) in work.rows("blocked-among", route=route, keys=keys):
-            _release_after(work, (route, key), last[route, key])
+        for (key,) in session.rows("blocked-among", route=route, keys=keys):
+            _release_after(session, (route, key), last[route, key])
 
 
-def _release_after(work: Work, key: Key, passed: Entry) -> None:
-    first = work.connection.execute(work.sql["first-blocker"], key).fetchone()
+def _release_after(session: Session, key: Key, passed: Entry) -> None:
+    first = session.connection.execute(session.sql["first-blocker"], key).fetchone()
     if first and first[1] == State.HELD:
         place = (passed.route, passed.lane)
-        release(work, place, first[0], after=passed.seq, limit=CHUNK)
+        release(session, place, first[0], after=passed.seq, limit=CHUNK)
 
 
-def _retry(work: Work, entry: Entry, outcome: Retry, now: int) -> None:
-    work.change(
+def _retry(session: Session, entry: Entry, outcome: Retry, now: int) -> None:
+    session.change(
         "retry",
         seq=entry.seq,
         blocks=int(outcome.blocks),
@@ -125,8 +125,8 @@ def _retry(work: Work, entry: Entry, outcome: Retry, now: int) -> None:
     )
 
 
-def _bury(work: Work, entry: Entry, outcome: Dead, now: int) -> None:
-    work.change(
+def _bury(session: Session, entry: Entry, outcome: Dead, now: int) -> None:
+    session.change(
         "dead",
         seq=entry.seq,
         blocks=int(outcome.blocks),

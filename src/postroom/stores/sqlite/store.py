@@ -15,17 +15,17 @@ from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
 from postroom.store import Addressed, AuditRecord, InboxStatus, Query, Stats, StoreFeatures, Swept
-from postroom.stores.queries import check_prefix, load_migrations, load_queries
+from postroom.stores.actions import RELEASE, Action, Plan, discard_of, replay_of
+from postroom.stores.balancing import LaneId
 from postroom.stores.rows import new_row, used_lanes
-from postroom.stores.selection import RELEASE, Action, Plan, discard_of, replay_of
-from postroom.stores.sharing import Place
+from postroom.stores.sql.migrations import check_version
+from postroom.stores.sql.queries import check_prefix, load_migrations, load_queries
+from postroom.stores.sql.statements import Values, Writing
 from postroom.stores.sqlite import desk, leases, pruning, reading, settling, sweeping
 from postroom.stores.sqlite.drift import find_drift
 from postroom.stores.sqlite.file import File
 from postroom.stores.sqlite.schema import keep_wal, migrate, printed, require_library, version_of
-from postroom.stores.sqlite.work import Work
-from postroom.stores.version import check_version
-from postroom.stores.writing import Values, Writing
+from postroom.stores.sqlite.session import Session
 
 _PACKAGE = "postroom.stores.sqlite"
 
@@ -65,7 +65,7 @@ class SqliteStore(Writing):
         self._busy = busy_timeout
         self._sql = load_queries(_PACKAGE, prefix)
         self._migrations = load_migrations(_PACKAGE, prefix)
-        self._file = File(self.path, busy_timeout, self._work, self._check)
+        self._file = File(self.path, busy_timeout, self._session, self._check)
         self._progress = sweeping.Progress()
         self._leased_in: int | None = None
 
@@ -103,7 +103,7 @@ class SqliteStore(Writing):
         """Create the file or bring its tables up to date; return the migrations applied now."""
         await asyncio.to_thread(self._file.create)
         return await self._file.run(
-            lambda work: migrate(work, self._migrations, self._busy, self.path), checked=False
+            lambda session: migrate(session, self._migrations, self._busy, self.path), checked=False
         )
 
     def schema(self) -> str:
@@ -112,7 +112,7 @@ class SqliteStore(Writing):
 
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from what the migrations create."""
-        return await self._file.run(lambda work: find_drift(work, self._migrations))
+        return await self._file.run(lambda session: find_drift(session, self._migrations))
 
     # Methods for the relay
 
@@ -127,19 +127,19 @@ class SqliteStore(Writing):
     ) -> Sequence[Lane]:
         """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns."""
 
-        def renew(work: Work) -> Sequence[Lane]:
+        def renew(session: Session) -> Sequence[Lane]:
             self._leased_in = self._file.number
-            return leases.lease(work, relay, routes, (lease, renewal), busy)
+            return leases.lease(session, relay, routes, (lease, renewal), busy)
 
         return await self._write(renew)
 
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""
-        await self._write(lambda work: leases.give(work, self._current(lanes)))
+        await self._write(lambda session: leases.give(session, self._current(lanes)))
 
     async def leave(self, relay: str) -> None:
         """Give up all of the relay's lanes and deregister the relay."""
-        await self._write(lambda work: leases.leave(work, relay))
+        await self._write(lambda session: leases.leave(session, relay))
 
     async def read(
         self,
@@ -158,8 +158,8 @@ class SqliteStore(Writing):
         """
         flying = frozenset(skip)
         return await self._file.run(
-            lambda work: reading.read(
-                work,
+            lambda session: reading.read(
+                session,
                 self._current(lanes),
                 limit=limit,
                 per_lane=per_lane,
@@ -176,7 +176,7 @@ class SqliteStore(Writing):
             return frozenset()
         used = used_lanes(lanes, (one.entry for one in settled))
         return await self._write(
-            lambda work: settling.settle(work, self._owned(work, used), settled, keep=keep)
+            lambda session: settling.settle(session, self._owned(session, used), settled, keep=keep)
         )
 
     async def hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> int:
@@ -184,7 +184,9 @@ class SqliteStore(Writing):
         if not entries:
             return 0
         used = used_lanes(lanes, entries)
-        return await self._write(lambda work: settling.hold(work, self._owned(work, used), entries))
+        return await self._write(
+            lambda session: settling.hold(session, self._owned(session, used), entries)
+        )
 
     async def now(self) -> datetime:
         """Return the time of the store's clock, by default this machine's."""
@@ -193,10 +195,10 @@ class SqliteStore(Writing):
     async def sweep(self, lanes: Sequence[Lane], *, limit: int, orphans: bool) -> Swept:
         """Make the due rows of these lanes ready; writes nothing when nothing is due."""
         return await self._file.run(
-            lambda work: sweeping.sweep(
-                work,
+            lambda session: sweeping.sweep(
+                session,
                 self._current(lanes),
-                lambda: self._owned(work, lanes),
+                lambda: self._owned(session, lanes),
                 self._progress,
                 limit=limit,
                 orphans=orphans,
@@ -219,7 +221,7 @@ class SqliteStore(Writing):
 
     async def find(self, query: Query, *, limit: int) -> Sequence[Entry]:
         """Return matching rows in `seq` order."""
-        return await self._file.run(lambda work: desk.find(work, query, limit))
+        return await self._file.run(lambda session: desk.find(session, query, limit))
 
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Make matching dead rows ready, and sent or waiting ones if named; return how many."""
@@ -238,7 +240,7 @@ class SqliteStore(Writing):
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
         """Return the consumers that have inbox rows, by name; fast for any table size."""
-        return await self._file.run(lambda work: desk.inboxes(work, window))
+        return await self._file.run(lambda session: desk.inboxes(session, window))
 
     async def prune(
         self,
@@ -255,19 +257,21 @@ class SqliteStore(Writing):
         """
         plan = Plan(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
         if dry_run:
-            return await self._file.run(lambda work: pruning.count(work, plan))
+            return await self._file.run(lambda session: pruning.count(session, plan))
         progress = pruning.Progress()
         while not progress.done:
-            await self._write(lambda work: pruning.step(work, plan, progress, limit), durable=True)
+            await self._write(
+                lambda session: pruning.step(session, plan, progress, limit), durable=True
+            )
         return progress.sent, progress.inbox
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
         """Return the audit log, newest first."""
-        return await self._file.run(lambda work: desk.audit(work, limit))
+        return await self._file.run(lambda session: desk.audit(session, limit))
 
-    def _owned(self, work: Work, lanes: Iterable[Lane]) -> set[Place]:
+    def _owned(self, session: Session, lanes: Iterable[Lane]) -> set[LaneId]:
         """Return the lanes that the relay still owns. This fencing check needs the write lock."""
-        return leases.owned(work, self._current(lanes))
+        return leases.owned(session, self._current(lanes))
 
     def _current(self, lanes: Iterable[Lane]) -> Sequence[Lane]:
         """Return the lanes, or none if the file was replaced since they were leased.
@@ -276,16 +280,16 @@ class SqliteStore(Writing):
         """
         return list(lanes) if self._leased_in in {None, self._file.number} else []
 
-    async def _write(self, change: Callable[[Work], T], *, durable: bool = False) -> T:
+    async def _write(self, change: Callable[[Session], T], *, durable: bool = False) -> T:
         """Change rows in one transaction; with `durable`, the commit survives a power failure.
 
         A relay's changes need not be durable: after a power failure it owns no lanes, and resends
         whatever is not recorded as sent. An operator's changes must be.
         """
 
-        def locked(work: Work) -> T:
-            with work.writing(durable=durable):
-                return change(work)
+        def locked(session: Session) -> T:
+            with session.writing(durable=durable):
+                return change(session)
 
         return await self._file.run(locked)
 
@@ -293,12 +297,14 @@ class SqliteStore(Writing):
         self, action: Action, query: Query, *, limit: int, actor: str, dry_run: bool
     ) -> int:
         return await self._file.run(
-            lambda work: desk.act(work, action, query, limit=limit, actor=actor, dry_run=dry_run)
+            lambda session: desk.act(
+                session, action, query, limit=limit, actor=actor, dry_run=dry_run
+            )
         )
 
-    def _work(self, connection: sqlite3.Connection) -> Work:
-        return Work(connection, self._sql, self._clock, self._busy.total_seconds())
+    def _session(self, connection: sqlite3.Connection) -> Session:
+        return Session(connection, self._sql, self._clock, self._busy.total_seconds())
 
-    def _check(self, work: Work) -> None:
-        check_version(version_of(work), self._migrations, self.path)
-        keep_wal(work)
+    def _check(self, session: Session) -> None:
+        check_version(version_of(session), self._migrations, self.path)
+        keep_wal(session)

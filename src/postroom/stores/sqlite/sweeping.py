@@ -9,21 +9,21 @@ from postroom._clock import nearest_moment
 from postroom.lane import Lane
 from postroom.message import State
 from postroom.store import Swept, consumer_of
+from postroom.stores.balancing import LaneId
 from postroom.stores.rows import digest
-from postroom.stores.sharing import Place
 from postroom.stores.sqlite.reading import fetch
+from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.settling import CHUNK, release
-from postroom.stores.sqlite.work import Work
 
 KEYS = 2_000
 """The most blocked keys that one sweep checks; the next sweep continues after them."""
 DEAD_ROWS = 500
 """Dead rows that one sweep compares with the inbox."""
 
-Blocked = tuple[Place, int, int]
+Blocked = tuple[LaneId, int, int]
 """A blocked key's lane, the seq of one of its rows, and the seq that its held rows follow."""
 
-Fence = Callable[[], set[Place]]
+Fence = Callable[[], set[LaneId]]
 """Returns the lanes that the relay still owns; called under the write lock."""
 
 
@@ -37,7 +37,7 @@ class Progress:
 
 
 def sweep(
-    work: Work,
+    session: Session,
     lanes: Sequence[Lane],
     fence: Fence,
     progress: Progress,
@@ -49,88 +49,90 @@ def sweep(
     by_route: dict[str, list[int]] = defaultdict(list)
     for lane in lanes:
         by_route[lane.route].append(lane.number)
-    earliest = _earliest(work, by_route)
-    now = work.now()
+    earliest = _earliest(session, by_route)
+    now = session.now()
     due = [place for place, moment in earliest.items() if moment <= now]
-    parked = _expired(work, by_route, now, limit)
-    if orphans and (resolved := list(_resolved(work, by_route, progress))):
-        with work.writing(durable=False):
+    parked = _expired(session, by_route, now, limit)
+    if orphans and (resolved := list(_resolved(session, by_route, progress))):
+        with session.writing(durable=False):
             places = fence()
-            work.change_each("delete-dead", [(seq,) for place, seq in resolved if place in places])
-    found = list(_orphans(work, by_route, progress)) if orphans else []
+            session.change_each(
+                "delete-dead", [(seq,) for place, seq in resolved if place in places]
+            )
+    found = list(_orphans(session, by_route, progress)) if orphans else []
     swept = Swept()
     if due or parked or found:
-        with work.writing(durable=False):
+        with session.writing(durable=False):
             places = fence()
-            swept = _promote(work, [place for place in due if place in places], now, limit)
-            work.change_each("unblock", [(seq,) for _, seq, _ in parked])
-            swept = replace(swept, freed=_free(work, [*parked, *found], places, limit))
-        earliest = _earliest(work, by_route)
+            swept = _promote(session, [place for place in due if place in places], now, limit)
+            session.change_each("unblock", [(seq,) for _, seq, _ in parked])
+            swept = replace(swept, freed=_free(session, [*parked, *found], places, limit))
+        earliest = _earliest(session, by_route)
     next_due = min(earliest.values(), default=None)
     return replace(swept, next_due=None if next_due is None else nearest_moment(next_due))
 
 
-def new_places(work: Work, count: int) -> Iterator[int]:
+def new_places(session: Session, count: int) -> Iterator[int]:
     """Reserve `count` new seqs at the end of the order; needs the write lock."""
-    if not work.change("places", count=count):  # sqlite_sequence was emptied
-        work.change("restore-places")
-        work.change("places", count=count)
-    last = int(work.value("last-place"))
+    if not session.change("places", count=count):  # sqlite_sequence was emptied
+        session.change("restore-places")
+        session.change("places", count=count)
+    last = int(session.value("last-place"))
     return iter(range(last - count + 1, last + 1))
 
 
-def _earliest(work: Work, by_route: Mapping[str, Collection[int]]) -> dict[Place, float]:
+def _earliest(session: Session, by_route: Mapping[str, Collection[int]]) -> dict[LaneId, float]:
     return {
         (route, lane): moment
         for route, numbers in by_route.items()
         for lane, moment in fetch(
-            work, work.sql["earliest-due"], {"route": route, "lanes": json.dumps(numbers)}
+            session, session.sql["earliest-due"], {"route": route, "lanes": json.dumps(numbers)}
         )
         if isinstance(moment, int | float)  # SQLite sorts non-numeric values after all numbers
     }
 
 
 def _expired(
-    work: Work, by_route: Mapping[str, Collection[int]], now: int, limit: int
+    session: Session, by_route: Mapping[str, Collection[int]], now: int, limit: int
 ) -> list[Blocked]:
     return [
         ((route, lane), seq, seq)
         for route, numbers in by_route.items()
-        for seq, lane in work.rows(
+        for seq, lane in session.rows(
             "expired-parked", route=route, lanes=json.dumps(numbers), now=now, limit=limit
         )
     ]
 
 
 def _resolved(
-    work: Work, by_route: Mapping[str, Collection[int]], progress: Progress
-) -> Iterator[tuple[Place, int]]:
+    session: Session, by_route: Mapping[str, Collection[int]], progress: Progress
+) -> Iterator[tuple[LaneId, int]]:
     """Yield the rows in the next page of dead rows that their consumer has handled."""
     for route, numbers in by_route.items():
         if (consumer := consumer_of(route)) is None:
             continue
         values = {"route": route, "after": progress.dead_after.pop(route, 0), "limit": DEAD_ROWS}
-        rows = list(fetch(work, work.sql["dead-page"], values))
+        rows = list(fetch(session, session.sql["dead-page"], values))
         if len(rows) == DEAD_ROWS:
             progress.dead_after[route] = rows[-1][0]
         for seq, lane, message_id in rows:
             if (
                 lane in numbers
                 and isinstance(message_id, str)
-                and work.value("handled", consumer=consumer, message_key=digest(message_id))
+                and session.value("handled", consumer=consumer, message_key=digest(message_id))
             ):
                 yield (route, lane), seq
 
 
 def _orphans(
-    work: Work, by_route: Mapping[str, Collection[int]], progress: Progress
+    session: Session, by_route: Mapping[str, Collection[int]], progress: Progress
 ) -> Iterator[Blocked]:
     """Yield the keys of these lanes whose first blocking row is itself held."""
-    execute, query = work.connection.execute, work.sql["stands"]
+    execute, query = session.connection.execute, session.sql["stands"]
     for route, numbers in by_route.items():
         after = progress.after.pop(route, "")
         values = {"route": route, "after": after, "limit": KEYS}
-        keys = list(fetch(work, work.sql["blocked-keys"], values))
+        keys = list(fetch(session, session.sql["blocked-keys"], values))
         if len(keys) == KEYS:
             progress.after[route] = keys[-1][0]
         for _, first in keys:
@@ -139,36 +141,40 @@ def _orphans(
                 yield (route, row[1]), first, 0
 
 
-def _promote(work: Work, places: Iterable[Place], now: int, limit: int) -> Swept:
-    waiting = _due(work, places, now, State.WAITING, limit)
-    scheduled = _due(work, places, now, State.SCHEDULED, limit)
-    work.change_each("ready", [(seq,) for seq in waiting])
+def _promote(session: Session, places: Iterable[LaneId], now: int, limit: int) -> Swept:
+    waiting = _due(session, places, now, State.WAITING, limit)
+    scheduled = _due(session, places, now, State.SCHEDULED, limit)
+    session.change_each("ready", [(seq,) for seq in waiting])
     if scheduled:
-        work.change_each(
+        session.change_each(
             "renumber",
             [
                 {"seq": seq, "place": place}
-                for seq, place in zip(scheduled, new_places(work, len(scheduled)), strict=True)
+                for seq, place in zip(scheduled, new_places(session, len(scheduled)), strict=True)
             ],
         )
     return Swept(due=len(waiting), scheduled=len(scheduled))
 
 
-def _due(work: Work, places: Iterable[Place], now: int, state: State, limit: int) -> list[int]:
+def _due(
+    session: Session, places: Iterable[LaneId], now: int, state: State, limit: int
+) -> list[int]:
     found: list[tuple[int, int]] = []
     for route, lane in places:
-        found += work.connection.execute(
-            work.sql["due-rows"], (route, lane, now, state, limit)
+        found += session.connection.execute(
+            session.sql["due-rows"], (route, lane, now, state, limit)
         ).fetchall()
     return [seq for _, seq in sorted(found)[:limit]]
 
 
-def _free(work: Work, found: Iterable[Blocked], places: Collection[Place], limit: int) -> int:
+def _free(
+    session: Session, found: Iterable[Blocked], places: Collection[LaneId], limit: int
+) -> int:
     freed = 0
     for place, one, after in found:
         room = limit - freed
         if room <= 0:
             break
         if place in places:
-            freed += release(work, place, one, after=after, limit=min(CHUNK, room))
+            freed += release(session, place, one, after=after, limit=min(CHUNK, room))
     return freed

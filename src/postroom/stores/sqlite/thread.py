@@ -33,9 +33,9 @@ class ConnectionThread(Forkable):
         self._finished = False
         self._executor = ThreadPoolExecutor(1, thread_name_prefix=name)
 
-    async def run(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Run `work` with the connection and return its result; connects first if needed."""
-        return await asyncio.wrap_future(self._executor.submit(self._with_connection, work))
+    async def run(self, session: Callable[[sqlite3.Connection], T]) -> T:
+        """Run `session` with the connection and return its result; connects first if needed."""
+        return await asyncio.wrap_future(self._executor.submit(self._with_connection, session))
 
     def drop(self) -> None:
         """Close the connection; the next job opens a new one. Call it from a job."""
@@ -75,10 +75,10 @@ class ConnectionThread(Forkable):
         with self.using():
             self.drop()
 
-    def _with_connection(self, work: Callable[[sqlite3.Connection], T]) -> T:
+    def _with_connection(self, session: Callable[[sqlite3.Connection], T]) -> T:
         with self.using():
             try:
-                return work(self._opened())
+                return session(self._opened())
             finally:
                 if self._finished:  # queued during `close`: nothing else would close it
                     self.drop()

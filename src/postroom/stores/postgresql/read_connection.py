@@ -13,9 +13,9 @@ from datetime import timedelta
 from typing import Any, TypeVar
 
 from postroom.connections.sqlstates import sqlstate
-from postroom.stores.postgresql.database import Database, Doing
+from postroom.stores.postgresql.database import Database, Procedure
 from postroom.stores.postgresql.errors import CLIENT_ERRORS
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.transaction import Transaction
 
 T = TypeVar("T")
 
@@ -26,10 +26,10 @@ _OPENING = 5.0
 """The timeout for opening the connection, in seconds; less than `PAUSE`."""
 _CANCELLED = "57014"
 _MILLISECOND = timedelta(milliseconds=1)
-_Wrap = Callable[[Any, float, dict[str, Any]], Work]
+_Wrap = Callable[[Any, float, dict[str, Any]], Transaction]
 
 
-class Reader:
+class ReadConnection:
     """A dedicated read connection outside the pool.
 
     Its settings and prepared statements are session state, so it is used only if no pooler shares
@@ -37,7 +37,7 @@ class Reader:
     """
 
     def __init__(self, database: Database, wrap: _Wrap) -> None:
-        """`wrap` builds a `Work` from a connection, a timeout and prepared statements."""
+        """`wrap` builds a `Transaction` from a connection, a timeout and prepared statements."""
         self._database = database
         self._wrap = wrap
         self._connection: Any = None
@@ -52,15 +52,15 @@ class Reader:
         """Whether the dedicated connection is open."""
         return self._connection is not None
 
-    async def read(self, doing: Doing[T]) -> T:
-        """Run `doing` and return its result; it must use only the prepared queries."""
+    async def read(self, procedure: Procedure[T]) -> T:
+        """Run `procedure` and return its result; it must use only the prepared queries."""
         connection = self._connection
         if connection is None or self._turn.locked() or not self._database.checked:
-            return await self._database.read(doing)
+            return await self._database.read(procedure)
         async with self._turn:
             try:
                 seconds = self._database.patience.total_seconds() + 1
-                return await doing(self._wrap(connection, seconds, self._statements))
+                return await procedure(self._wrap(connection, seconds, self._statements))
             except CLIENT_ERRORS as error:
                 self.drop()
                 if isinstance(error, TimeoutError) or sqlstate(error) == _CANCELLED:
@@ -69,7 +69,7 @@ class Reader:
             except BaseException:
                 self.drop()
                 raise
-        return await self._database.read(doing)
+        return await self._database.read(procedure)
 
     def open(self) -> None:
         """Start connecting in the background if an attempt is due; reads use the pool meanwhile."""
@@ -86,13 +86,13 @@ class Reader:
 
     async def _prepare(self, connection: Any) -> None:
         try:
-            work = self._wrap(connection, self._database.patience.total_seconds(), {})
-            if await work.value("backend") != connection.get_server_pid():
+            tx = self._wrap(connection, self._database.patience.total_seconds(), {})
+            if await tx.value("backend") != connection.get_server_pid():
                 # Behind a pooler, which will not change, so never try again.
                 self._closed = True
                 return
-            await work.rows("own-session", timeout=str(self._database.patience // _MILLISECOND))
-            self._statements = {query: await work.prepare(query) for query in QUERIES}
+            await tx.rows("own-session", timeout=str(self._database.patience // _MILLISECOND))
+            self._statements = {query: await tx.prepare(query) for query in QUERIES}
             self._database.watch(connection)
             self._connection, connection = connection, None
         finally:

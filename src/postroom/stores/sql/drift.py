@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from postroom.diagnostics import Problem
-from postroom.stores.queries import Migration
+from postroom.stores.sql.queries import Migration
 
 RESTORE = "restore it; `postroom schema` prints its definition"
 

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from postroom.lane import LANES
 
-Place = tuple[str, int]
+LaneId = tuple[str, int]
 """A route and a lane number."""
 
 
@@ -13,15 +13,15 @@ Place = tuple[str, int]
 class Shares:
     """The lanes that a relay should give up and acquire now."""
 
-    give: tuple[Place, ...]
-    take: tuple[Place, ...]
+    give: tuple[LaneId, ...]
+    take: tuple[LaneId, ...]
 
 
 def share(
     relay: str,
     live: Mapping[str, Mapping[str, bool]],
-    owners: Mapping[Place, str | None],
-    busy: Collection[Place] = (),
+    owners: Mapping[LaneId, str | None],
+    busy: Collection[LaneId] = (),
 ) -> Shares:
     """Return the lanes that `relay` gives up and acquires, so that shares become even.
 
@@ -29,8 +29,8 @@ def share(
     reach their brokers. `owners` covers every lane. A lane is free if no live relay owns it. A lane
     does not move while its owner is within its share.
     """
-    give: list[Place] = []
-    take: list[Place] = []
+    give: list[LaneId] = []
+    take: list[LaneId] = []
     served = live[relay]
     for route in sorted({route for route, _ in owners}):
         lanes = {place: owner for place, owner in owners.items() if place[0] == route}

@@ -12,85 +12,85 @@ from postroom.errors import StoreError
 
 
 @dataclass(slots=True, eq=False)
-class Turn:
+class Ticket:
     """A position in the lock's queue, and the thread that requested it."""
 
     thread: int = field(default_factory=threading.get_ident)
     granted: Future[None] = field(default_factory=Future)
 
 
-class Turns:
+class WriteLock:
     """A first-in, first-out write lock for both threads and coroutines."""
 
     def __init__(self) -> None:
-        self._guard = threading.Lock()
-        self._queue: deque[Turn] = deque()
+        self._mutex = threading.Lock()
+        self._queue: deque[Ticket] = deque()
 
-    def take_if_free(self) -> Turn | None:
+    def take_if_free(self) -> Ticket | None:
         """Acquire the lock without waiting; return None if it is taken."""
-        with self._guard:
+        with self._mutex:
             return None if self._queue else self._join()
 
-    def wait(self) -> Turn:
+    def wait(self) -> Ticket:
         """Block this thread until it acquires the lock."""
-        with self._guard:
-            if any(turn.thread == threading.get_ident() for turn in self._queue):
+        with self._mutex:
+            if any(ticket.thread == threading.get_ident() for ticket in self._queue):
                 raise StoreError(
                     "a transaction of this memory store is already open in this thread, and "
                     "waiting for it here would never end; commit it first, or use `async with`"
                 )
-            turn = self._join()
-        turn.granted.result()
-        return turn
+            ticket = self._join()
+        ticket.granted.result()
+        return ticket
 
-    async def wait_async(self) -> Turn:
+    async def wait_async(self) -> Ticket:
         """Acquire the lock without blocking the event loop."""
-        with self._guard:
-            turn = self._join()
+        with self._mutex:
+            ticket = self._join()
         try:
-            await asyncio.shield(asyncio.wrap_future(turn.granted))
+            await asyncio.shield(asyncio.wrap_future(ticket.granted))
         except asyncio.CancelledError:
-            self.end(turn)
+            self.end(ticket)
             raise
-        return turn
+        return ticket
 
-    def end(self, turn: Turn) -> None:
+    def end(self, ticket: Ticket) -> None:
         """Leave the queue, and grant the lock to the next waiter if it is now free."""
-        with self._guard:
-            self._queue.remove(turn)
+        with self._mutex:
+            self._queue.remove(ticket)
             if self._queue and not self._queue[0].granted.done():
                 self._queue[0].granted.set_result(None)
 
-    def _join(self) -> Turn:
-        turn = Turn()
+    def _join(self) -> Ticket:
+        ticket = Ticket()
         if not self._queue:
-            turn.granted.set_result(None)
-        self._queue.append(turn)
-        return turn
+            ticket.granted.set_result(None)
+        self._queue.append(ticket)
+        return ticket
 
 
-class Bell:
+class CommitSignal:
     """Signals every commit that may give an idle relay work."""
 
     def __init__(self) -> None:
-        self._guard = threading.Lock()
-        self._rung = 0
-        self._heard = 0
+        self._mutex = threading.Lock()
+        self._sent = 0
+        self._received = 0
         self._waiters: list[tuple[asyncio.AbstractEventLoop, asyncio.Event]] = []
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """Wake all waiters; if there are none, the next `wait` returns immediately."""
-        with self._guard:
-            self._rung += 1
+        with self._mutex:
+            self._sent += 1
             for loop, event in self._waiters:
                 loop.call_soon_threadsafe(event.set)
 
     async def wait(self, timeout: timedelta, clock: Clock) -> None:
         """Wait for a signal or the timeout."""
         waiter = (asyncio.get_running_loop(), asyncio.Event())
-        with self._guard:
-            if self._rung > self._heard:
-                self._heard = self._rung
+        with self._mutex:
+            if self._sent > self._received:
+                self._received = self._sent
                 return
             self._waiters.append(waiter)
         sleep = asyncio.ensure_future(clock.sleep(timeout.total_seconds()))
@@ -98,9 +98,9 @@ class Bell:
         try:
             await asyncio.wait({sleep, woken}, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            with self._guard:
+            with self._mutex:
                 self._waiters.remove(waiter)
-                self._heard = self._rung
+                self._received = self._sent
             sleep.cancel()
             woken.cancel()
             await asyncio.wait({sleep, woken})

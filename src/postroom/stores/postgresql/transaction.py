@@ -8,7 +8,7 @@ from postroom.connections.paramstyle import translate
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
+class Transaction:
     """The connection, queries and time that the store's functions use in one transaction."""
 
     connection: Any

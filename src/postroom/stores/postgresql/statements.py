@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from postroom.statement import Statement
 from postroom.store import Addressed
 from postroom.stores.rows import new_row
-from postroom.stores.writing import Values
+from postroom.stores.sql.statements import Values
 
 _ARRAYS = {
     "ids": "id",

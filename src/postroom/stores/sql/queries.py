@@ -32,7 +32,7 @@ def load_queries(package: str, prefix: str) -> Mapping[str, str]:
 
     They come from the package's `queries.sql` and from the shared one next to this module.
     """
-    return {**_queries("postroom.stores", prefix), **_queries(package, prefix)}
+    return {**_queries("postroom.stores.sql", prefix), **_queries(package, prefix)}
 
 
 @lru_cache(maxsize=32)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from postroom.errors import SchemaMismatch
-from postroom.stores.queries import Migration
+from postroom.stores.sql.queries import Migration
 
 
 def check_version(found: int, migrations: Sequence[Migration], place: object) -> None:

@@ -8,7 +8,7 @@ from postroom.store import RelayStatus
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sighting:
+class Heartbeat:
     """A relay's last heartbeat: its time, the lease's length, and the routes it can reach.
 
     Times and durations are in microseconds.
@@ -47,14 +47,14 @@ class Sighting:
         )
 
 
-def judged(
-    sightings: Iterable[Sighting], now: int, renewal: int
+def classify(
+    heartbeats: Iterable[Heartbeat], now: int, renewal: int
 ) -> tuple[frozenset[str], frozenset[str]]:
     """Return the relays whose lanes are free, and those whose lease is newly found expired.
 
     One check is not enough: after a database stall all leases appear expired at once, and each
     healthy owner needs one renewal interval to send its heartbeat.
     """
-    found = list(sightings)
+    found = list(heartbeats)
     gone = frozenset(each.name for each in found if each.gone(now, renewal))
     return gone, frozenset(each.name for each in found if each.newly_expired(now)) - gone

@@ -11,7 +11,7 @@ from postroom.connections.dbapi import begin_writing
 
 
 @dataclass(frozen=True, slots=True)
-class Work:
+class Session:
     """The connection, queries and clock that the store's functions use on the worker thread."""
 
     connection: sqlite3.Connection

@@ -13,7 +13,7 @@ from postroom.stores.memory.tables import Mark, Starts, Tables, Version, applied
 
 
 @dataclass(slots=True)
-class Draft:
+class Changes:
     """Rows that the commit will add, change or delete."""
 
     tables: Tables
@@ -26,8 +26,8 @@ class Draft:
     starts: dict[Mark, Starts] = field(default_factory=dict)
     versions: dict[Mark, Version] = field(default_factory=dict)
 
-    def copy(self) -> "Draft":
-        """Return a copy of the draft, for a savepoint."""
+    def copy(self) -> "Changes":
+        """Return a copy, for a savepoint."""
         return replace(
             self,
             rows=dict(self.rows),
@@ -55,8 +55,8 @@ class Draft:
     def insert(self, messages: Sequence[Addressed]) -> int:
         """Add outbox rows, all or none."""
         now = self.clock.now()
-        places = {(one.route, one.message.id) for one in messages}
-        if len(places) < len(messages) or any(map(self._has, places)):
+        keys = {(one.route, one.message.id) for one in messages}
+        if len(keys) < len(messages) or any(map(self._has, keys)):
             raise InvalidMessage("the outbox has a message with this id already; put each once")
         for one in messages:
             entry = _new(one.route, one.message, now)
@@ -156,8 +156,8 @@ class Draft:
         last = self.versions.get((consumer, key)) or self.tables.versions.get((consumer, key))
         return None if last is None else last.number
 
-    def _has(self, place: tuple[str, str]) -> bool:
-        return place in self.tables.ids or place in self.ids
+    def _has(self, key: tuple[str, str]) -> bool:
+        return key in self.tables.ids or key in self.ids
 
     def _is_behind(self, consumer: str, key: str) -> bool:
         return any(row.state is State.READY or row.blocks for row in self._stored(consumer, key))

@@ -10,7 +10,7 @@ from typing import Any
 from postroom.errors import StoreUnavailable
 from postroom.stores.postgresql.database import Database
 from postroom.stores.postgresql.errors import CLIENT_ERRORS
-from postroom.stores.postgresql.work import Work
+from postroom.stores.postgresql.transaction import Transaction
 
 SLEEP = 4.0
 """Seconds for which a relay's idle flag is valid; writers notify while it is set."""
@@ -45,10 +45,10 @@ class Listener:
     logs one warning, and `wait` only waits for the timeout.
     """
 
-    def __init__(self, database: Database, work: Callable[[Any, float], Work]) -> None:
-        """`work` wraps a connection and a timeout in a `Work`."""
+    def __init__(self, database: Database, wrap: Callable[[Any, float], Transaction]) -> None:
+        """`wrap` wraps a connection and a timeout in a `Transaction`."""
         self._database = database
-        self._work = work
+        self._wrap = wrap
         self._connection: Any = None
         self._sleep: Callable[[], Awaitable[Sequence[Any]]] = _nothing
         """Sets the idle flag, on the listening connection."""
@@ -166,7 +166,7 @@ class Listener:
             self._deaf = not await self._hears(connection)
             if not self._deaf:
                 # Prepared, because it adds to the latency between a commit and the next read.
-                self._sleep = await self._work(connection, ANSWER).prepare_with(
+                self._sleep = await self._wrap(connection, ANSWER).prepare_with(
                     "sleep", length=int(SLEEP * 1_000_000)
                 )
         except (StoreUnavailable, *CLIENT_ERRORS):
@@ -186,15 +186,15 @@ class Listener:
 
     async def _hears(self, connection: Any) -> bool:
         """Run LISTEN; return whether notifications arrive, which a transaction pooler prevents."""
-        work = self._work(connection, ANSWER)
-        backend = await work.value("backend")
+        tx = self._wrap(connection, ANSWER)
+        backend = await tx.value("backend")
         direct = backend == connection.get_server_pid()
         if not direct and await self._shared(backend):
             return False
-        self._channel = await work.value("channel")
+        self._channel = await tx.value("channel")
         connection.add_termination_listener(self._ended)
         async with connection.transaction():
-            backend = await work.value("backend")
+            backend = await tx.value("backend")
             await connection.add_listener(self._channel, self._notified)
         if direct or await self._echoes():
             return True
@@ -203,18 +203,18 @@ class Listener:
 
     async def _unlisten(self, connection: Any, backend: int) -> None:
         """Run UNLISTEN on the pooler's session, because other clients will reuse it."""
-        work = self._work(connection, ANSWER)
+        tx = self._wrap(connection, ANSWER)
         for _ in range(_TRIES):
             async with connection.transaction():
-                if await work.value("backend") == backend:
+                if await tx.value("backend") == backend:
                     await connection.remove_listener(self._channel, self._notified)
                     return
 
     async def _shared(self, backend: int) -> bool:
         """Return whether this backend process also serves one of the pool's connections."""
 
-        async def ask(work: Work) -> bool:
-            return bool(await work.value("backend") == backend)
+        async def ask(tx: Transaction) -> bool:
+            return bool(await tx.value("backend") == backend)
 
         return any([await self._database.read(ask) for _ in range(_ASKED)])
 
@@ -222,8 +222,8 @@ class Listener:
         """Return whether a test notification from another connection arrives."""
         self._echoed.clear()
 
-        async def say(work: Work) -> None:
-            await work.value("notify", channel=self._channel, word=_ECHO)
+        async def say(tx: Transaction) -> None:
+            await tx.value("notify", channel=self._channel, word=_ECHO)
 
         await self._database.write(say)
         with suppress(TimeoutError):

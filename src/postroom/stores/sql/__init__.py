@@ -1,0 +1,1 @@
+"""What all SQL stores share: each procedure is written once, over a `Dialect`."""
