@@ -19,7 +19,7 @@ from postroom.message import Message
 from postroom.stores.sql.queries import load_queries
 
 _SQL = load_queries("postroom.stores.sqlite", "postroom_")
-_ROWS = _SQL["ready-rows"].replace("{columns}", _SQL["columns"])
+_ROWS = _SQL["ready-rows"]
 _TIMEOUT = timedelta(seconds=5)
 
 Rows = Sequence[Sequence[Any]]

@@ -24,8 +24,8 @@ from postroom.stores.memory import leases as memory_lanes
 from postroom.stores.memory import store as memory_store
 from postroom.stores.memory.tables import Tables, applied
 from postroom.stores.postgresql.names import Names, queries
-from postroom.stores.sqlite import leases as sqlite_leases
 from postroom.stores.sqlite import reading as sqlite_reading
+from postroom.stores.sqlite import settling as sqlite_settling
 from postroom.stores.sqlite.session import Session
 from tests.properties.test_machine import MemoryMachine, OutboxMachine, SqliteMachine
 from tests.properties.test_machine_postgresql import machine_on, run
@@ -47,7 +47,7 @@ def settle_without_a_fence_on_sqlite(patch: pytest.MonkeyPatch) -> None:
     def owned(_work: Session, lanes: Iterable[Lane]) -> set[tuple[str, int]]:
         return {(lane.route, lane.number) for lane in lanes}
 
-    patch.setattr(sqlite_leases, "owned", owned)
+    patch.setattr(sqlite_settling, "owned", owned)
 
 
 def read_that_never_sets_behind(patch: pytest.MonkeyPatch) -> None:

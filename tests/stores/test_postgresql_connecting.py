@@ -20,7 +20,7 @@ async def test_whoever_is_cancelled_leaves_no_error_behind(ground: Ground, way: 
     asyncio.get_running_loop().set_exception_handler(lambda _, context: left.append(context))
 
     for steps in STEPS:
-        database = Database(ground.url, {}, size=1, patience=Patience(), now=lambda: None)
+        database = Database(ground.url, {}, size=1, timeouts=Patience(), now=lambda: None)
         connecting = asyncio.ensure_future(way(database))
         for _ in range(steps):
             await asyncio.sleep(0)

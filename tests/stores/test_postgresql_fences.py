@@ -25,7 +25,7 @@ from tests.stores.postgresql import (
 
 UNLOCKED: Plant = ("settle-gone", "for no key update of lane", "")
 """Looks at the epoch, and does not lock the lane."""
-PATIENT: Plant = ("pass-lanes", "skip locked", "")
+PATIENT: Plant = ("pass-lane", "skip locked", "")
 """Waits for whatever holds a lane."""
 BY_SEQ: Plant = ("settle-gone", ")) is true", ")) is not null")
 """Takes the number of a row for the row."""

@@ -3,10 +3,10 @@
 import asyncio
 from datetime import UTC, datetime
 
-from postroom.stores.actions import Plan
-from postroom.stores.postgresql import pruning
-from postroom.stores.postgresql.pruning import Progress
+from postroom.stores.actions import Cutoffs
 from postroom.stores.postgresql.transaction import Transaction
+from postroom.stores.sql import retention
+from postroom.stores.sql.retention import Progress
 from tests.stores.postgresql import Ground, ids, lease, message, put, sent
 
 FILL = """
@@ -23,8 +23,8 @@ async def test_a_prune_in_the_middle_blocks_no_put_and_no_relay(ground: Ground) 
     deleted, end = asyncio.Event(), asyncio.Event()
 
     async def slowly(tx: Transaction) -> Progress:
-        plan = Plan(sent_before=datetime.now(UTC), inbox_before=None, actor="ada")
-        progress = await pruning.step(tx, plan, Progress(), 500)
+        cutoffs = Cutoffs(sent_before=datetime.now(UTC), inbox_before=None, actor="ada")
+        progress = await retention.step(tx, store._dialect, cutoffs, Progress(), 500)
         deleted.set()
         await end.wait()
         return progress

@@ -54,10 +54,10 @@ async def notifications(ground: Ground, store: PostgresqlStore, *inserts: str) -
     """Return how often the server says something while these are committed."""
     channel = await store._database.read(lambda work: work.value("channel"))
     heard = []
-    async with ground.connected() as other:
+    async with ground.connected() as other, ground.connected() as writer:
         await other.add_listener(channel, lambda *said: heard.append(said))
         for each in inserts:
-            await ground.sql(PLAIN, each)
+            await writer.execute(PLAIN, each)
         # What was said before is delivered with the answer at the latest.
         await other.fetch("select 1")
         await other.fetch("select 1")

@@ -18,7 +18,7 @@ from postroom.lane import Lane
 from postroom.message import Entry, Message
 from postroom.store import Query
 from postroom.stores.sqlite import SqliteStore
-from postroom.stores.sqlite.schema import migrate
+from postroom.stores.sqlite.setup import use_wal
 from postroom.stores.sqlite.thread import ConnectionThread
 
 Put = Callable[..., None]
@@ -245,7 +245,7 @@ async def test_migrating_waits_for_who_has_the_file(
     with pytest.raises(StoreUnavailable, match="write lock"):
         await store.migrate()
     pauses = SimpleNamespace(monotonic=lambda: 0, sleep=lambda _: other.close())
-    monkeypatch.setattr("postroom.stores.sqlite.schema.time", pauses)
+    monkeypatch.setattr("postroom.stores.sqlite.setup.time", pauses)
 
     assert await store.migrate() != []
 
@@ -256,7 +256,7 @@ def test_a_file_that_cannot_be_logged_ahead_is_refused(tmp_path: Path) -> None:
         work = store._session(connection)
 
         with pytest.raises(StoreUnavailable, match="local disk"):
-            migrate(work, store._migrations, SECOND, store.path)
+            use_wal(work)
 
 
 async def test_a_read_only_file_is_an_outage_that_ends(opened: Make) -> None:

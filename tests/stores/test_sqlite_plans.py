@@ -14,6 +14,7 @@ from postroom.lane import lane_of
 from postroom.message import Message, State
 from postroom.outcome import Retry, Sent, Settled
 from postroom.store import Query
+from postroom.stores.sql.admin import filtered
 from postroom.stores.sql.queries import load_queries
 from postroom.stores.sqlite import SqliteStore
 
@@ -38,14 +39,15 @@ PLANS = {
     "version-of": ["postroom_version USING PRIMARY KEY (consumer=? AND key_hash=?)"],
     "set-version": ["postroom_version USING PRIMARY KEY (consumer=? AND key_hash=?)"],
     "stored-among": [BY_SEQ],
-    "forget-mark": ["PRIMARY KEY (consumer=? AND message_key=?)"],
+    "delete-mark": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "unmark": ["PRIMARY KEY (consumer=? AND message_key=?)"],
-    "forget-start": ["PRIMARY KEY (consumer=? AND message_key=?)"],
+    "delete-start": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "owned": ["postroom_lane USING PRIMARY KEY (route=? AND number=?)"],
     "ready-seqs": ["COVERING INDEX postroom_outbox_ready (route=? AND lane=? AND seq>?)"],
     "ready-rows": [BY_SEQ, "COVERING INDEX postroom_outbox_blockers (route=? AND key=? AND seq<?)"],
     "still-ready": [BY_SEQ],
     "delete": [THE_ROW],
+    "discard": [THE_ROW],
     "sent": [THE_ROW],
     "retry": [THE_ROW],
     "dead": [THE_ROW],
@@ -67,7 +69,7 @@ PLANS = {
         "INDEX postroom_outbox_ready (route=? AND lane=? AND seq>? AND seq<?)",
         THE_ROW,
     ],
-    "stands": [THE_ROW],
+    "state-of": [THE_ROW],
     "earliest-due": ["COVERING INDEX postroom_outbox_due (route=? AND lane=?"],
     "due-rows": ["COVERING INDEX postroom_outbox_due (route=? AND lane=? AND due_at>?"],
     "expired-parked": ["INDEX postroom_outbox_parked (route=? AND lane=? AND expires_at>?"],
@@ -169,7 +171,7 @@ def plan(connection: sqlite3.Connection, sql: str) -> list[str]:
 
 @pytest.mark.parametrize("name", PLANS)
 def test_the_relays_queries_use_their_indexes(connection: sqlite3.Connection, name: str) -> None:
-    steps = plan(connection, SQL[name].replace("{columns}", SQL["columns"]))
+    steps = plan(connection, SQL[name])
 
     assert len(steps) == len(PLANS[name])
     for step, expected in zip(steps, PLANS[name], strict=True):
@@ -180,10 +182,28 @@ def test_the_relays_queries_use_their_indexes(connection: sqlite3.Connection, na
 def test_no_query_of_the_relay_is_left_out() -> None:
     """What is not in the table of plans reads small tables, or is a person's."""
     others = {
-        *("insert", "mark", "tables", "version", "migrated", "renew", "relays", "suspect"),
-        *("forget", "lanes", "new-lane", "pass-lane", "give-lane", "leave-lanes", "places"),
-        *("last-place", "count-inbox", "count-lanes", "find", "match", "columns"),
-        *("record", "record-more", "records", "start", "advance", "here", "restore-places"),
+        *("insert", "mark", "tables", "versions", "migrated", "renew", "relays", "suspect"),
+        *(
+            "delete-relay",
+            "lanes",
+            "new-lane",
+            "pass-lane",
+            "give-lane",
+            "leave-lanes",
+            "reserve-seqs",
+        ),
+        *(
+            "last-seq",
+            "count-inbox",
+            "count-lanes",
+            "find",
+            "match",
+            "columns",
+            "page",
+            "now",
+            "blocks",
+        ),
+        *("record", "record-more", "records", "start", "advance", "here", "restore-sequence"),
     }
     fragments = {name for name in SQL if name.startswith(("where-", "index-", "catalog-"))}
 
@@ -195,10 +215,9 @@ def test_no_query_of_the_relay_is_left_out() -> None:
 def test_rows_of_rare_states_are_found_by_their_index(
     connection: sqlite3.Connection, name: str, state: State
 ) -> None:
-    conditions = f"{SQL['where-seq']} and {SQL[f'where-{state}']} and {SQL['where-route']}"
-    sql = SQL[name].replace("{columns}", SQL["columns"]).replace("{conditions}", conditions)
+    sql, _ = filtered(SQL, name, Query(route="default"), [state])
 
-    (step,) = plan(connection, sql.replace("{index}", SQL.get(f"index-{state}", "")))
+    (step,) = plan(connection, sql)
 
     assert FOUND[state] in step
 

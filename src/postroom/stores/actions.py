@@ -1,4 +1,4 @@
-"""Select the rows for an operator's action and describe it for the audit log, in all stores."""
+"""Define the operator actions and their audit records, for all stores."""
 
 import json
 from collections.abc import Collection, Iterable, Mapping
@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 from postroom._clock import span_micros
 from postroom.message import State
 from postroom.store import Query, consumer_of
-from postroom.stores.rows import micros
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -19,13 +18,13 @@ class Action:
     states: tuple[State, ...]
     blocking: bool = False
     """Only rows that block their key."""
-    called: str = ""
+    label: str = ""
     """The name shown to users and in the audit log, if it differs from `name`."""
 
     @property
     def audited(self) -> str:
         """The action's name in the audit log."""
-        return self.called or self.name
+        return self.label or self.name
 
 
 _LOWEST_VERSION = -(2**63)
@@ -47,7 +46,7 @@ def replay_of(query: Query) -> Action:
     """Return the replay action; it covers sent and waiting rows only if the query names them."""
     named = [state for state in (State.SENT, State.WAITING) if state in query.states]
     retried = set(query.states) == {State.WAITING}
-    return Action(name="replay", states=(State.DEAD, *named), called="retry" if retried else "")
+    return Action(name="replay", states=(State.DEAD, *named), label="retry" if retried else "")
 
 
 def set_back(last: int, replayed: Collection[int], *, gapless: bool) -> int | None:
@@ -66,46 +65,7 @@ def set_back(last: int, replayed: Collection[int], *, gapless: bool) -> int | No
     return last
 
 
-def narrowed(query: Query, states: Collection[State]) -> tuple[State, ...]:
-    """Return the states among these that the query matches."""
-    return tuple(state for state in states if not query.states or state in query.states)
-
-
-def conditions(
-    query: Query, states: Collection[State], *, blocking: bool = False
-) -> tuple[list[str], dict[str, object]]:
-    """Return the names of the query's SQL conditions (`where-…`), and their parameters."""
-    names = ["where-seq"]
-    values: dict[str, object] = {"after_seq": query.after_seq}
-    if len(states) == 1:
-        names.append(f"where-{next(iter(states))}")
-    elif states:
-        names.append("where-states")
-        values["states"] = [str(state) for state in states]
-    if query.ids:
-        names.append("where-ids")
-        values["ids"] = list(query.ids)
-    given: tuple[tuple[str, str, object], ...] = (
-        ("where-route", "route", query.route),
-        ("where-key", "key", query.key),
-        ("where-type", "type", query.type),
-        ("where-topic", "topic", query.topic),
-        ("where-from", "created_from", micros(query.created_from)),
-        ("where-before", "created_before", micros(query.created_before)),
-        ("where-settled-from", "settled_from", micros(query.settled_from)),
-        ("where-settled-before", "settled_before", micros(query.settled_before)),
-        ("where-due-before", "due_before", micros(query.due_before)),
-    )
-    for name, field, value in given:
-        if value is not None:
-            names.append(name)
-            values[field] = value
-    if blocking:
-        names.append("where-blocking")
-    return names, values
-
-
-def described(query: Query) -> str:
+def audit_detail(query: Query) -> str:
     """Return the query's given fields as JSON, for the audit log."""
     fields: dict[str, object] = {
         "states": [str(state) for state in query.states],
@@ -126,7 +86,7 @@ def described(query: Query) -> str:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class Cutoffs:
     """The cutoffs of a prune, and the actor who requested it."""
 
     sent_before: datetime | None
@@ -135,7 +95,7 @@ class Plan:
 
     @property
     def detail(self) -> str:
-        """The plan's description in the audit log."""
+        """The description in the audit log."""
         parts = {"sent": self.sent_before}
         if isinstance(self.inbox_before, Mapping):
             parts |= {f"inbox of {name}": at for name, at in sorted(self.inbox_before.items())}
@@ -144,7 +104,7 @@ class Plan:
         return ", ".join(f"{name} before {at.isoformat()}" for name, at in parts.items() if at)
 
     @property
-    def beside_before(self) -> datetime | None:
+    def earliest_inbox(self) -> datetime | None:
         """The cutoff for start counts and key versions: the earliest of the inbox cutoffs."""
         if isinstance(self.inbox_before, Mapping):
             return min(self.inbox_before.values(), default=None)
@@ -157,13 +117,13 @@ class Plan:
         return [] if self.inbox_before is None else [(one, self.inbox_before) for one in consumers]
 
 
-STRETCHES = 100
+IDLE_INTERVALS = 100
 """The number of intervals in a retention window; those with an idle consumer do not count."""
 
 
-def stretch_of(window: timedelta) -> int:
+def idle_interval(window: timedelta) -> int:
     """Return the length of one interval in microseconds."""
-    return max(span_micros(window) // STRETCHES, 1)
+    return max(span_micros(window) // IDLE_INTERVALS, 1)
 
 
 def _text(moment: datetime | None) -> str | None:

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 
 from postroom.store import InboxStatus, RelayStatus, inbox_route
-from postroom.stores.actions import STRETCHES, Plan, stretch_of
+from postroom.stores.actions import IDLE_INTERVALS, Cutoffs, idle_interval
 from postroom.stores.memory.tables import Mark
 from postroom.stores.rows import is_served
 
@@ -28,9 +28,9 @@ def inboxes(
     ]
 
 
-def outdated(inbox: Mapping[Mark, datetime], plan: Plan) -> list[Mark]:
+def outdated(inbox: Mapping[Mark, datetime], cutoffs: Cutoffs) -> list[Mark]:
     """Return the inbox rows that the plan deletes."""
-    before = dict(plan.inboxes(sorted({consumer for consumer, _ in inbox})))
+    before = dict(cutoffs.inboxes(sorted({consumer for consumer, _ in inbox})))
     return [
         mark
         for mark, handled_at in inbox.items()
@@ -40,10 +40,10 @@ def outdated(inbox: Mapping[Mark, datetime], plan: Plan) -> list[Mark]:
 
 def _old_before(handled: Sequence[datetime], window: timedelta) -> datetime | None:
     """Return the cutoff: step back from the newest row, by at least one interval per step."""
-    stretch = timedelta(microseconds=stretch_of(window))
+    interval = timedelta(microseconds=idle_interval(window))
     moment = max(handled)
-    for _ in range(STRETCHES):
-        older = [at for at in handled if at < moment - stretch]
+    for _ in range(IDLE_INTERVALS):
+        older = [at for at in handled if at < moment - interval]
         if not older:
             return None
         moment = max(older)

@@ -19,7 +19,7 @@ from postroom.store import (
     Swept,
     consumer_of,
 )
-from postroom.stores.actions import RELEASE, Plan, described, discard_of, replay_of
+from postroom.stores.actions import RELEASE, Cutoffs, audit_detail, discard_of, replay_of
 from postroom.stores.balancing import LaneId
 from postroom.stores.memory import inboxes, leases
 from postroom.stores.memory.locks import CommitSignal, WriteLock
@@ -258,7 +258,9 @@ class MemoryStore(MemoryWriter):
                     self._tables.change(again)
                 else:
                     self._tables.move_to_end(again)
-            return self._acted(action.audited, actor, described(query), len(rows), dry_run=dry_run)
+            return self._acted(
+                action.audited, actor, audit_detail(query), len(rows), dry_run=dry_run
+            )
 
     async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Delete matching rows that are dead, waiting, held or scheduled; return how many.
@@ -269,7 +271,7 @@ class MemoryStore(MemoryWriter):
             rows = self._tables.matching(query, discard_of(query).states, limit)
             for row in () if dry_run else rows:
                 self._tables.discard(row, at=self._clock.now())
-            return self._acted("discard", actor, described(query), len(rows), dry_run=dry_run)
+            return self._acted("discard", actor, audit_detail(query), len(rows), dry_run=dry_run)
 
     async def release(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Unblock keys: matching dead rows stop blocking the later messages of their key."""
@@ -278,7 +280,7 @@ class MemoryStore(MemoryWriter):
             rows = [row for row in dead if row.blocks][:limit]
             for row in () if dry_run else rows:
                 self._tables.change(replace(row, blocks=False))
-            return self._acted("release", actor, described(query), len(rows), dry_run=dry_run)
+            return self._acted("release", actor, audit_detail(query), len(rows), dry_run=dry_run)
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
         """Return the consumers with inbox rows, by name."""
@@ -295,21 +297,21 @@ class MemoryStore(MemoryWriter):
         dry_run: bool,
     ) -> tuple[int, int]:
         """Delete sent rows and inbox rows older than these; return how many of each."""
-        plan = Plan(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
+        cutoffs = Cutoffs(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
         with self._mutex:
             sent = [
                 row
                 for row in self._tables.outbox.values()
                 if row.state is State.SENT and is_before(row.settled_at, sent_before)
             ]
-            marks = inboxes.outdated(self._tables.inbox, plan)
+            marks = inboxes.outdated(self._tables.inbox, cutoffs)
             if not dry_run:
                 for row in sent:
                     self._tables.remove(row)
                 for mark in marks:
                     del self._tables.inbox[mark]
-                self._tables.forget_before(plan.beside_before)
-            self._acted("prune", actor, plan.detail, len(sent) + len(marks), dry_run=dry_run)
+                self._tables.forget_before(cutoffs.earliest_inbox)
+            self._acted("prune", actor, cutoffs.detail, len(sent) + len(marks), dry_run=dry_run)
         return len(sent), len(marks)
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:

@@ -16,10 +16,10 @@ from postroom.errors import SchemaMismatch, StoreError
 from postroom.stores.postgresql.connector import Connector, Password
 from postroom.stores.postgresql.errors import (
     CLIENT_ERRORS,
-    again,
-    lost,
-    read_only,
-    schema_at_fault,
+    is_connection_lost,
+    is_read_only,
+    is_retryable,
+    is_schema_mismatch,
     translate,
 )
 from postroom.stores.postgresql.transaction import Transaction
@@ -31,7 +31,7 @@ OLDEST_SERVER = 13
 """The first version with pg_current_xact_id()."""
 _TRIES = 5
 """The most tries of a transaction after a deadlock, serialization failure or dead connection."""
-_MOMENT = 0.2
+_CANCEL_GRACE = 0.2
 """Seconds that a cancelled connection attempt gets to finish; enough for a reachable server."""
 _MILLISECOND = timedelta(milliseconds=1)
 _ARRAYS = (
@@ -66,18 +66,18 @@ class Database:
         sql: Mapping[str, str],
         *,
         size: int,
-        patience: Patience,
+        timeouts: Patience,
         now: Callable[[], int | None],
         password: Password | None = None,
     ) -> None:
         """Configure the pool; opens nothing."""
-        self.place = redacted(dsn)
+        self.location = redacted(dsn)
         self._connector = Connector(
-            dsn, timeout=patience.connect.total_seconds(), password=password
+            dsn, timeout=timeouts.connect.total_seconds(), password=password
         )
         self._sql = sql
         self._size = size
-        self._patience = patience
+        self.timeouts = timeouts
         self._now = now
         self._pool: asyncpg.Pool | None = None
         self.on_lost: Callable[[], None] = lambda: None
@@ -96,7 +96,7 @@ class Database:
             max_size=self._size,
             connect=lambda *_arguments, **_named: self.connect(),
             init=self._connected,
-            reset=_leave_as_it_is,
+            reset=_skip_reset,
         )
         try:
             await pool
@@ -104,7 +104,7 @@ class Database:
                 self._pool = pool
         except CLIENT_ERRORS as error:
             pool.terminate()
-            raise translate(error, self.place) from error
+            raise translate(error, self.location) from error
         except BaseException:
             self._pool = None
             pool.terminate()
@@ -116,7 +116,7 @@ class Database:
         if pool is None:
             return
         try:
-            async with asyncio.timeout(self._patience.statement.total_seconds()):
+            async with asyncio.timeout(self.timeouts.statement.total_seconds()):
                 await pool.close()
         except (TimeoutError, *CLIENT_ERRORS):
             pool.terminate()
@@ -125,11 +125,21 @@ class Database:
         """Return a connection outside the pool."""
         return await _connect(self._connector.connect(**self._arguments()))
 
-    async def connect_for_work(self) -> Any:
+    async def connect_initialized(self) -> Any:
         """Return a connection outside the pool, initialized like a pooled one."""
         connection = await self.connect()
-        await _introduced(connection)
+        await _load_array_types(connection)
         return connection
+
+    @asynccontextmanager
+    async def dedicated(self, timeout: float | None = None) -> AsyncIterator[Transaction]:
+        """Yield a connection outside the pool, with no transaction open; errors stay asyncpg's."""
+        connection = await self.connect()
+        try:
+            seconds = timeout or self.timeouts.statement.total_seconds()
+            yield Transaction(connection, self._sql, None, seconds)
+        finally:
+            _terminate(connection)
 
     def watch(self, connection: Any) -> None:
         """Call `on_lost` when this connection ends."""
@@ -139,11 +149,6 @@ class Database:
     def checked(self) -> bool:
         """Whether the schema check has passed."""
         return self._checked
-
-    @property
-    def patience(self) -> timedelta:
-        """The timeout for one statement."""
-        return self._patience.statement
 
     async def read(self, procedure: Procedure[T], *, slow: bool = False, checked: bool = True) -> T:
         """Run `procedure` in a read-only READ COMMITTED transaction and return its result."""
@@ -169,31 +174,31 @@ class Database:
             self._checked = True
 
     async def _run(self, begin: str, procedure: Procedure[T], *, slow: bool) -> T:
-        patience = self._patience.slow if slow else self._patience.statement
+        timeout = self.timeouts.slow if slow else self.timeouts.statement
         for left in reversed(range(_TRIES)):
             try:
-                return await self._transaction(begin, procedure, patience)
+                return await self._transaction(begin, procedure, timeout)
             except _NotBegun as error:
                 if not left:
-                    raise translate(error.cause, self.place) from error.cause
+                    raise translate(error.cause, self.location) from error.cause
             except CLIENT_ERRORS as error:
-                if again(error) and left:
+                if is_retryable(error) and left:
                     await asyncio.sleep(random.uniform(0.001, 0.02))  # noqa: S311
                     continue
-                if procedure is self.check:  # `explained` would rerun the check endlessly
-                    raise translate(error, self.place) from error
-                raise await self.explained(error) from error
+                if procedure is self.check:  # `store_error` would rerun the check endlessly
+                    raise translate(error, self.location) from error
+                raise await self.store_error(error) from error
         raise AssertionError("unreachable")
 
-    async def _transaction(self, begin: str, procedure: Procedure[T], patience: timedelta) -> T:
-        seconds = patience.total_seconds() + 1
-        async with self._begun(self._begin(begin, patience), seconds) as connection:
+    async def _transaction(self, begin: str, procedure: Procedure[T], timeout: timedelta) -> T:
+        seconds = timeout.total_seconds() + 1
+        async with self._in_transaction(self._begin(begin, timeout), seconds) as connection:
             result = await procedure(Transaction(connection, self._sql, self._now(), seconds))
             await connection.execute("commit", timeout=seconds)
             return result
 
     @asynccontextmanager
-    async def _begun(self, begin: str, seconds: float) -> AsyncIterator[Any]:
+    async def _in_transaction(self, begin: str, seconds: float) -> AsyncIterator[Any]:
         """Yield a connection in a transaction; on any error, roll back or close the connection."""
         pool = self._open_pool()
         async with pool.acquire(timeout=self._connector.total_timeout) as connection:
@@ -201,17 +206,17 @@ class Database:
                 await self._start(connection, begin, seconds)
                 yield connection
             except Exception as error:
-                if read_only(error):
+                if is_read_only(error):
                     self._connector.rewind()
                 if isinstance(error, _NotBegun) or (
-                    isinstance(error, CLIENT_ERRORS) and lost(error)
+                    isinstance(error, CLIENT_ERRORS) and is_connection_lost(error)
                 ):
-                    await self._give_up(pool, connection)
+                    await self._discard_connections(pool, connection)
                 elif not await _rolled_back(connection, seconds):
-                    _end(connection)
+                    _terminate(connection)
                 raise
             except BaseException:
-                _end(connection)
+                _terminate(connection)
                 raise
 
     async def _start(self, connection: Any, begin: str, seconds: float) -> None:
@@ -221,7 +226,7 @@ class Database:
         except TimeoutError:
             raise
         except CLIENT_ERRORS as error:
-            if lost(error):
+            if is_connection_lost(error):
                 raise _NotBegun(error) from error
             raise
 
@@ -236,42 +241,42 @@ class Database:
             )
         return self._pool
 
-    async def _give_up(self, pool: Any, connection: Any) -> None:
+    async def _discard_connections(self, pool: Any, connection: Any) -> None:
         """Close this connection now, and the pool's others once they are idle."""
-        _end(connection)
+        _terminate(connection)
         with suppress(*CLIENT_ERRORS):
             await pool.expire_connections()
 
     async def _connected(self, connection: Any) -> None:
         if connection.get_server_version().major < OLDEST_SERVER:
             found = connection.get_settings().server_version
-            _end(connection)
+            _terminate(connection)
             raise StoreError(
-                f"{self.place} runs PostgreSQL {found}, and Postroom needs {OLDEST_SERVER} or "
+                f"{self.location} runs PostgreSQL {found}, and Postroom needs {OLDEST_SERVER} or "
                 "newer: upgrade the server"
             )
-        await _introduced(connection)
+        await _load_array_types(connection)
         self.watch(connection)
 
-    async def explained(self, error: BaseException) -> StoreError:
+    async def store_error(self, error: BaseException) -> StoreError:
         """Translate the error; first recheck the schema if the error suggests a mismatch."""
-        if schema_at_fault(error):
+        if is_schema_mismatch(error):
             self._checked = False
             try:
                 await self._run("begin-read", self.check, slow=False)
             except SchemaMismatch as mismatch:
                 return mismatch
-        return translate(error, self.place)
+        return translate(error, self.location)
 
-    def _begin(self, name: str, patience: timedelta) -> str:
-        statement = patience // _MILLISECOND
-        short = self._patience.statement // _MILLISECOND
+    def _begin(self, name: str, timeout: timedelta) -> str:
+        statement = timeout // _MILLISECOND
+        short = self.timeouts.statement // _MILLISECOND
         return self._sql[name].format(statement=statement, lock=short // 2, idle=short)
 
     def _arguments(self) -> dict[str, Any]:
         return {
             # Also covers what asyncpg sends on its own, such as LISTEN and cancel requests.
-            "command_timeout": self._patience.statement.total_seconds() + 1,
+            "command_timeout": self.timeouts.statement.total_seconds() + 1,
             "statement_cache_size": 0,
         }
 
@@ -295,12 +300,12 @@ async def _connect(connecting: Awaitable[Any]) -> Any:
         return await asyncio.shield(attempt)
     except asyncio.CancelledError:
         try:
-            await asyncio.wait((attempt,), timeout=_MOMENT)
+            await asyncio.wait((attempt,), timeout=_CANCEL_GRACE)
         finally:
             attempt.cancel()
         await asyncio.wait((attempt,))
         if not attempt.cancelled() and attempt.exception() is None:
-            _end(attempt.result())
+            _terminate(attempt.result())
         raise
 
 
@@ -308,11 +313,11 @@ async def _unchecked(_tx: Transaction) -> None:
     """Skip the schema check."""
 
 
-async def _leave_as_it_is(_connection: Any) -> None:
+async def _skip_reset(_connection: Any) -> None:
     """Skip the pool's reset of a released connection: the store leaves no session state."""
 
 
-async def _introduced(connection: Any) -> None:
+async def _load_array_types(connection: Any) -> None:
     """Make a new connection look up the array types, in a separate transaction.
 
     Before it first sends an array, asyncpg looks up its type and turns JIT off meanwhile. In a
@@ -325,11 +330,11 @@ async def _introduced(connection: Any) -> None:
         await connection.execute("commit")
     except BaseException:
         # Otherwise asyncpg closes it gracefully, and waits for the server without a timeout.
-        _end(connection)
+        _terminate(connection)
         raise
 
 
-def _end(connection: Any) -> None:
+def _terminate(connection: Any) -> None:
     """Terminate the connection; one that the server closed is already back in the pool."""
     with suppress(asyncpg.InterfaceError):
         connection.terminate()

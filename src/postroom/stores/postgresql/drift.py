@@ -29,7 +29,7 @@ async def find_drift(tx: Transaction, names: Names) -> list[Problem]:
     problems += [
         Problem(problem=f"the sequence {name} is missing", fix=RESTORE)
         for name in map(names.quoted, _SEQUENCES)
-        if not await tx.value("tables", name=name)
+        if not await tx.value("catalog-relation", name=name)
     ]
     problems += [
         Problem(problem=f"the function {names.quoted(name)} is missing", fix=RESTORE)
@@ -40,7 +40,7 @@ async def find_drift(tx: Transaction, names: Names) -> list[Problem]:
     if await tx.value("catalog-unordered", name=sequence):
         problems.append(
             Problem(
-                problem=f"the sequence {sequence} does not hand out ascending values, "
+                problem=f"the sequence {sequence} does not return ascending values, "
                 "so messages can be sent out of order",
                 fix=f"run: alter sequence {sequence} increment 1 cache 1 no cycle",
             )

@@ -17,9 +17,9 @@ CLIENT_ERRORS = (
 )
 """Every error that asyncpg can raise."""
 
-_AGAIN = {"40001", "40P01"}
+_RETRYABLE = {"40001", "40P01"}
 _READ_ONLY = "25006"
-_OURS = {
+_STORE_OUTAGES = {
     "53200": "it has no memory left",
     "53400": "a limit of its configuration was reached",
     "57014": "a statement took too long and was cancelled",
@@ -30,12 +30,12 @@ _OURS = {
 """Outages for the store, whose transactions are short; a handler may cause these errors itself."""
 
 
-def again(error: BaseException) -> bool:
+def is_retryable(error: BaseException) -> bool:
     """Whether an immediate retry of the transaction is likely to succeed."""
-    return sqlstate(error) in _AGAIN
+    return sqlstate(error) in _RETRYABLE
 
 
-def lost(error: BaseException) -> bool:
+def is_connection_lost(error: BaseException) -> bool:
     """Whether to close all connections to this server, because it is down or was demoted."""
     state = sqlstate(error) or ""
     if not state:
@@ -43,25 +43,25 @@ def lost(error: BaseException) -> bool:
     return state == _READ_ONLY or state.startswith(("08", "57P", "25P0"))
 
 
-def read_only(error: BaseException) -> bool:
+def is_read_only(error: BaseException) -> bool:
     """Whether the server refused a write because it is read-only."""
     return sqlstate(error) == _READ_ONLY
 
 
-def schema_at_fault(error: BaseException) -> bool:
+def is_schema_mismatch(error: BaseException) -> bool:
     """Whether a table, column or schema is missing."""
     return missing(sqlstate(error))
 
 
-def translate(error: BaseException, place: str) -> StoreError:
+def translate(error: BaseException, location: str) -> StoreError:
     """Return the matching store error, with a fix if known; raise it from the original."""
-    state, said = sqlstate(error) or "", words_of(error)
-    if (reason := _OURS.get(state) or away(state)) is not None:
-        return StoreUnavailable(f"{place}: {reason} ({state}: {said})")
+    state, text = sqlstate(error) or "", words_of(error)
+    if (reason := _STORE_OUTAGES.get(state) or away(state)) is not None:
+        return StoreUnavailable(f"{location}: {reason} ({state}: {text})")
     if state:
-        return StoreError(f"{place}: {said} ({state})")
+        return StoreError(f"{location}: {text} ({state})")
     if isinstance(error, TimeoutError):
-        return StoreUnavailable(f"{place}: no answer in time; is the server up and reachable?")
+        return StoreUnavailable(f"{location}: no answer in time; is the server up and reachable?")
     if isinstance(error, ValueError) and isinstance(error, asyncpg.InterfaceError):
-        return StoreError(f"{place}: {error}")
-    return StoreUnavailable(f"{place}: {str(error) or type(error).__name__}")
+        return StoreError(f"{location}: {error}")
+    return StoreUnavailable(f"{location}: {str(error) or type(error).__name__}")

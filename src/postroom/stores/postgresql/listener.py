@@ -179,7 +179,7 @@ class Listener:
         self._pause = 1.0
         if self._deaf:
             connection.terminate()
-            _log.warning(_POOLED, self._database.place)
+            _log.warning(_POOLED, self._database.location)
             return False
         self._connection = connection
         return True

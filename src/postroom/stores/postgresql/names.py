@@ -2,29 +2,18 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
-from functools import lru_cache
+from dataclasses import dataclass, replace
+from functools import cache, lru_cache
 
 from postroom.stores.sql.queries import Migration, load_migrations, load_queries
 
 _PACKAGE = "postroom.stores.postgresql"
-_OBJECTS = (
-    *("schema", "place", "outbox", "lane", "relay", "asleep", "wake", "inbox", "audit"),
-    *("seen", "behind", "start", "version"),
-    *("lane_number", "state", "delayed_state", "id", "route", "key"),
-)
+_BASELINE = 2
+"""The last migration that older releases cannot run with."""
+_CREATED = re.compile(r"^create (?:table|sequence|domain|function) postroom_(\w+)", re.MULTILINE)
 _LONGEST_NAME = "outbox_expires_at_check"
 _LIMIT = 63
 """The longest identifier in bytes; PostgreSQL truncates longer ones without an error."""
-_SHARED = (
-    *("now", "columns", "fence", "nudge", "due", "ours", "followed", "blocking"),
-    "hash-of-blocker",
-    "name-of-key",
-    "position",
-    "woken",
-)
-"""SQL fragments that other queries include."""
-_FRAGMENT = re.compile(rf"\{{({'|'.join(_SHARED)})\}}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,14 +36,17 @@ class Names:
 
     def quoted(self, name: str) -> str:
         """Return the table's name for use in SQL, with the prefix and any quoted schema."""
-        table = self.prefix + name
-        return table if self.schema is None else f"{identifier(self.schema)}.{table}"
+        return self.in_schema(self.prefix + name)
+
+    def in_schema(self, name: str) -> str:
+        """Return the name, which has the prefix already, with any quoted schema."""
+        return name if self.schema is None else f"{identifier(self.schema)}.{name}"
 
     def qualified(self, sql: str) -> str:
         """Return the SQL with every Postroom object name qualified by the schema."""
         if self.schema is None:
             return sql
-        objects = "|".join(_OBJECTS)
+        objects = _objects()
         # Starting the pattern with the literal prefix makes the search ten times as fast.
         table = re.compile(rf"{self.prefix}(?<![\w.]{self.prefix})(?:{objects})(?!\w)")
         schema = identifier(self.schema)
@@ -74,15 +66,15 @@ def queries(names: Names) -> Mapping[str, str]:
     Cached, because this takes milliseconds and a program may create a store for each request.
     """
     plain = load_queries(_PACKAGE, names.prefix)
-    return {name: names.qualified(_complete(sql, plain)) for name, sql in plain.items()}
+    return {name: names.qualified(sql) for name, sql in plain.items()}
 
 
 @lru_cache(maxsize=128)
 def migrations(names: Names) -> tuple[Migration, ...]:
     """Return all migrations in order."""
     return tuple(
-        Migration(version=one.version, name=one.name, sql=names.qualified(one.sql))
-        for one in load_migrations(_PACKAGE, names.prefix)
+        replace(one, sql=names.qualified(one.sql))
+        for one in load_migrations(_PACKAGE, names.prefix, _BASELINE)
     )
 
 
@@ -91,8 +83,8 @@ def identifier(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def _complete(sql: str, queries: Mapping[str, str]) -> str:
-    """Expand the shared fragments in a query."""
-    while _FRAGMENT.search(sql):
-        sql = _FRAGMENT.sub(lambda match: queries[match[1]], sql)
-    return sql
+@cache
+def _objects() -> str:
+    """Return a pattern for the names, without prefix, of all objects that SQL must qualify."""
+    sql = "\n".join(one.sql for one in load_migrations(_PACKAGE, "postroom_", _BASELINE))
+    return "|".join(_CREATED.findall(sql))

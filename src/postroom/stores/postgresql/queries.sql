@@ -1,11 +1,14 @@
--- The queries of the PostgreSQL store, beside those in `stores/queries.sql`. `{now}` is the time:
--- the database's own, or the one given. Casts are written out, so that every client library can run
--- them. `seq + 0` asks for the order of an index that has it in this form: see the tables.
+-- The queries of the PostgreSQL store, in addition to `stores/sql/queries.sql`. `{now}` is the
+-- database's time unless one is given. Casts are explicit, so that every client library can run them.
+-- `seq + 0` selects the indexes that have this expression, instead of the primary key.
 
 -- name: now
 coalesce(
     cast(:now as bigint), cast(date_part('epoch', clock_timestamp()) * 1000000 as bigint)
 );
+
+-- name: blocks
+blocks;
 
 -- name: clock
 select {now};
@@ -27,8 +30,8 @@ set local jit = off;
 set local enable_seqscan = off;
 set local enable_bitmapscan = off;
 
--- name: woken
--- 0, and wakes whoever sleeps; the same as in the table's own default for `created_at`.
+-- name: wake
+-- Evaluates to 0, and wakes idle relays. The default of `created_at` does the same.
 case
     when pg_sequence_last_value('postroom_asleep') > 0
         then postroom_wake('postroom_asleep', 'postroom_outbox')
@@ -54,7 +57,7 @@ select
     case when new.deliver_at > clock.now then new.deliver_at end,
     new.deliver_at, new.expires_at, clock.now,
     new.key, new.type, new.topic, new.content_type, new.headers, new.payload
-from (select {now} + {woken} as now) as clock,
+from (select {now} + {wake} as now) as clock,
     unnest(
         cast(:ids as text[]), cast(:routes as text[]), cast(:lanes as smallint[]),
         cast(:versions as bigint[]), cast(:deliver_ats as bigint[]),
@@ -70,15 +73,15 @@ order by new.place;
 delete from postroom_outbox where id = any (cast(:id as text[])) and state = 'scheduled';
 
 -- name: move
--- All of them to the same moment. Due now at the earliest: sweeps seldom look into the past.
+-- Moves all to the same time. `due_at` is never in the past, which sweeps rarely search.
 update postroom_outbox as entry
-set due_at = greatest(moved.moment, {now}) + {woken}, deliver_at = moved.moment
+set due_at = greatest(moved.moment, {now}) + {wake}, deliver_at = moved.moment
 from (select (cast(:deliver_at as bigint[]))[1] as moment) as moved
 where entry.id = any (cast(:id as text[])) and entry.state = 'scheduled'
     and (entry.expires_at is null or entry.expires_at > moved.moment);
 
 -- name: mark
--- The microseconds of the time are a number by which `unmark` knows the row.
+-- The microseconds of the time are a nonce by which `unmark` identifies the row.
 insert into postroom_inbox (consumer, message_key, message_id, handled_at)
 values (
     :consumer, :message_key, :message_id, {now} / 1000000 * 1000000 + cast(:nonce as bigint)
@@ -123,7 +126,7 @@ select new.id, new.route, new.lane, new.state, new.blocks, new.attempts, new.ver
     clock.now + new.delay, new.deliver_at, clock.now,
     case when new.state = 'dead' then clock.now end,
     new.key, new.type, new.topic, new.content_type, new.error, new.headers, new.payload
-from (select {now} + {woken} as now) as clock,
+from (select {now} + {wake} as now) as clock,
     unnest(
         cast(:consumer as text[]), cast(:message_key as bytea[]), cast(:id as text[]),
         cast(:route as text[]), cast(:lane as smallint[]), cast(:state as text[]),
@@ -140,7 +143,7 @@ order by new.place
 on conflict (id, route) do nothing;
 
 -- name: hurry
-update postroom_outbox as stored set due_at = {now} + {woken}
+update postroom_outbox as stored set due_at = {now} + {wake}
 where starts_with(stored.route, 'inbox:')
     and (stored.blocks or stored.state not in ('sent', 'dead'))
     and hashtextextended(stored.key, hashtextextended(stored.route, 0))
@@ -183,8 +186,8 @@ update postroom_version set version = version
 where consumer = cast(:consumer as text) and key_hash = cast(:key_hash as bytea)
     and version >= cast(:version as bigint);
 
--- name: place
--- No two servers start in the same microsecond.
+-- name: identity
+-- Identifies the database: no two servers start in the same microsecond.
 select
     cast(oid as bigint),
     cast(extract(epoch from pg_postmaster_start_time()) * 1000000 as bigint)
@@ -200,18 +203,27 @@ where datname = current_database() and cast(oid as bigint) = cast(:number as big
 select current_setting('server_encoding');
 
 -- name: tables
-select to_regclass(:name) is not null;
+-- Reading pg_class refreshes the catalog cache, which may predate a migration that was waited for.
+select exists (select from pg_class where oid = to_regclass('postroom_schema'));
 
--- name: version
-select max(version) from postroom_schema;
-
--- name: migration-lock
+-- name: lock-migrations
 select pg_advisory_xact_lock(:number);
 
--- name: migrated
-insert into postroom_schema (version, name, applied_at) values (:version, :name, {now});
+-- name: set-lock-timeout
+select set_config('lock_timeout', cast(:timeout as text), true);
 
--- name: lease-lock
+-- name: begin-index-lock
+begin isolation level read committed;
+set local idle_in_transaction_session_timeout = 0;
+
+-- name: try-index-lock
+-- The build of a process that was killed continues on the server; wait for that too.
+select pg_try_advisory_xact_lock(:number) and not exists (
+    select from pg_stat_progress_create_index
+    where index_relid = to_regclass(:name) and datname = current_database()
+);
+
+-- name: lock-leases
 select pg_advisory_xact_lock(
     5795975185870843757 + cast(cast(cast('postroom_relay' as regclass) as oid) as bigint)
 );
@@ -223,43 +235,31 @@ on conflict (name) do update set
     seen_at = excluded.seen_at, lease = excluded.lease, suspected_at = null,
     routes = excluded.routes;
 
--- name: relays
-select name, seen_at, lease, suspected_at, routes, {now} from postroom_relay order by name;
-
--- name: suspect
-update postroom_relay set suspected_at = {now} where name = :name;
-
--- name: forget
-delete from postroom_relay where name = any (cast(:names as text[]));
-
--- name: lanes
-select route, number, epoch, owner from postroom_lane order by route, number;
-
--- name: new-lanes
+-- name: new-lane
 insert into postroom_lane (route, number)
-select route, number
-from unnest(cast(:routes as text[])) as route cross join generate_series(0, 63) as number
+select * from unnest(cast(:route as text[]), cast(:number as smallint[])) as new (route, number)
 order by route, number
 on conflict do nothing;
 
--- name: pass-lanes
--- A lane in which the last owner's statement still runs is left for the next time.
+-- name: pass-lane
+-- Skips a lane that the previous owner's statement still locks; a later renewal takes it.
 with free as materialized (
-    select lane.route, lane.number
+    select lane.route, lane.number, passed.owner
     from postroom_lane as lane
-    join unnest(cast(:routes as text[]), cast(:numbers as smallint[])) as passed (route, number)
+    join unnest(cast(:route as text[]), cast(:number as smallint[]), cast(:owner as text[]))
+        as passed (route, number, owner)
         on lane.route = passed.route and lane.number = passed.number
     order by lane.route, lane.number
     for no key update of lane skip locked
 )
-update postroom_lane as lane set owner = cast(:owner as text), epoch = lane.epoch + 1
+update postroom_lane as lane set owner = free.owner, epoch = lane.epoch + 1
 from free where lane.route = free.route and lane.number = free.number;
 
--- name: give-lanes
+-- name: give-lane
 with mine as materialized (
     select lane.route, lane.number
     from postroom_lane as lane
-    join unnest(cast(:routes as text[]), cast(:numbers as smallint[]), cast(:epochs as bigint[]))
+    join unnest(cast(:route as text[]), cast(:number as smallint[]), cast(:epoch as bigint[]))
         as given (route, number, epoch)
         on lane.route = given.route and lane.number = given.number and lane.epoch = given.epoch
     where lane.owner is not null
@@ -297,18 +297,18 @@ update postroom_lane as lane set mark = mine.mark
 from mine where lane.route = mine.route and lane.number = mine.number;
 
 -- name: position
--- Never by a SELECT from the sequence: that takes no lock, and PostgreSQL writes the value it will
--- have after 32 more into the same place for a moment, to log it.
+-- Not a SELECT from the sequence: that takes no lock, and can see the value 32 steps ahead that
+-- PostgreSQL writes briefly for the WAL.
 select coalesce(pg_sequence_last_value('postroom_place'), 0);
 
 -- name: own-transaction
 select cast(cast(pg_current_xact_id() as text) as bigint);
 
 -- name: read
--- One row at least for every lane: without a seq where it has nothing ready. Where more is found than
--- may come, the lanes get equal shares: that costs twice as much, and `shares` runs only then.
--- Blockers are looked up once for each key, and no two results are joined: the planner would take
--- both for one row.
+-- Returns at least one row per lane, without a seq if the lane has nothing ready. If more is found
+-- than fits, the lanes get equal shares; that doubles the cost, so `shares` runs only then.
+-- Blockers are looked up once per key. No two results are joined, because the planner would
+-- estimate one row for each.
 with asked as materialized (
     select lane.route, lane.number, lane.nudges,
         case when lane.nudges = known.nudges then known.mark else lane.mark end as mark
@@ -377,11 +377,11 @@ where entry.seq is null or (select fits from measured)
     or entry.seq in (select seq from shares);
 
 -- name: name-of-key
--- Routes may share a key; the length tells where the one ends and the other begins.
+-- Routes may share a key; the length separates the route from the key.
 octet_length(entry.route) || ' ' || entry.route || entry.key;
 
 -- name: fence
--- Locks the lanes that are still ours: nobody can take one before this transaction ends.
+-- Locks the lanes that the relay still owns, so that none changes owner before the commit.
 select lane.number from postroom_lane as lane
 join unnest(cast(:numbers as smallint[]), cast(:epochs as bigint[])) as ours (number, epoch)
     on lane.number = ours.number and lane.epoch = ours.epoch
@@ -390,9 +390,9 @@ order by lane.number
 for no key update of lane;
 
 -- name: ours
--- Those of the rows that are still ready, and in a lane of ours. No join: by old statistics the
--- planner may take this table for empty, and would compare each row of it with each of a batch.
--- Nor does anything but `seq` fit an index. A seq may have come to another message meanwhile.
+-- The given rows that are still ready and in an owned lane. Not a join: with stale statistics the
+-- planner may take the table for empty and choose a nested loop. Only `seq` matches an index. The
+-- id is compared because a seq may have been reused.
 entry.seq = any (cast(:seqs as bigint[]))
     and ((entry.seq, entry.id) in (
         select seq, id collate "C"
@@ -407,7 +407,7 @@ settled as (
 delete from postroom_outbox as entry where {ours}
 returning entry.seq, entry.key
 )
-{followed};
+{settled-rows};
 
 -- name: settle-sent
 with fence as materialized ({fence}),
@@ -417,7 +417,7 @@ set state = 'sent', settled_at = (select {now}), error = null
 where {ours}
 returning entry.seq, entry.key
 )
-{followed};
+{settled-rows};
 
 -- name: settle-other
 with fence as materialized ({fence}),
@@ -439,7 +439,7 @@ set (state, blocks, attempts, error, due_at, settled_at) = (
 where {ours}
 returning entry.seq, case when not entry.blocks then entry.key end as key
 )
-{followed};
+{settled-rows};
 
 -- name: blocking
 blocker.blocks and blocker.key is not null;
@@ -447,9 +447,9 @@ blocker.blocks and blocker.key is not null;
 -- name: hash-of-blocker
 hashtextextended(blocker.key, 0);
 
--- name: followed
--- The rows that were ours, and the keys of them that somebody stands behind. Not EXISTS, which may
--- become a join: again the planner would take the blocking rows for a single one.
+-- name: settled-rows
+-- The settled rows, and those of their keys that have blocking rows. Not EXISTS, which can become a
+-- join for which the planner estimates a single blocking row.
 select settled.seq, null as key from settled
 union all
 select null, gone.key from (select distinct key from settled where key is not null) as gone
@@ -466,9 +466,9 @@ update postroom_outbox as entry set state = 'held', blocks = true
 where {ours} and entry.key is not null;
 
 -- name: release
--- The first held rows of each key, if only such stand first. Not while the last chunk is still on
--- its way: if its head failed, all of them would have to be held again. The order does not depend on
--- that, so only the places just before are looked at: dead rows count for no LIMIT.
+-- Frees the leading held rows of each key, but not while the previous chunk is unsent: if its head
+-- failed, all would have to be held again. Ordering does not depend on this check, so it covers
+-- only the preceding seqs, since LIMIT does not bound the dead tuples that a scan visits.
 with passed as (
     select * from unnest(
         cast(:keys as text[]), cast(:lanes as smallint[]), cast(:afters as bigint[])
@@ -489,8 +489,8 @@ first as materialized (
                 and ready.seq + 0 > greatest(passed.seq, head.seq - 2000)
                 and ready.seq + 0 < head.seq
             order by ready.seq + 0 limit 200
-        ) as flying
-        where flying.key = passed.key
+        ) as in_flight
+        where in_flight.key = passed.key
     )
 ),
 free as materialized (
@@ -516,7 +516,7 @@ freed as (
 select count(*) from freed;
 
 -- name: nudge
--- Rows below the mark of their lane became ready: the mark is lowered, and its owner told.
+-- Rows below their lane's mark became ready: lower the mark, and signal the owner through `nudges`.
 known as (
     select * from unnest(
         cast(:known_numbers as smallint[]), cast(:known_marks as bigint[]),
@@ -543,7 +543,7 @@ nudged as (
 );
 
 -- name: look
--- All that a sweep asks where there is nothing to do.
+-- The only query of a sweep that finds nothing to do.
 select ours.number,
     (select entry.due_at from postroom_outbox as entry
      where entry.route = :route and entry.lane = ours.number and entry.due_at >= ours.since
@@ -575,11 +575,11 @@ limit :limit;
 
 -- name: note-orphaned
 update postroom_lane as lane set orphaned = lane.orphaned + 1
-from unnest(cast(:routes as text[]), cast(:numbers as smallint[])) as touched (route, number)
+from unnest(cast(:route as text[]), cast(:number as smallint[])) as touched (route, number)
 where lane.route = touched.route and lane.number = touched.number;
 
 -- name: blocked-keys
--- One key after another, so that a key with many rows costs no more than one with few.
+-- A loose index scan, so that the cost does not depend on the number of rows per key.
 with recursive blocked (hash, number) as (
     (select {hash-of-blocker}, 1 from postroom_outbox as blocker
      where {blocking} and {hash-of-blocker} >= :after
@@ -627,8 +627,8 @@ freed as (
 select count(*) from freed;
 
 -- name: due
--- Somebody may move or settle a row until it is locked, so it has to be due then as well. `coalesce`
--- fits no index: the rows are looked up by `seq`.
+-- A row can be moved or settled until it is locked, so its due time is checked again. `coalesce`
+-- matches no index, which makes the planner look rows up by `seq`.
 found as materialized (
     select near.seq
     from unnest(cast(:numbers as smallint[]), cast(:since as bigint[])) as ours (number, since)
@@ -650,7 +650,7 @@ due as materialized (
 
 -- name: unblock
 update postroom_outbox set blocks = false
-where seq = any (cast(:seqs as bigint[])) and state = 'dead' and blocks;
+where seq = any (cast(:seq as bigint[])) and state = 'dead' and blocks;
 
 -- name: ready-below
 select entry.seq from postroom_outbox as entry
@@ -701,59 +701,8 @@ where seq = any (cast(:seqs as bigint[])) and state || '' = 'dead';
 update postroom_lane set nudges = nudges + 1, mark = least(mark, cast(:seq as bigint) - 1)
 where route = :route and number = :number;
 
--- name: count-rows
-select route, 'ready', count(*), min(created_at)
-from postroom_outbox where state = 'ready' group by route
-union all
-select route, 'held', count(*), min(created_at)
-from postroom_outbox where blocks and key is not null and state = 'held' group by route
-union all
-select route, state, count(*), case state when 'waiting' then min(created_at) end
-from postroom_outbox where due_at is not null group by route, state
-union all
-select route, 'sent', count(*), null
-from postroom_outbox where state = 'sent' group by route
-union all
-select route, 'dead', count(*), null
-from postroom_outbox where state = 'dead' group by route;
-
--- name: count-blocked
-select count(*) from (
-    select distinct route, key from postroom_outbox
-    where blocks and key is not null and state in ('waiting', 'dead')
-) as blocked;
-
--- name: find
-select {columns}, false as behind from postroom_outbox as entry
-where {conditions} order by entry.seq limit :limit;
-
--- name: match
-select entry.seq, entry.blocks, entry.route, entry.lane from postroom_outbox as entry
-where {conditions} order by entry.seq limit :limit;
-
 -- name: where-states
 entry.state = any (cast(:states as text[]));
-
--- name: where-scheduled
-entry.state = 'scheduled' and entry.due_at is not null;
-
--- name: where-ready
-entry.state = 'ready';
-
--- name: where-waiting
-entry.state = 'waiting' and entry.due_at is not null;
-
--- name: where-held
-entry.state = 'held' and entry.blocks and entry.key is not null;
-
--- name: where-sent
-entry.state = 'sent';
-
--- name: where-dead
-entry.state = 'dead';
-
--- name: where-blocking
-entry.blocks;
 
 -- name: where-ids
 entry.id = any (cast(:ids as text[]));
@@ -761,14 +710,14 @@ entry.id = any (cast(:ids as text[]));
 -- name: lock-lanes
 select count(*) from (
     select from postroom_lane as lane
-    join unnest(cast(:routes as text[]), cast(:numbers as smallint[])) as touched (route, number)
+    join unnest(cast(:route as text[]), cast(:number as smallint[])) as touched (route, number)
         on lane.route = touched.route and lane.number = touched.number
     order by lane.route, lane.number
     for no key update of lane
 ) as locked;
 
--- name: forget-stored
--- Messages that consumers have stored are handled as if never seen or begun.
+-- name: delete-marks
+-- Deletes the start counts and inbox rows of stored messages, so that they are handled again.
 with stored as materialized (
     select substr(route, 7) as consumer, sha256(convert_to(id, 'UTF8')) as message_key, state
     from postroom_outbox
@@ -784,7 +733,7 @@ where stored.state = 'sent'
     and seen.consumer = stored.consumer and seen.message_key = stored.message_key;
 
 -- name: versions-among
--- The versions of stored messages that were handled, where their consumer has an eye on them.
+-- The versions of handled stored messages, for keys whose version the consumer tracks.
 select last.consumer, last.key_hash, last.version, last.gapless, again.versions
 from (
     select substr(route, 7) as consumer, sha256(convert_to(key, 'UTF8')) as key_hash,
@@ -798,10 +747,10 @@ join postroom_version as last
     on last.consumer = again.consumer and last.key_hash = again.key_hash
 for update of last;
 
--- name: set-versions
+-- name: set-version
 update postroom_version as last set version = back.version
 from unnest(
-    cast(:consumers as text[]), cast(:key_hashes as bytea[]), cast(:versions as bigint[])
+    cast(:consumer as text[]), cast(:key_hash as bytea[]), cast(:version as bigint[])
 ) as back (consumer, key_hash, version)
 where last.consumer = back.consumer and last.key_hash = back.key_hash;
 
@@ -839,7 +788,7 @@ set seq = (select placed.place from placed where placed.seq = entry.seq), state 
 where entry.seq = any (array(select seq from placed));
 
 -- name: discard
--- What a consumer had stored counts as seen: another copy of it shall have no effect either.
+-- A discarded stored message is marked in the inbox, so that no duplicate takes effect.
 with gone as (
     delete from postroom_outbox
     where seq = any (cast(:seqs as bigint[])) and state = any (cast(:states as text[]))
@@ -896,8 +845,8 @@ values ({now}, :actor, :action, :detail, :count) returning number;
 select 'postroom-' || cast(cast(cast('postroom_outbox' as regclass) as oid) as text);
 
 -- name: sleep
--- Says until when a relay sleeps, and tells whether what was said before still held. No row if it
--- holds for long enough. Nobody waits for the disk: a word that a crash takes back is given again.
+-- Sets the idle flag to its expiry time, and returns whether it was still set. Returns no row if it
+-- is valid for long enough. The commit is asynchronous, since a flag lost in a crash is set again.
 select setval('postroom_asleep', until.moment), asleep.last_value > until.now,
     set_config('synchronous_commit', 'off', true)
 from (
@@ -906,8 +855,8 @@ from (
 where asleep.last_value < until.moment - cast(:length as bigint) / 2;
 
 -- name: own-session
--- For a session that is ours alone. A prepared read is planned for no values in particular, always
--- with these settings, also when it is planned again.
+-- For a session that no pooler shares. Prepared reads use a generic plan and these settings, also
+-- when they are replanned.
 select set_config('statement_timeout', cast(:timeout as text), false),
     set_config('jit', 'off', false),
     set_config('enable_seqscan', 'off', false),
@@ -951,3 +900,9 @@ select to_regprocedure(:name) is not null;
 -- name: catalog-unordered
 select seqcache > 1 or seqincrement < 0 or seqcycle
 from pg_sequence where seqrelid = to_regclass(:name);
+
+-- name: catalog-relation
+select to_regclass(:name) is not null;
+
+-- name: catalog-valid
+select indisvalid from pg_index where indexrelid = to_regclass(:name);

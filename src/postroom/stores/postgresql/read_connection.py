@@ -22,7 +22,7 @@ T = TypeVar("T")
 QUERIES = ("read", "look")
 PAUSE = 10.0
 """Seconds between attempts to open the connection."""
-_OPENING = 5.0
+_OPEN_TIMEOUT = 5.0
 """The timeout for opening the connection, in seconds; less than `PAUSE`."""
 _CANCELLED = "57014"
 _MILLISECOND = timedelta(milliseconds=1)
@@ -42,7 +42,7 @@ class ReadConnection:
         self._wrap = wrap
         self._connection: Any = None
         self._statements: dict[str, Any] = {}
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._opening: asyncio.Task[None] | None = None
         self._try_at = 0.0
         self._closed = False
@@ -55,17 +55,17 @@ class ReadConnection:
     async def read(self, procedure: Procedure[T]) -> T:
         """Run `procedure` and return its result; it must use only the prepared queries."""
         connection = self._connection
-        if connection is None or self._turn.locked() or not self._database.checked:
+        if connection is None or self._lock.locked() or not self._database.checked:
             return await self._database.read(procedure)
-        async with self._turn:
+        async with self._lock:
             try:
-                seconds = self._database.patience.total_seconds() + 1
+                seconds = self._database.timeouts.statement.total_seconds() + 1
                 return await procedure(self._wrap(connection, seconds, self._statements))
             except CLIENT_ERRORS as error:
                 self.drop()
                 if isinstance(error, TimeoutError) or sqlstate(error) == _CANCELLED:
                     # A retry through the pool would take just as long.
-                    raise await self._database.explained(error) from error
+                    raise await self._database.store_error(error) from error
             except BaseException:
                 self.drop()
                 raise
@@ -81,17 +81,19 @@ class ReadConnection:
 
     async def _open(self) -> None:
         with suppress(*CLIENT_ERRORS):
-            async with asyncio.timeout(_OPENING):
-                await self._prepare(await self._database.connect_for_work())
+            async with asyncio.timeout(_OPEN_TIMEOUT):
+                await self._prepare(await self._database.connect_initialized())
 
     async def _prepare(self, connection: Any) -> None:
         try:
-            tx = self._wrap(connection, self._database.patience.total_seconds(), {})
+            tx = self._wrap(connection, self._database.timeouts.statement.total_seconds(), {})
             if await tx.value("backend") != connection.get_server_pid():
                 # Behind a pooler, which will not change, so never try again.
                 self._closed = True
                 return
-            await tx.rows("own-session", timeout=str(self._database.patience // _MILLISECOND))
+            await tx.rows(
+                "own-session", timeout=str(self._database.timeouts.statement // _MILLISECOND)
+            )
             self._statements = {query: await tx.prepare(query) for query in QUERIES}
             self._database.watch(connection)
             self._connection, connection = connection, None

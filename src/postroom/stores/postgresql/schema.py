@@ -1,69 +1,104 @@
-"""Apply migrations and read the schema version."""
+"""Change the schema without blocking the processes that use it."""
 
-from collections.abc import Sequence
+import asyncio
+import time
+from typing import TypeVar
 
-from postroom.errors import StoreError
+from postroom.connections.sqlstates import sqlstate
+from postroom.errors import StoreError, StoreUnavailable
+from postroom.stores.postgresql.database import Database
+from postroom.stores.postgresql.errors import CLIENT_ERRORS, translate
 from postroom.stores.postgresql.names import Names, identifier
 from postroom.stores.postgresql.transaction import Transaction
-from postroom.stores.sql.migrations import check_not_newer
+from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.queries import Migration
 
-_LOCK = 5795975185870843756
+T = TypeVar("T")
+
+_MIGRATION_LOCK = 5795975185870843756
 """The advisory lock for migrations. All schemas share it, which at worst makes one wait."""
+_INDEX_LOCK = _MIGRATION_LOCK - 1
+"""A separate lock, because release 0.1.0 takes the migration lock in every `migrate` call."""
+_LOCK_TIMEOUT = "100ms"
+"""Writers queue behind an ALTER TABLE that waits for its lock, so it must give up quickly."""
+_RETRY_DELAY = 0.4
+_BUILD_TIMEOUT = 24 * 3600.0
+_LOCK_NOT_AVAILABLE = "55P03"
 
 
-async def version_of(tx: Transaction, names: Names) -> int:
-    """Return the schema version, or 0 if there are no tables."""
-    if not await tx.value("tables", name=names.quoted("schema")):
-        return 0
-    return int(await tx.value("version") or 0)
-
-
-async def require_utf8(tx: Transaction, place: str) -> None:
+async def require_utf8(tx: Transaction, location: str) -> None:
     """Raise StoreError unless the encoding is UTF8: keys and errors may contain any character."""
     encoding = await tx.value("encoding")
     if encoding != "UTF8":
         raise StoreError(
-            f"{place}: the database has the encoding {encoding}, which cannot keep every text; "
-            "keep the outbox in one made with ENCODING 'UTF8'"
+            f"{location}: the database has the encoding {encoding}, which cannot store all text; "
+            "use a database created with ENCODING 'UTF8'"
         )
 
 
-async def migrate(
-    tx: Transaction, names: Names, migrations: Sequence[Migration], place: str
-) -> list[str]:
-    """Apply pending migrations, all in one transaction; return their names.
+async def alter(database: Database, names: Names, procedure: Procedure[T]) -> T:
+    """Run the procedure under the migration lock; retry while a table is in use."""
 
-    Raises SchemaMismatch, and changes nothing, if the schema is newer than these migrations.
+    async def attempt(tx: Transaction) -> T:
+        await require_utf8(tx, database.location)
+        await tx.value("lock-migrations", number=_MIGRATION_LOCK)
+        await tx.value("set-lock-timeout", timeout=_LOCK_TIMEOUT)
+        if names.schema is not None and not await tx.value("schema-exists", name=names.schema):
+            await tx.script(create_schema(names.schema))
+        return await procedure(tx)
+
+    seconds = database.timeouts.slow.total_seconds()
+    deadline = time.monotonic() + seconds
+    while True:
+        try:
+            return await database.write(attempt, slow=True, checked=False)
+        except StoreUnavailable as error:
+            if error.__cause__ is None or sqlstate(error.__cause__) != _LOCK_NOT_AVAILABLE:
+                raise
+            if time.monotonic() >= deadline:
+                raise StoreUnavailable(
+                    f"{database.location}: a migration could not get its lock within {seconds:g} "
+                    "s; end the long transaction that uses Postroom's tables (see "
+                    "pg_stat_activity), then run `postroom init` again"
+                ) from error.__cause__
+        await asyncio.sleep(_RETRY_DELAY)
+
+
+async def build_index(database: Database, names: Names, migration: Migration) -> None:
+    """Build an index concurrently; replace an invalid one that an interrupted build left.
+
+    The build cannot run in a transaction, so a second connection holds the lock. Unlike a session
+    lock, that also works behind a transaction pooler.
     """
-    await require_utf8(tx, place)
-    await tx.value("migration-lock", number=_LOCK)
-    if names.schema is not None and not await tx.value("schema-exists", name=names.schema):
-        await tx.script(created(names.schema))
-    found = await version_of(tx, names)
-    check_not_newer(found, migrations, place)
-    applied = []
-    for migration in migrations:
-        if migration.version > found:
-            await tx.script(migration.sql)
-            await tx.change("migrated", version=migration.version, name=migration.name)
-            applied.append(migration.name)
-    return applied
+    index = names.in_schema(str(migration.index))
+    try:
+        async with database.dedicated() as lock, database.dedicated(_BUILD_TIMEOUT) as builder:
+            # Poll, because the build waits for every statement that is running, including one
+            # that waits for this lock.
+            while not await _try_lock(lock, index):  # noqa: ASYNC110
+                await asyncio.sleep(_RETRY_DELAY)
+            valid = await builder.value("catalog-valid", name=index)
+            if valid:
+                return
+            # Behind a pooler, a session setting would reach other clients.
+            if await builder.value("backend") == builder.connection.get_server_pid():
+                await builder.script("set statement_timeout = 0; set lock_timeout = 0")
+            if valid is not None:
+                await builder.script(f"drop index concurrently {index}")
+            await builder.script(migration.sql)
+    except CLIENT_ERRORS as error:
+        raise translate(error, database.location) from error
 
 
-def printed(names: Names, migrations: Sequence[Migration], migrated: str) -> str:
-    """Return an SQL script that is equivalent to `migrate`."""
-    parts = [] if names.schema is None else [f"{created(names.schema)};\n"]
-    for migration in migrations:
-        record = (
-            migrated.replace(":version", str(migration.version))
-            .replace(":name", f"'{migration.name}'")
-            .replace(":now", "null")
-        )
-        parts.append(f"begin;\n\n{migration.sql.strip()}\n\n{record};\ncommit;\n")
-    return "\n".join(parts)
+async def _try_lock(tx: Transaction, index: str) -> bool:
+    """Try to take the index lock; on success, leave its transaction open."""
+    await tx.script(tx.sql["begin-index-lock"])
+    locked = bool(await tx.value("try-index-lock", number=_INDEX_LOCK, name=index))
+    # The next statement releases the last one's snapshot, which the build would wait for.
+    await tx.script("select" if locked else "rollback")
+    return locked
 
 
-def created(schema: str) -> str:
+def create_schema(schema: str) -> str:
     """Return the statement that creates the schema if it does not exist."""
     return f"create schema if not exists {identifier(schema)}"

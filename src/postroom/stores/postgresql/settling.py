@@ -8,7 +8,6 @@ from postroom._clock import span_micros
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Dead, Retry, Sent, Settled
-from postroom.stores.balancing import LaneId
 from postroom.stores.postgresql.marks import Marks, known
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import storable
@@ -69,17 +68,9 @@ async def release(
         **known(lanes, marks),
     )
     if freed == room:
-        await note_orphans(tx, {(route, lane) for _, lane, _ in blocked})
+        numbers = {lane for _, lane, _ in blocked}
+        await tx.change_many("note-orphaned", [{"route": route, "number": n} for n in numbers])
     return freed
-
-
-async def note_orphans(tx: Transaction, places: Collection[LaneId]) -> None:
-    """Flag these lanes, which must be locked, so that their owners search for orphaned rows."""
-    await tx.change(
-        "note-orphaned",
-        routes=[route for route, _ in places],
-        numbers=[number for _, number in places],
-    )
 
 
 def by_route(lanes: Iterable[Lane]) -> Mapping[str, list[Lane]]:

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 
 from postroom.statement import Statement
 from postroom.store import Addressed
+from postroom.stores.postgresql.transaction import columns_of
 from postroom.stores.rows import new_row
 from postroom.stores.sql.statements import Values
 
@@ -53,5 +54,4 @@ def statement(
         return Statement(sql[name], [{**row, "now": now} for row in rows], name)
     if not rows:
         return Statement(sql[name], [], name)
-    many = {column: [row[column] for row in rows] for column in rows[0]}
-    return Statement(sql[name], [{**many, "now": now}], name)
+    return Statement(sql[name], [{**columns_of(rows), "now": now}], name)

@@ -15,37 +15,28 @@ from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
-from postroom.store import Addressed, AuditRecord, InboxStatus, Query, Stats, StoreFeatures, Swept
-from postroom.stores.actions import RELEASE, Action, Plan, discard_of, replay_of
-from postroom.stores.postgresql import (
-    desk,
-    leases,
-    pruning,
-    reading,
-    settling,
-    statements,
-    sweeping,
-)
+from postroom.store import Addressed, StoreFeatures, Swept
+from postroom.stores.postgresql import reading, settling, statements, sweeping
 from postroom.stores.postgresql.connector import Password
 from postroom.stores.postgresql.database import Database, Patience
+from postroom.stores.postgresql.dialect import PostgresqlDialect
 from postroom.stores.postgresql.drift import find_drift
 from postroom.stores.postgresql.listener import Listener
 from postroom.stores.postgresql.marks import LOOKBACK, Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
 from postroom.stores.postgresql.read_connection import ReadConnection
-from postroom.stores.postgresql.schema import migrate, printed, require_utf8, version_of
+from postroom.stores.postgresql.schema import create_schema, require_utf8
 from postroom.stores.postgresql.search_budget import Progress
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import used_lanes
-from postroom.stores.sql.migrations import check_version
+from postroom.stores.sql.dialect import Procedure
+from postroom.stores.sql.migrations import check, script
 from postroom.stores.sql.queries import check_prefix
-from postroom.stores.sql.statements import Values, Writing
-
-_REPLAYED_AT_ONCE = 1_000
-"""The most rows that a replay changes in one transaction."""
+from postroom.stores.sql.statements import Values
+from postroom.stores.sql.store import SqlStore
 
 
-class PostgresqlStore(Writing):
+class PostgresqlStore(SqlStore):
     """An outbox and inbox in the application's PostgreSQL database.
 
     Any number of processes and machines may use it. Leases and due times use the database's clock.
@@ -88,10 +79,11 @@ class PostgresqlStore(Writing):
             dsn,
             self._sql,
             size=connections,
-            patience=patience or Patience(),
+            timeouts=patience or Patience(),
             now=self._now,
             password=password,
         )
+        self._dialect = PostgresqlDialect(self._database, self._names)
         self._database.check = self._check
         self._database.on_lost = self._forget
         self._listener: Listener | None = None
@@ -108,7 +100,7 @@ class PostgresqlStore(Writing):
 
     async def located(self) -> Statement:
         """Return the statement that affects 1 row in a transaction in this database, else 0."""
-        ((number, started),) = await self._database.read(lambda tx: tx.rows("place"))
+        ((number, started),) = await self._database.read(lambda tx: tx.rows("identity"))
         return Statement(self._sql["here"], [{"number": number, "started": started}], "here")
 
     # The connections and the tables
@@ -133,20 +125,11 @@ class PostgresqlStore(Writing):
             await self._database.close()
         self._marks.forget()
 
-    async def migrate(self) -> Sequence[str]:
-        """Bring the tables up to date in one transaction; return the migrations applied now.
-
-        Creates the schema if it does not exist. Safe when several processes start at once.
-        """
-        return await self._database.write(
-            lambda tx: migrate(tx, self._names, self._migrations, self._database.place),
-            slow=True,
-            checked=False,
-        )
-
     def schema(self) -> str:
         """Return the SQL of all migrations, to be run manually."""
-        return printed(self._names, self._migrations, self._sql["migrated"])
+        sql = script(self._migrations, self._sql["migrated"], begin="begin", now="null")
+        name = self._names.schema
+        return sql if name is None else f"{create_schema(name)};\n\n{sql}"
 
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from what the migrations create."""
@@ -154,24 +137,9 @@ class PostgresqlStore(Writing):
 
     # Methods for the relay
 
-    async def lease(
-        self,
-        relay: str,
-        *,
-        routes: Mapping[str, bool],
-        lease: timedelta,
-        renewal: timedelta,
-        busy: Collection[Lane] = (),
-    ) -> Sequence[Lane]:
-        """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns.
-
-        If a frozen owner's statement still locks a lane, a later call acquires it after that
-        statement has ended.
-        """
+    async def _renew(self, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
         await self._keep_marks()
-        lanes = await self._database.write(
-            lambda tx: leases.lease(tx, relay, routes, (lease, renewal), busy)
-        )
+        lanes = await super()._renew(renew)
         self._marks.keep_only(lanes)
         if lanes and self._reader is not None:
             self._reader.open()
@@ -180,12 +148,12 @@ class PostgresqlStore(Writing):
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""
         await self._keep_marks(lanes)
-        await self._database.write(lambda tx: leases.give(tx, lanes))
+        await super().give(lanes)
 
     async def leave(self, relay: str) -> None:
         """Give up all of the relay's lanes and deregister the relay."""
         await self._keep_marks(self._marks.lanes)
-        await self._database.write(lambda tx: leases.leave(tx, relay))
+        await super().leave(relay)
 
     async def read(
         self,
@@ -291,93 +259,6 @@ class PostgresqlStore(Writing):
         clock = self._clock or SystemClock()
         await listener.wait(lambda: clock.sleep(timeout.total_seconds()))
 
-    # Methods for operators
-
-    async def stats(self) -> Stats:
-        """Return counts and ages."""
-
-        async def count(tx: Transaction) -> Stats:
-            return await desk.stats(tx, await version_of(tx, self._names))
-
-        return await self._database.read(count, slow=True)
-
-    async def find(self, query: Query, *, limit: int) -> Sequence[Entry]:
-        """Return matching rows in `seq` order."""
-        return await self._database.read(lambda tx: desk.find(tx, query, limit), slow=True)
-
-    async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Make matching dead rows ready, and sent or waiting ones if named; return how many.
-
-        A large replay uses several transactions, so that locks are held only briefly.
-        """
-        action = replay_of(query)
-        if dry_run or limit <= _REPLAYED_AT_ONCE:
-            return await self._act(action, query, limit=limit, actor=actor, dry_run=dry_run)
-        count = await self._database.write(
-            lambda tx: desk.set_versions_back(tx, query, action, limit), slow=True
-        )
-        # A row that matches again after its replay has a later seq than all rows counted here.
-        done, changed = 0, 1
-        while changed and done < count:
-            room = min(_REPLAYED_AT_ONCE, count - done)
-            changed = await self._act(action, query, limit=room, actor=actor, dry_run=False)
-            done += changed
-        return done
-
-    async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Delete matching rows that are dead, waiting, held or scheduled; return how many.
-
-        Ready rows are deleted too if the query names that state and an inbox route.
-        """
-        return await self._act(discard_of(query), query, limit=limit, actor=actor, dry_run=dry_run)
-
-    async def release(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Unblock keys: matching dead rows stop blocking the later messages of their key."""
-        return await self._act(RELEASE, query, limit=limit, actor=actor, dry_run=dry_run)
-
-    async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
-        """Return the consumers that have inbox rows, by name; fast for any table size."""
-        return await self._database.read(lambda tx: desk.inboxes(tx, window), slow=True)
-
-    async def prune(
-        self,
-        *,
-        sent_before: datetime | None,
-        inbox_before: datetime | Mapping[str, datetime] | None,
-        limit: int,
-        actor: str,
-        dry_run: bool,
-    ) -> tuple[int, int]:
-        """Delete sent rows and inbox rows older than these; return how many of each.
-
-        Uses short transactions of at most `limit` rows. Locked sent rows are left for the next
-        prune.
-        """
-        plan = Plan(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
-        if dry_run:
-            return await self._database.read(lambda tx: pruning.count(tx, plan), slow=True)
-        progress = pruning.Progress()
-        while not progress.done:
-            step = partial(pruning.step, plan=plan, progress=progress, limit=limit)
-            progress = await self._database.write(step, slow=True)
-        return progress.sent, progress.inbox
-
-    async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
-        """Return the audit log, newest first."""
-        return await self._database.read(lambda tx: desk.audit(tx, limit))
-
-    async def _act(
-        self, action: Action, query: Query, *, limit: int, actor: str, dry_run: bool
-    ) -> int:
-        if dry_run:
-            matches = await self._database.read(
-                lambda tx: desk.matching(tx, query, action, limit), slow=True
-            )
-            return len(matches)
-        return await self._database.write(
-            lambda tx: desk.act(tx, action, query, limit=limit, actor=actor), slow=True
-        )
-
     async def _verify_marks(self, lanes: Sequence[Lane]) -> None:
         """Check stored marks before their first use: the sequence may have restarted since."""
         if new := [lane for lane in lanes if lane not in self._marks.verified]:
@@ -414,15 +295,14 @@ class PostgresqlStore(Writing):
     def _now(self) -> int | None:
         return None if self._clock is None else to_micros(self._clock.now())
 
-    def _wrap(self, connection: Any, patience: float) -> Transaction:
-        return Transaction(connection, self._sql, None, patience)
+    def _wrap(self, connection: Any, timeout: float) -> Transaction:
+        return Transaction(connection, self._sql, None, timeout)
 
     def _wrap_prepared(
-        self, connection: Any, patience: float, prepared: Mapping[str, Any]
+        self, connection: Any, timeout: float, prepared: Mapping[str, Any]
     ) -> Transaction:
-        return Transaction(connection, self._sql, self._now(), patience, prepared)
+        return Transaction(connection, self._sql, self._now(), timeout, prepared)
 
     async def _check(self, tx: Transaction) -> None:
-        await require_utf8(tx, self._database.place)
-        found = await version_of(tx, self._names)
-        check_version(found, self._migrations, self._database.place)
+        await require_utf8(tx, self._database.location)
+        await check(tx, self._migrations, self._database.location)

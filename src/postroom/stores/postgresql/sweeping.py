@@ -214,7 +214,7 @@ async def _sweep(
         scheduled = await tx.value("promote-scheduled", state="scheduled", limit=room, **values)
     parked = [one for one in todo.parked if one[1] in numbers]
     if parked:
-        await tx.change("unblock", seqs=[seq for _, _, seq in parked])
+        await tx.change("unblock", seq=[seq for _, _, seq in parked])
     resolved = [one for one in todo.resolved if one[1] in numbers]
     if resolved:
         await tx.change("delete-dead", seqs=[seq for _, _, seq in resolved])

@@ -2,9 +2,16 @@
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 from postroom.connections.paramstyle import translate
+
+T = TypeVar("T")
+
+
+def columns_of(rows: Sequence[Mapping[str, T]]) -> dict[str, list[T]]:
+    """Return the rows as one array for each column."""
+    return {column: [row[column] for row in rows] for column in rows[0]}
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,16 +23,17 @@ class Transaction:
     sql: Mapping[str, str]
     now: int | None
     """The time from an injected clock in microseconds, or None to use the database's clock."""
-    patience: float
+    timeout: float
     """The timeout for one query, in seconds."""
     prepared: Mapping[str, Any] = field(default_factory=dict)
     """The statements prepared on this connection, by query name."""
+    single_writer = False
 
     async def rows(self, query: str, **values: object) -> Sequence[Any]:
         """Return the rows of the named query."""
         if (statement := self.prepared.get(query)) is not None:
             _, given = self._bound(self.sql[query], values)
-            rows: Sequence[Any] = await statement.fetch(*given, timeout=self.patience)
+            rows: Sequence[Any] = await statement.fetch(*given, timeout=self.timeout)
             return rows
         return await self.fetch(self.sql[query], values)
 
@@ -37,15 +45,23 @@ class Transaction:
     async def change(self, query: str, **values: object) -> int:
         """Run the named statement; return how many rows it affected."""
         text, given = self._bound(self.sql[query], values)
-        status = await self.connection.execute(text, *given, timeout=self.patience)
+        status = await self.connection.execute(text, *given, timeout=self.timeout)
         return int(status.rpartition(" ")[2])
+
+    async def change_many(self, query: str, rows: Sequence[Mapping[str, object]]) -> int:
+        """Run the named statement once, with each column as an array; return the affected rows."""
+        return await self.change(query, **columns_of(rows)) if rows else 0
+
+    async def insert(self, query: str, **values: object) -> int:
+        """Run the named INSERT, which returns the generated key."""
+        return int(await self.value(query, **values))
 
     async def prepare(self, query: str) -> Any:
         """Prepare the named query and return the statement; the session must not be shared."""
         text, _ = translate(self.sql[query], "numeric_dollar")
         # Named, because the next statement would replace an unnamed one.
         name = f"postroom_{query}"
-        statement = await self.connection.prepare(text, name=name, timeout=self.patience)
+        statement = await self.connection.prepare(text, name=name, timeout=self.timeout)
         # After preparing, asyncpg leaves the transaction open and the tables locked until the next
         # statement, which may come only after a long broker outage.
         await self.script("select")
@@ -59,7 +75,7 @@ class Transaction:
         _, given = self._bound(self.sql[query], values)
 
         async def run() -> Sequence[Any]:
-            rows: Sequence[Any] = await statement.fetch(*given, timeout=self.patience)
+            rows: Sequence[Any] = await statement.fetch(*given, timeout=self.timeout)
             return rows
 
         return run
@@ -67,12 +83,12 @@ class Transaction:
     async def fetch(self, sql: str, values: Mapping[str, object]) -> Sequence[Any]:
         """Return the rows of a query given as SQL text."""
         text, given = self._bound(sql, values)
-        rows: Sequence[Any] = await self.connection.fetch(text, *given, timeout=self.patience)
+        rows: Sequence[Any] = await self.connection.fetch(text, *given, timeout=self.timeout)
         return rows
 
     async def script(self, sql: str) -> None:
         """Run several statements without parameters."""
-        await self.connection.execute(sql, timeout=self.patience)
+        await self.connection.execute(sql, timeout=self.timeout)
 
     def _bound(self, sql: str, values: Mapping[str, object]) -> tuple[str, list[object]]:
         text, names = translate(sql, "numeric_dollar")

@@ -40,7 +40,7 @@ class Table:
 
 def expected_tables(migrations: Iterable[Migration]) -> dict[str, Table]:
     """Return the tables that these migrations create, by name."""
-    sql = re.sub(r"--.*", "", "\n".join(one.sql for one in migrations))
+    sql = re.sub(r"--.*", "", "\n".join(one.blocking_sql for one in migrations))
     members = [(name, one) for name, body in _TABLE.findall(sql) for one in _MEMBER.split(body)[1:]]
     tables = {name: Table() for name, _ in members}
     for name, member in (*members, *_ADDED_COLUMN.findall(sql)):

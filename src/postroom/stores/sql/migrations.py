@@ -1,29 +1,96 @@
-"""Check the schema version of an SQL store."""
+"""Check the schema version and apply migrations while older releases keep running.
+
+A release refuses a database whose highest recorded version is newer than its own. An additive
+migration is therefore recorded with its version negated, where that check does not see it.
+"""
 
 from collections.abc import Sequence
+from functools import partial
 
 from postroom.errors import SchemaMismatch
+from postroom.stores.sql.dialect import Dialect, Transaction
 from postroom.stores.sql.queries import Migration
 
+_BY_HAND = "-- On a table in use, run CREATE INDEX CONCURRENTLY before the transaction instead.\n"
 
-def check_version(found: int, migrations: Sequence[Migration], place: object) -> None:
-    """Raise SchemaMismatch, naming the fix, unless the tables have the required version."""
-    wanted = migrations[-1].version
-    if found == 0:
-        raise SchemaMismatch(f"{place} has no Postroom tables yet: run `postroom init`")
-    if found < wanted:
+
+async def schema_version(tx: Transaction) -> int:
+    """Return the version of the last applied migration, or 0 if there are no tables."""
+    return max(map(abs, await _recorded(tx)), default=0)
+
+
+async def check(tx: Transaction, migrations: Sequence[Migration], location: str) -> None:
+    """Raise SchemaMismatch, naming the fix, unless this release can use the tables."""
+    missing = await pending(tx, migrations, location)
+    if len(missing) == len(migrations):
+        raise SchemaMismatch(f"{location} has no Postroom tables yet: run `postroom init`")
+    if missing:
         raise SchemaMismatch(
-            f"the tables in {place} have version {found}, this Postroom needs {wanted}: "
-            "run `postroom init`"
+            f"the tables in {location} have version {missing[0].version - 1}, this Postroom needs "
+            f"{migrations[-1].version}: run `postroom init`"
         )
-    check_not_newer(found, migrations, place)
 
 
-def check_not_newer(found: int, migrations: Sequence[Migration], place: object) -> None:
-    """Raise SchemaMismatch if a newer Postroom created or migrated the tables."""
-    wanted = migrations[-1].version
-    if found > wanted:
+async def pending(
+    tx: Transaction, migrations: Sequence[Migration], location: str
+) -> list[Migration]:
+    """Return the migrations to apply; raise SchemaMismatch if the schema is incompatible."""
+    recorded = await _recorded(tx)
+    known = migrations[-1].version
+    if (required := max(recorded, default=0)) > known:
         raise SchemaMismatch(
-            f"the tables in {place} have version {found}, newer than this Postroom, which knows "
-            f"{wanted}: upgrade Postroom"
+            f"the tables in {location} have version {required}, newer than this Postroom, which "
+            f"knows {known}: upgrade Postroom"
         )
+    applied = max(map(abs, recorded), default=0)
+    return [migration for migration in migrations if migration.version > applied]
+
+
+async def migrate(dialect: Dialect, migrations: Sequence[Migration]) -> list[str]:
+    """Apply pending migrations; return the names of those that this call applied.
+
+    An empty database gets all of them in one transaction. Otherwise each has its own, so that
+    locks are held briefly. Takes no lock if nothing is pending.
+    """
+    find = partial(pending, migrations=migrations, location=dialect.location)
+
+    async def apply(tx: Transaction, first: Migration) -> list[str]:
+        # Another process may have applied it before this one got the lock.
+        remaining = await find(tx)
+        if first not in remaining:
+            return []
+        empty = first == migrations[0]
+        batch = remaining if empty else [first]
+        for migration in batch:
+            if empty or migration.index is None:
+                await tx.script(migration.blocking_sql)
+            await tx.change("migrated", version=migration.recorded_as, name=migration.name)
+        return [migration.name for migration in batch]
+
+    applied = []
+    while remaining := await dialect.read(find, checked=False):
+        if remaining[0].index is not None:
+            await dialect.build_index(remaining[0])
+        applied += await dialect.alter(partial(apply, first=remaining[0]))
+    return applied
+
+
+def script(migrations: Sequence[Migration], migrated: str, *, begin: str, now: str) -> str:
+    """Return the SQL that `migrate` runs on an empty database; `now` is an SQL expression."""
+    parts = []
+    for migration in migrations:
+        values = {"version": str(migration.recorded_as), "name": f"'{migration.name}'", "now": now}
+        # Only the row: a schema name, which comes earlier, may look like a parameter.
+        insert, _, row = migrated.rpartition(" values ")
+        for name, value in values.items():
+            row = row.replace(f":{name}", value)
+        sql = migration.blocking_sql
+        note = "" if sql == migration.sql else _BY_HAND
+        parts.append(f"{note}{begin};\n\n{sql.strip()}\n\n{insert} values {row};\ncommit;\n")
+    return "\n".join(parts)
+
+
+async def _recorded(tx: Transaction) -> list[int]:
+    if not await tx.value("tables"):
+        return []
+    return [version for (version,) in await tx.rows("versions")]

@@ -9,6 +9,9 @@ from importlib.resources import files
 _DEFAULT = "postroom_"
 _PREFIX = re.compile(r"[a-z_][a-z0-9_]*")
 _NAME = re.compile(r"^-- name: (\S+)$", re.MULTILINE)
+_FRAGMENT = re.compile(r"\{([\w-]+)\}")
+_INDEX = re.compile(r"(?:--.*\n|\s)*create index (?:concurrently )?(\w+)\s")
+_CONCURRENTLY = re.compile(r"^create index concurrently ", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -18,6 +21,24 @@ class Migration:
     version: int
     name: str
     sql: str
+    additive: bool = True
+    """Whether releases that do not know it keep working after it."""
+
+    @property
+    def recorded_as(self) -> int:
+        """Its version in the schema table."""
+        return -self.version if self.additive else self.version
+
+    @property
+    def index(self) -> str | None:
+        """The index that it builds on an existing table; such a migration does nothing else."""
+        found = _INDEX.match(self.sql)
+        return found[1] if found else None
+
+    @property
+    def blocking_sql(self) -> str:
+        """Its SQL in the form that runs in a transaction, for tables that are not in use."""
+        return _CONCURRENTLY.sub("create index ", self.sql)
 
 
 def check_prefix(prefix: str) -> str:
@@ -27,37 +48,44 @@ def check_prefix(prefix: str) -> str:
     return prefix
 
 
+@lru_cache(maxsize=32)
 def load_queries(package: str, prefix: str) -> Mapping[str, str]:
     """Return a store's queries by name, for tables with this prefix.
 
-    They come from the package's `queries.sql` and from the shared one next to this module.
+    The package's `queries.sql` adds to and overrides the shared one next to this module. `{name}`
+    in a query stands for the query of that name.
     """
-    return {**_queries("postroom.stores.sql", prefix), **_queries(package, prefix)}
+    queries = _read("postroom.stores.sql", prefix) | _read(package, prefix)
+
+    def expand(match: re.Match[str]) -> str:
+        return _FRAGMENT.sub(expand, queries[match[1]]) if match[1] in queries else match[0]
+
+    return {name: _FRAGMENT.sub(expand, sql) for name, sql in queries.items()}
 
 
 @lru_cache(maxsize=32)
-def _queries(package: str, prefix: str) -> Mapping[str, str]:
+def load_migrations(package: str, prefix: str, baseline: int = 1) -> tuple[Migration, ...]:
+    """Return a package's migrations in order; all after version `baseline` are additive."""
+    found = sorted(
+        (int(entry.name.partition("_")[0]), entry.name, entry.read_text("utf-8"))
+        for entry in files(package).joinpath("migrations").iterdir()
+        if entry.name.endswith(".sql")
+    )
+    return tuple(
+        Migration(
+            version=version,
+            name=name.removesuffix(".sql"),
+            sql=text.replace(_DEFAULT, check_prefix(prefix)),
+            additive=version > baseline,
+        )
+        for version, name, text in found
+    )
+
+
+def _read(package: str, prefix: str) -> dict[str, str]:
     text = files(package).joinpath("queries.sql").read_text("utf-8")
     _, *parts = _NAME.split(text.replace(_DEFAULT, check_prefix(prefix)))
     return {
         name: body.strip().removesuffix(";")
         for name, body in zip(parts[::2], parts[1::2], strict=True)
     }
-
-
-@lru_cache(maxsize=32)
-def load_migrations(package: str, prefix: str) -> tuple[Migration, ...]:
-    """Return a package's migrations in order, for tables with this prefix."""
-    found = sorted(
-        (entry.name, entry.read_text("utf-8"))
-        for entry in files(package).joinpath("migrations").iterdir()
-        if entry.name.endswith(".sql")
-    )
-    return tuple(
-        Migration(
-            version=int(name.partition("_")[0]),
-            name=name.removesuffix(".sql"),
-            sql=text.replace(_DEFAULT, check_prefix(prefix)),
-        )
-        for name, text in found
-    )

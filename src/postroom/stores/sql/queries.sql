@@ -1,5 +1,6 @@
--- What people ask of an outbox and its inboxes, in words that every SQL database understands.
--- `entry_of` and `record_of` rely on the order of the columns.
+-- The queries that are the same on every database; a dialect's own `queries.sql` can override them.
+-- `{name}` includes another query. Each dialect defines `{now}` and `{blocks}`.
+-- `entry_of`, `record_of` and `Match` rely on the order of the columns.
 
 -- name: columns
 entry.seq, entry.id, entry.route, entry.lane, entry.state, entry.blocks, entry.attempts,
@@ -7,7 +8,16 @@ entry.version, entry.due_at, entry.deliver_at, entry.expires_at, entry.created_a
 entry.settled_at, entry.key, entry.type, entry.topic, entry.content_type, entry.error,
 entry.headers, entry.payload;
 
--- name: where-seq
+-- name: find
+select {columns}, false as behind from postroom_outbox as entry;
+
+-- name: match
+select entry.seq, entry.state, entry.blocks, entry.route, entry.lane from postroom_outbox as entry;
+
+-- name: page
+order by entry.seq limit :limit;
+
+-- name: where-after_seq
 entry.seq > :after_seq;
 
 -- name: where-route
@@ -22,20 +32,81 @@ entry.type = :type;
 -- name: where-topic
 entry.topic = :topic;
 
--- name: where-from
+-- name: where-created_from
 entry.created_at >= :created_from;
 
--- name: where-before
+-- name: where-created_before
 entry.created_at < :created_before;
 
--- name: where-settled-from
+-- name: where-settled_from
 entry.settled_at >= :settled_from;
 
--- name: where-settled-before
+-- name: where-settled_before
 entry.settled_at < :settled_before;
 
--- name: where-due-before
+-- name: where-due_before
 entry.due_at < :due_before;
+
+-- name: where-scheduled
+entry.state = 'scheduled' and entry.due_at is not null;
+
+-- name: where-ready
+entry.state = 'ready';
+
+-- name: where-waiting
+entry.state = 'waiting' and entry.due_at is not null;
+
+-- name: where-held
+entry.state = 'held' and entry.{blocks} and entry.key is not null;
+
+-- name: where-sent
+entry.state = 'sent';
+
+-- name: where-dead
+entry.state = 'dead';
+
+-- name: where-blocking
+entry.{blocks};
+
+-- name: versions
+select version from postroom_schema;
+
+-- name: migrated
+insert into postroom_schema (version, name, applied_at) values (:version, :name, {now});
+
+-- name: relays
+select name, seen_at, lease, suspected_at, routes, {now} from postroom_relay order by name;
+
+-- name: suspect
+update postroom_relay set suspected_at = {now} where name = :name;
+
+-- name: delete-relay
+delete from postroom_relay where name = :name;
+
+-- name: lanes
+select route, number, epoch, owner from postroom_lane order by route, number;
+
+-- name: count-rows
+select route, 'ready', count(*), min(created_at)
+from postroom_outbox where state = 'ready' group by route
+union all
+select route, 'held', count(*), min(created_at)
+from postroom_outbox where {blocks} and key is not null and state = 'held' group by route
+union all
+select route, state, count(*), case state when 'waiting' then min(created_at) end
+from postroom_outbox where due_at is not null group by route, state
+union all
+select route, 'sent', count(*), null
+from postroom_outbox where state = 'sent' group by route
+union all
+select route, 'dead', count(*), null
+from postroom_outbox where state = 'dead' group by route;
+
+-- name: count-blocked
+select count(*) from (
+    select distinct route, key from postroom_outbox
+    where {blocks} and key is not null and state in ('waiting', 'dead')
+) as blocked;
 
 -- name: count-inbox
 select consumer, count(*) from postroom_inbox group by consumer;
@@ -60,21 +131,21 @@ select
 from named where consumer is not null order by consumer;
 
 -- name: old-before
--- Goes back in steps from the newest row, always to the next one that is at least a stretch older.
-with recursive back (moment, stretches) as (
+-- Steps back from the newest row, each time to the next row that is at least :step older.
+with recursive back (moment, steps) as (
     select
         (select max(handled_at) from postroom_inbox where consumer = :consumer),
-        cast(:stretches as integer)
+        cast(:steps as integer)
     union all
     select
         (
             select max(handled_at) from postroom_inbox
-            where consumer = :consumer and handled_at < back.moment - :stretch
+            where consumer = :consumer and handled_at < back.moment - :step
         ),
-        back.stretches - 1
-    from back where back.stretches > 0 and back.moment is not null
+        back.steps - 1
+    from back where back.steps > 0 and back.moment is not null
 )
-select moment from back where stretches = 0;
+select moment from back where steps = 0;
 
 -- name: count-inbox-before
 select count(*) from postroom_inbox where consumer = :consumer and handled_at < :before;

@@ -13,7 +13,7 @@ from postroom.stores.rows import message_mark, new_row, seen_key, storable
 Values = Mapping[str, Scalar]
 
 
-class Writing:
+class SqlWriter:
     """Implements the `Writer` contract, except for `insert`."""
 
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:

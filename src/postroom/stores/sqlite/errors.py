@@ -6,7 +6,7 @@ from pathlib import Path
 
 from postroom.errors import StoreError, StoreUnavailable
 
-_CURES = {
+_FIXES = {
     sqlite3.SQLITE_READONLY: "it is read-only: check the permissions of the file and its directory",
     sqlite3.SQLITE_IOERR: "reading or writing failed: check the disk",
     sqlite3.SQLITE_CANTOPEN: "it cannot be opened: check the path and the permissions",
@@ -15,7 +15,7 @@ _CURES = {
     sqlite3.SQLITE_PROTOCOL: "the lock protocol failed: is it on a network file system?",
     sqlite3.SQLITE_NOMEM: "there is no memory left",
 }
-_RECONNECT = frozenset(_CURES) - {sqlite3.SQLITE_FULL} | {
+_RECONNECT = frozenset(_FIXES) - {sqlite3.SQLITE_FULL} | {
     sqlite3.SQLITE_NOTADB,
     sqlite3.SQLITE_CORRUPT,
 }
@@ -43,8 +43,8 @@ def translate(error: sqlite3.Error, path: Path, busy: timedelta) -> StoreError:
             f"another process has held the write lock for {busy.total_seconds():g} s: {path}; "
             "look for a transaction that stays open"
         )
-    if code in _CURES:
-        return StoreUnavailable(f"{path}: {_CURES[code]} ({error})")
+    if code in _FIXES:
+        return StoreUnavailable(f"{path}: {_FIXES[code]} ({error})")
     if code == sqlite3.SQLITE_NOTADB:
         return StoreError(f"{path} is not an SQLite database; is the path right?")
     if code == sqlite3.SQLITE_CORRUPT:

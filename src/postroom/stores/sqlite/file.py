@@ -101,7 +101,7 @@ class File:
                     self._seen = None
                 if code_of(error) == sqlite3.SQLITE_BUSY:
                     self._checked = False  # it may be locked because it is not in WAL mode
-                raise self._explained(error, session if checked else None) from error
+                raise self._translate(error, session if checked else None) from error
 
         return await thread.run(guarded)
 
@@ -181,7 +181,7 @@ class File:
             raise translate(error, self._path, self._busy) from error
         return connection
 
-    def _explained(self, error: sqlite3.Error, session: Session | None) -> StoreError:
+    def _translate(self, error: sqlite3.Error, session: Session | None) -> StoreError:
         """Return the error to raise; a generic SQL error usually means that a table is missing."""
         if session is not None and code_of(error) == sqlite3.SQLITE_ERROR:
             self._checked = False

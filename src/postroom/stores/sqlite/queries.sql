@@ -1,5 +1,11 @@
--- The queries of the SQLite store, beside those in `stores/queries.sql`. Where a query relies on a
--- partial index, it repeats that index's condition word for word: SQLite sees no further.
+-- The queries of the SQLite store, in addition to `stores/sql/queries.sql`. A query that relies on a
+-- partial index repeats the index's condition exactly; otherwise SQLite does not use the index.
+
+-- name: now
+:now;
+
+-- name: blocks
+blocks = 1;
 
 -- name: insert
 insert into postroom_outbox
@@ -85,7 +91,7 @@ update postroom_version set version = version
 where consumer = :consumer and key_hash = :key_hash and version >= :version;
 
 -- name: here
--- SQLite names files in full; one in memory is nobody's mistake.
+-- SQLite reports absolute paths. An in-memory database is accepted, since it is never a mistake.
 update postroom_schema set version = version
 where version = (select max(version) from postroom_schema)
     and exists (
@@ -96,30 +102,12 @@ where version = (select max(version) from postroom_schema)
 -- name: tables
 select count(*) from sqlite_master where type = 'table' and name = 'postroom_schema';
 
--- name: version
-select max(version) from postroom_schema;
-
--- name: migrated
-insert into postroom_schema (version, name, applied_at) values (:version, :name, :applied_at);
-
 -- name: renew
 insert into postroom_relay (name, seen_at, lease, suspected_at, routes)
-values (:name, :seen_at, :lease, null, :routes)
+values (:name, :now, :lease, null, :routes)
 on conflict (name) do update set
     seen_at = excluded.seen_at, lease = excluded.lease, suspected_at = null,
     routes = excluded.routes;
-
--- name: relays
-select name, seen_at, lease, suspected_at, routes from postroom_relay order by name;
-
--- name: suspect
-update postroom_relay set suspected_at = :suspected_at where name = :name;
-
--- name: forget
-delete from postroom_relay where name = :name;
-
--- name: lanes
-select route, number, epoch, owner from postroom_lane order by route, number;
 
 -- name: new-lane
 insert into postroom_lane (route, number) values (:route, :number) on conflict do nothing;
@@ -186,7 +174,7 @@ update postroom_outbox set state = 'ready', blocks = 0, due_at = null where seq 
 
 -- name: renumber
 update postroom_outbox
-set seq = :place, state = 'ready', blocks = 0, due_at = null
+set seq = :new_seq, state = 'ready', blocks = 0, due_at = null
 where seq = :seq;
 
 -- name: some-blocker
@@ -204,8 +192,8 @@ where exists (
 select seq, state, lane from postroom_outbox
 where blocks = 1 and key is not null and route = ? and key = ? order by seq limit 1;
 
--- A key is named by a row that has it: one that is no text is never bound as a value.
 -- name: blockers
+-- The key is read from row :one, because a key that is not valid text cannot be bound.
 select seq, state from postroom_outbox
 where blocks = 1 and key is not null and route = :route
     and key = (select key from postroom_outbox where seq = :one)
@@ -239,7 +227,7 @@ where entry.state = 'dead' and entry.blocks = 1 and entry.expires_at is not null
 limit :limit;
 
 -- name: unblock
-update postroom_outbox set blocks = 0 where seq = ? and state = 'dead';
+update postroom_outbox set blocks = 0 where seq = :seq and state = 'dead';
 
 -- name: blocked-keys
 with recursive blocked (key, number) as (
@@ -259,15 +247,15 @@ select blocked.key,
      order by seq limit 1)
 from blocked where blocked.key is not null;
 
--- name: stands
+-- name: state-of
 select state, lane from postroom_outbox where seq = ?;
 
--- name: places
+-- name: reserve-seqs
 update sqlite_sequence
 set seq = max(seq, coalesce((select max(entry.seq) from postroom_outbox as entry), 0)) + :count
 where name = 'postroom_outbox';
 
--- name: restore-places
+-- name: restore-sequence
 insert into sqlite_sequence (name, seq) values ('postroom_outbox', 0);
 
 -- name: dead-page
@@ -280,38 +268,8 @@ select 1 from postroom_inbox where consumer = :consumer and message_key = :messa
 -- name: delete-dead
 delete from postroom_outbox where seq = ? and state = 'dead';
 
--- name: last-place
+-- name: last-seq
 select seq from sqlite_sequence where name = 'postroom_outbox';
-
--- name: count-rows
-select route, 'ready', count(*), min(created_at)
-from postroom_outbox where state = 'ready' group by route
-union all
-select route, 'held', count(*), min(created_at)
-from postroom_outbox where blocks = 1 and key is not null and state = 'held' group by route
-union all
-select route, state, count(*), case state when 'waiting' then min(created_at) end
-from postroom_outbox where due_at is not null group by route, state
-union all
-select route, 'sent', count(*), null
-from postroom_outbox where state = 'sent' group by route
-union all
-select route, 'dead', count(*), null
-from postroom_outbox where state = 'dead' group by route;
-
--- name: count-blocked
-select count(*) from (
-    select distinct route, key from postroom_outbox
-    where blocks = 1 and key is not null and state in ('waiting', 'dead')
-);
-
--- name: find
-select {columns}, 0 as behind from postroom_outbox as entry {index}
-where {conditions} order by entry.seq limit :limit;
-
--- name: match
-select entry.seq, entry.state, entry.blocks from postroom_outbox as entry {index}
-where {conditions} order by entry.seq limit :limit;
 
 -- name: index-scheduled
 indexed by postroom_outbox_due;
@@ -325,27 +283,6 @@ indexed by postroom_outbox_blockers;
 -- name: where-states
 entry.state in (select value from json_each(:states));
 
--- name: where-scheduled
-entry.state = 'scheduled' and entry.due_at is not null;
-
--- name: where-ready
-entry.state = 'ready';
-
--- name: where-waiting
-entry.state = 'waiting' and entry.due_at is not null;
-
--- name: where-held
-entry.state = 'held' and entry.blocks = 1 and entry.key is not null;
-
--- name: where-sent
-entry.state = 'sent';
-
--- name: where-dead
-entry.state = 'dead';
-
--- name: where-blocking
-entry.blocks = 1;
-
 -- name: where-ids
 entry.id in (select value from json_each(:ids));
 
@@ -354,7 +291,10 @@ select entry.route, entry.id, entry.state, entry.key, entry.version
 from json_each(:seqs) as chosen cross join postroom_outbox as entry on entry.seq = chosen.value
 where substr(entry.route, 1, 6) = 'inbox:';
 
--- name: forget-start
+-- name: discard
+delete from postroom_outbox where seq in (select value from json_each(:seqs));
+
+-- name: delete-start
 delete from postroom_start where consumer = :consumer and message_key = :message_key;
 
 -- name: version-of
@@ -365,7 +305,7 @@ where consumer = :consumer and key_hash = :key_hash;
 update postroom_version set version = :version
 where consumer = :consumer and key_hash = :key_hash;
 
--- name: forget-mark
+-- name: delete-mark
 delete from postroom_inbox where consumer = :consumer and message_key = :message_key;
 
 -- name: replay-in-place
@@ -375,7 +315,7 @@ where seq = :seq;
 
 -- name: replay-at-end
 update postroom_outbox
-set seq = :place, state = 'ready', blocks = 0, attempts = 0, error = null, settled_at = null
+set seq = :new_seq, state = 'ready', blocks = 0, attempts = 0, error = null, settled_at = null
 where seq = :seq;
 
 -- name: prune-sent
@@ -404,7 +344,7 @@ delete from postroom_version where (consumer, key_hash) in (
 
 -- name: record
 insert into postroom_audit (at, actor, action, detail, count)
-values (:at, :actor, :action, :detail, :count);
+values (:now, :actor, :action, :detail, :count);
 
 -- name: catalog-columns
 select name, type, dflt_value is not null, pk from pragma_table_info(:name);
@@ -416,3 +356,6 @@ where listed."unique" and not listed.partial group by listed.name;
 
 -- name: catalog-indexes
 select name, sql from sqlite_master where type = 'index' and tbl_name = :name and sql is not null;
+
+-- name: catalog-index
+select count(*) from sqlite_master where type = 'index' and name = :name;

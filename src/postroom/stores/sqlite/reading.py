@@ -1,15 +1,13 @@
 """Read ready rows, dividing the batch evenly among the owned lanes."""
 
 import json
-import sqlite3
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Any
 
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.stores.rows import entry_of
-from postroom.stores.sqlite.errors import code_of
 from postroom.stores.sqlite.session import Session
 
 _PAYLOAD = 19
@@ -39,42 +37,21 @@ def choose(
     chosen: list[int] = []
     last = dict.fromkeys(lanes, 0)
     taken = dict.fromkeys(lanes, 0)
-    hungry = list(lanes)
-    while hungry and len(chosen) < limit:
-        quota = max(1, (limit - len(chosen)) // len(hungry))
-        for lane in list(hungry):
+    unfilled = list(lanes)
+    while unfilled and len(chosen) < limit:
+        quota = max(1, (limit - len(chosen)) // len(unfilled))
+        for lane in list(unfilled):
             wanted = min(quota, per_lane - taken[lane], limit - len(chosen))
             seqs = _ready_seqs(session, lane, after=last[lane], count=wanted, skip=skip)
             chosen += seqs
             taken[lane] += len(seqs)
             if len(seqs) < wanted or taken[lane] >= per_lane:
-                hungry.remove(lane)
+                unfilled.remove(lane)
             if seqs:
                 last[lane] = seqs[-1]
             if len(chosen) >= limit:
                 break
     return sorted(chosen)
-
-
-def fetch(session: Session, sql: str, values: Mapping[str, object]) -> Iterator[Sequence[Any]]:
-    """Yield rows; text that is not UTF-8 is returned as bytes instead of failing the query."""
-    done = 0
-    try:
-        for row in session.connection.execute(sql, values):
-            yield row
-            done += 1
-    except sqlite3.OperationalError as error:
-        # An error without a result code means that Python could not decode a text value.
-        if code_of(error) is not None:
-            raise
-    else:
-        return
-    session.connection.text_factory = _text_or_bytes
-    try:
-        rows = session.connection.execute(sql, values).fetchall()
-    finally:
-        session.connection.text_factory = str
-    yield from rows[done:]
 
 
 def _ready_seqs(
@@ -89,8 +66,7 @@ def _ready_seqs(
 
 
 def _ready_rows(session: Session, seqs: Iterable[int]) -> Iterator[Sequence[Any]]:
-    sql = session.sql["ready-rows"].replace("{columns}", session.sql["columns"])
-    return fetch(session, sql, {"seqs": json.dumps(seqs)})
+    return session.fetch(session.sql["ready-rows"], {"seqs": json.dumps(seqs)})
 
 
 def _within(max_bytes: int, rows: Iterator[Sequence[Any]]) -> Iterator[Sequence[Any]]:
@@ -103,10 +79,3 @@ def _within(max_bytes: int, rows: Iterator[Sequence[Any]]) -> Iterator[Sequence[
             return
         first = False
         yield row
-
-
-def _text_or_bytes(data: bytes) -> str | bytes:
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data

@@ -8,6 +8,7 @@ from typing import Any
 
 from postroom._clock import Clock, to_micros
 from postroom.connections.dbapi import begin_writing
+from postroom.stores.sqlite.errors import code_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,7 +18,7 @@ class Session:
     connection: sqlite3.Connection
     sql: Mapping[str, str]
     clock: Clock
-    patience: float
+    busy_timeout: float
     """Seconds to wait for the write lock."""
 
     def now(self) -> int:
@@ -37,11 +38,40 @@ class Session:
         """Run the named statement; return how many rows it affected."""
         return self.connection.execute(self.sql[query], values).rowcount
 
-    def change_each(
+    def change_many(
         self, query: str, values: Iterable[Sequence[object] | Mapping[str, object]]
     ) -> int:
         """Run the named statement for each set of values; return the total of affected rows."""
         return max(self.connection.executemany(self.sql[query], values).rowcount, 0)
+
+    def fetch(self, sql: str, values: Mapping[str, object]) -> Iterator[Sequence[Any]]:
+        """Yield rows; text that is not UTF-8 is returned as bytes instead of failing the query."""
+        done = 0
+        try:
+            for row in self.connection.execute(sql, values):
+                yield row
+                done += 1
+        except sqlite3.OperationalError as error:
+            # An error without a result code means that Python could not decode a text value.
+            if code_of(error) is not None:
+                raise
+        else:
+            return
+        self.connection.text_factory = _text_or_bytes
+        try:
+            rows = self.connection.execute(sql, values).fetchall()
+        finally:
+            self.connection.text_factory = str
+        yield from rows[done:]
+
+    def script(self, sql: str) -> None:
+        """Run several statements. `executescript` would commit the open transaction."""
+        statement = ""
+        for line in sql.splitlines(keepends=True):
+            statement += line
+            if line.rstrip().endswith(";") and sqlite3.complete_statement(statement):
+                self.connection.execute(statement)
+                statement = ""
 
     @contextmanager
     def reading(self) -> Iterator[None]:
@@ -53,8 +83,8 @@ class Session:
             self.connection.rollback()
 
     @contextmanager
-    def writing(self, *, undo: bool = False, durable: bool = True) -> Iterator[None]:
-        """Run the block in a transaction that holds the write lock; `undo` rolls it back.
+    def writing(self, *, durable: bool = True) -> Iterator[None]:
+        """Run the block in a transaction that holds the write lock.
 
         Without `durable` the commit skips the fsync, which releases the lock sooner. A power
         failure may then undo the commit, but a process crash cannot.
@@ -63,11 +93,17 @@ class Session:
         immediately if another process wrote in between, whatever the busy timeout.
         """
         self.connection.execute(f"pragma synchronous = {'full' if durable else 'normal'}")
-        begin_writing(self.connection, patience=self.patience)
+        begin_writing(self.connection, patience=self.busy_timeout)
         try:
             yield
-            if not undo:
-                self.connection.commit()
+            self.connection.commit()
         finally:
             if self.connection.in_transaction:
                 self.connection.rollback()
+
+
+def _text_or_bytes(data: bytes) -> str | bytes:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data

@@ -5,16 +5,16 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import assert_never
 
 from postroom._clock import span_micros
+from postroom.lane import Lane
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.stores.balancing import LaneId
 from postroom.stores.rows import text_of
-from postroom.stores.sqlite.reading import fetch
 from postroom.stores.sqlite.session import Session
 
 CHUNK = 500
 """The most held rows of one key that become ready at once."""
-_LOOK = 200
+_LOOKAHEAD = 200
 """How many ready rows are checked to see whether a key's previous chunk is still unsent."""
 
 Key = tuple[str, str]
@@ -22,10 +22,10 @@ Key = tuple[str, str]
 
 
 def settle(
-    session: Session, places: set[LaneId], settled: Sequence[Settled], *, keep: bool
+    session: Session, lane_ids: set[LaneId], settled: Sequence[Settled], *, keep: bool
 ) -> frozenset[int]:
-    """Settle the rows that the relay still owns; `places` must be read under this write lock."""
-    ours = still_ready(session, places, [one.entry for one in settled])
+    """Settle the rows that the relay still owns; `lane_ids` must be read under this write lock."""
+    ours = still_ready(session, lane_ids, [one.entry for one in settled])
     now = session.now()
     sent: list[Entry] = []
     passed: list[Entry] = []
@@ -42,44 +42,55 @@ def settle(
                 if not outcome.blocks:
                     passed.append(entry)
             case Dead():
-                _bury(session, entry, outcome, now)
+                _mark_dead(session, entry, outcome, now)
                 if not outcome.blocks:
                     passed.append(entry)
             case _:
                 assert_never(outcome)
     if keep:
-        session.change_each("sent", [(now, entry.seq) for entry in sent])
+        session.change_many("sent", [(now, entry.seq) for entry in sent])
     else:
-        session.change_each("delete", [(entry.seq,) for entry in sent])
+        session.change_many("delete", [(entry.seq,) for entry in sent])
     _release_behind(session, passed)
     return frozenset(ours)
 
 
-def hold(session: Session, places: set[LaneId], entries: Iterable[Entry]) -> int:
+def hold(session: Session, lane_ids: set[LaneId], entries: Iterable[Entry]) -> int:
     """Hold the rows among these that the relay still owns; needs the write lock."""
-    ours = still_ready(session, places, list(entries))
-    return session.change_each("hold", [(seq,) for seq in sorted(ours)])
+    ours = still_ready(session, lane_ids, list(entries))
+    return session.change_many("hold", [(seq,) for seq in sorted(ours)])
 
 
-def still_ready(session: Session, places: Collection[LaneId], entries: Sequence[Entry]) -> set[int]:
-    """Return the seqs of entries that are still ready, have the same id, and are in these lanes."""
-    ids = {entry.seq: entry.message.id for entry in entries}
-    rows = fetch(session, session.sql["still-ready"], {"seqs": json.dumps(list(ids))})
+def owned(session: Session, lanes: Iterable[Lane]) -> set[LaneId]:
+    """Return the lanes among these that the relay still owns, judged by their epochs."""
+    execute, query = session.connection.execute, session.sql["owned"]
     return {
-        seq
-        for seq, message_id, route, lane in rows
-        if ids[seq] == text_of(message_id) and (route, lane) in places
+        (lane.route, lane.number)
+        for lane in lanes
+        if execute(query, (lane.route, lane.number, lane.epoch)).fetchone()
     }
 
 
-def release(session: Session, place: LaneId, one: int, *, after: int, limit: int) -> int:
+def still_ready(
+    session: Session, lane_ids: Collection[LaneId], entries: Sequence[Entry]
+) -> set[int]:
+    """Return the seqs of entries that are still ready, have the same id, and are in these lanes."""
+    ids = {entry.seq: entry.message.id for entry in entries}
+    rows = session.fetch(session.sql["still-ready"], {"seqs": json.dumps(list(ids))})
+    return {
+        seq
+        for seq, message_id, route, lane in rows
+        if ids[seq] == text_of(message_id) and (route, lane) in lane_ids
+    }
+
+
+def release(session: Session, lane_id: LaneId, one: int, *, after: int, limit: int) -> int:
     """Make a key's first held rows ready if no blocking row precedes them; return how many.
 
-    The key is read from row `one`, so it need not be valid text; `place` is its lane. Does nothing
-    while the previous chunk is still unsent: if its head failed, all these rows would have to be
-    held again.
+    The key is read from row `one`, so it need not be valid text. Does nothing while the previous
+    chunk is still unsent: if its head failed, all these rows would have to be held again.
     """
-    route, lane = place
+    route, lane = lane_id
     rows = session.rows("blockers", route=route, one=one, limit=limit)
     free: list[tuple[int]] = []
     for seq, state in rows:
@@ -88,10 +99,10 @@ def release(session: Session, place: LaneId, one: int, *, after: int, limit: int
         free.append((seq,))
     if not free:
         return 0
-    ahead = {"after": after, "before": free[0][0], "look": _LOOK}
+    ahead = {"after": after, "before": free[0][0], "look": _LOOKAHEAD}
     if session.rows("ready-among", route=route, lane=lane, one=one, **ahead):
         return 0
-    return session.change_each("ready", free)
+    return session.change_many("ready", free)
 
 
 def _release_behind(session: Session, passed: Iterable[Entry]) -> None:
@@ -110,8 +121,8 @@ def _release_behind(session: Session, passed: Iterable[Entry]) -> None:
 def _release_after(session: Session, key: Key, passed: Entry) -> None:
     first = session.connection.execute(session.sql["first-blocker"], key).fetchone()
     if first and first[1] == State.HELD:
-        place = (passed.route, passed.lane)
-        release(session, place, first[0], after=passed.seq, limit=CHUNK)
+        lane_id = (passed.route, passed.lane)
+        release(session, lane_id, first[0], after=passed.seq, limit=CHUNK)
 
 
 def _retry(session: Session, entry: Entry, outcome: Retry, now: int) -> None:
@@ -125,7 +136,7 @@ def _retry(session: Session, entry: Entry, outcome: Retry, now: int) -> None:
     )
 
 
-def _bury(session: Session, entry: Entry, outcome: Dead, now: int) -> None:
+def _mark_dead(session: Session, entry: Entry, outcome: Dead, now: int) -> None:
     session.change(
         "dead",
         seq=entry.seq,

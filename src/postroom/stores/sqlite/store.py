@@ -3,7 +3,7 @@
 import asyncio
 import os
 import sqlite3
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TypeVar
@@ -14,25 +14,28 @@ from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
-from postroom.store import Addressed, AuditRecord, InboxStatus, Query, Stats, StoreFeatures, Swept
-from postroom.stores.actions import RELEASE, Action, Plan, discard_of, replay_of
+from postroom.store import Addressed, StoreFeatures, Swept
 from postroom.stores.balancing import LaneId
 from postroom.stores.rows import new_row, used_lanes
-from postroom.stores.sql.migrations import check_version
+from postroom.stores.sql import leases, migrations
+from postroom.stores.sql.dialect import Procedure, Transaction
 from postroom.stores.sql.queries import check_prefix, load_migrations, load_queries
-from postroom.stores.sql.statements import Values, Writing
-from postroom.stores.sqlite import desk, leases, pruning, reading, settling, sweeping
+from postroom.stores.sql.statements import Values
+from postroom.stores.sql.store import SqlStore
+from postroom.stores.sqlite import reading, settling, sweeping
+from postroom.stores.sqlite.dialect import SqliteDialect, run
 from postroom.stores.sqlite.drift import find_drift
 from postroom.stores.sqlite.file import File
-from postroom.stores.sqlite.schema import keep_wal, migrate, printed, require_library, version_of
 from postroom.stores.sqlite.session import Session
+from postroom.stores.sqlite.setup import keep_wal, require_library, use_wal
 
 _PACKAGE = "postroom.stores.sqlite"
+_NOW = "cast(strftime('%s', 'now') as integer) * 1000000"
 
 T = TypeVar("T")
 
 
-class SqliteStore(Writing):
+class SqliteStore(SqlStore):
     """An outbox and inbox in an SQLite file, shared by the processes of one machine.
 
     Keep the tables in the application's own file, so that one transaction covers both. The file
@@ -59,13 +62,14 @@ class SqliteStore(Writing):
             self.path = Path(path).expanduser().absolute()
         except RuntimeError:
             raise ValueError("the home directory is unknown: write the path without ~") from None
-        self._place = str(self.path)
+        self._location = str(self.path)
         self.prefix = check_prefix(prefix)
         self._clock = clock or SystemClock()
-        self._busy = busy_timeout
+        self._busy_timeout = busy_timeout
         self._sql = load_queries(_PACKAGE, prefix)
         self._migrations = load_migrations(_PACKAGE, prefix)
         self._file = File(self.path, busy_timeout, self._session, self._check)
+        self._dialect = SqliteDialect(self._file, self._location)
         self._progress = sweeping.Progress()
         self._leased_in: int | None = None
 
@@ -75,18 +79,18 @@ class SqliteStore(Writing):
         """Return the statement that adds these rows, in this order."""
         now = to_micros(self._clock.now())
         rows = [new_row(message, now) for message in messages]
-        return Statement(self._sql["insert"], rows, "insert", self._place)
+        return Statement(self._sql["insert"], rows, "insert", self._location)
 
     def here(self) -> Statement:
         """Return the statement that affects 1 row in a transaction on this file, else 0."""
-        row = {"path": self._place, "resolved": str(self.path.resolve())}
+        row = {"path": self._location, "resolved": str(self.path.resolve())}
         return Statement(self._sql["here"], [row], "here")
 
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
         now = to_micros(self._clock.now())
         # SQLite runs a statement once per row, so a batch uses the single-row query.
         sql = self._sql[name.replace("-many", "")]
-        return Statement(sql, [{"now": now, **row} for row in rows], name, self._place)
+        return Statement(sql, [{"now": now, **row} for row in rows], name, self._location)
 
     # The file and its tables
 
@@ -102,13 +106,18 @@ class SqliteStore(Writing):
     async def migrate(self) -> Sequence[str]:
         """Create the file or bring its tables up to date; return the migrations applied now."""
         await asyncio.to_thread(self._file.create)
-        return await self._file.run(
-            lambda session: migrate(session, self._migrations, self._busy, self.path), checked=False
+        # Leave a file of a newer release untouched.
+        await self._dialect.read(
+            lambda tx: migrations.pending(tx, self._migrations, self._location), checked=False
         )
+        await self._file.run(use_wal, checked=False)
+        return await super().migrate()
 
     def schema(self) -> str:
         """Return the SQL of all migrations, to be run manually."""
-        return printed(self._migrations, self._sql["migrated"])
+        return "pragma journal_mode = wal;\n\n" + migrations.script(
+            self._migrations, self._sql["migrated"], begin="begin immediate", now=_NOW
+        )
 
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from what the migrations create."""
@@ -116,30 +125,16 @@ class SqliteStore(Writing):
 
     # Methods for the relay
 
-    async def lease(
-        self,
-        relay: str,
-        *,
-        routes: Mapping[str, bool],
-        lease: timedelta,
-        renewal: timedelta,
-        busy: Collection[Lane] = (),
-    ) -> Sequence[Lane]:
-        """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns."""
-
-        def renew(session: Session) -> Sequence[Lane]:
+    async def _renew(self, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
+        async def in_this_file(tx: Transaction) -> Sequence[Lane]:
             self._leased_in = self._file.number
-            return leases.lease(session, relay, routes, (lease, renewal), busy)
+            return await renew(tx)
 
-        return await self._write(renew)
+        return await super()._renew(in_this_file)
 
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""
-        await self._write(lambda session: leases.give(session, self._current(lanes)))
-
-    async def leave(self, relay: str) -> None:
-        """Give up all of the relay's lanes and deregister the relay."""
-        await self._write(lambda session: leases.leave(session, relay))
+        await self._dialect.write(lambda tx: leases.give(tx, self._current(lanes)))
 
     async def read(
         self,
@@ -156,7 +151,7 @@ class SqliteStore(Writing):
         block the others: it is returned with its readable fields, no headers, and the reason in
         `unreadable`.
         """
-        flying = frozenset(skip)
+        in_flight = frozenset(skip)
         return await self._file.run(
             lambda session: reading.read(
                 session,
@@ -164,7 +159,7 @@ class SqliteStore(Writing):
                 limit=limit,
                 per_lane=per_lane,
                 max_bytes=max_bytes,
-                skip=flying,
+                skip=in_flight,
             )
         )
 
@@ -213,65 +208,9 @@ class SqliteStore(Writing):
         """
         await self._file.changed(lambda: self._clock.sleep(timeout.total_seconds()))
 
-    # Methods for operators
-
-    async def stats(self) -> Stats:
-        """Return counts and ages."""
-        return await self._file.run(desk.stats)
-
-    async def find(self, query: Query, *, limit: int) -> Sequence[Entry]:
-        """Return matching rows in `seq` order."""
-        return await self._file.run(lambda session: desk.find(session, query, limit))
-
-    async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Make matching dead rows ready, and sent or waiting ones if named; return how many."""
-        return await self._act(replay_of(query), query, limit=limit, actor=actor, dry_run=dry_run)
-
-    async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Delete matching rows that are dead, waiting, held or scheduled; return how many.
-
-        Ready rows are deleted too if the query names that state and an inbox route.
-        """
-        return await self._act(discard_of(query), query, limit=limit, actor=actor, dry_run=dry_run)
-
-    async def release(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
-        """Unblock keys: matching dead rows stop blocking the later messages of their key."""
-        return await self._act(RELEASE, query, limit=limit, actor=actor, dry_run=dry_run)
-
-    async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
-        """Return the consumers that have inbox rows, by name; fast for any table size."""
-        return await self._file.run(lambda session: desk.inboxes(session, window))
-
-    async def prune(
-        self,
-        *,
-        sent_before: datetime | None,
-        inbox_before: datetime | Mapping[str, datetime] | None,
-        limit: int,
-        actor: str,
-        dry_run: bool,
-    ) -> tuple[int, int]:
-        """Delete sent rows and inbox rows older than these; return how many of each.
-
-        Uses short transactions of at most `limit` rows, so that other writers can run in between.
-        """
-        plan = Plan(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
-        if dry_run:
-            return await self._file.run(lambda session: pruning.count(session, plan))
-        progress = pruning.Progress()
-        while not progress.done:
-            await self._write(
-                lambda session: pruning.step(session, plan, progress, limit), durable=True
-            )
-        return progress.sent, progress.inbox
-
-    async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
-        """Return the audit log, newest first."""
-        return await self._file.run(lambda session: desk.audit(session, limit))
-
     def _owned(self, session: Session, lanes: Iterable[Lane]) -> set[LaneId]:
         """Return the lanes that the relay still owns. This fencing check needs the write lock."""
-        return leases.owned(session, self._current(lanes))
+        return settling.owned(session, self._current(lanes))
 
     def _current(self, lanes: Iterable[Lane]) -> Sequence[Lane]:
         """Return the lanes, or none if the file was replaced since they were leased.
@@ -280,31 +219,18 @@ class SqliteStore(Writing):
         """
         return list(lanes) if self._leased_in in {None, self._file.number} else []
 
-    async def _write(self, change: Callable[[Session], T], *, durable: bool = False) -> T:
-        """Change rows in one transaction; with `durable`, the commit survives a power failure.
-
-        A relay's changes need not be durable: after a power failure it owns no lanes, and resends
-        whatever is not recorded as sent. An operator's changes must be.
-        """
+    async def _write(self, change: Callable[[Session], T]) -> T:
+        """Run a relay's change in one transaction; see `SqliteDialect.write` on durability."""
 
         def locked(session: Session) -> T:
-            with session.writing(durable=durable):
+            with session.writing(durable=False):
                 return change(session)
 
         return await self._file.run(locked)
 
-    async def _act(
-        self, action: Action, query: Query, *, limit: int, actor: str, dry_run: bool
-    ) -> int:
-        return await self._file.run(
-            lambda session: desk.act(
-                session, action, query, limit=limit, actor=actor, dry_run=dry_run
-            )
-        )
-
     def _session(self, connection: sqlite3.Connection) -> Session:
-        return Session(connection, self._sql, self._clock, self._busy.total_seconds())
+        return Session(connection, self._sql, self._clock, self._busy_timeout.total_seconds())
 
     def _check(self, session: Session) -> None:
-        check_version(version_of(session), self._migrations, self.path)
+        run(session, lambda tx: migrations.check(tx, self._migrations, self._location))
         keep_wal(session)

@@ -11,7 +11,6 @@ from postroom.message import State
 from postroom.store import Swept, consumer_of
 from postroom.stores.balancing import LaneId
 from postroom.stores.rows import digest
-from postroom.stores.sqlite.reading import fetch
 from postroom.stores.sqlite.session import Session
 from postroom.stores.sqlite.settling import CHUNK, release
 
@@ -51,42 +50,44 @@ def sweep(
         by_route[lane.route].append(lane.number)
     earliest = _earliest(session, by_route)
     now = session.now()
-    due = [place for place, moment in earliest.items() if moment <= now]
+    due = [lane_id for lane_id, moment in earliest.items() if moment <= now]
     parked = _expired(session, by_route, now, limit)
     if orphans and (resolved := list(_resolved(session, by_route, progress))):
         with session.writing(durable=False):
-            places = fence()
-            session.change_each(
-                "delete-dead", [(seq,) for place, seq in resolved if place in places]
+            lane_ids = fence()
+            session.change_many(
+                "delete-dead", [(seq,) for lane_id, seq in resolved if lane_id in lane_ids]
             )
     found = list(_orphans(session, by_route, progress)) if orphans else []
     swept = Swept()
     if due or parked or found:
         with session.writing(durable=False):
-            places = fence()
-            swept = _promote(session, [place for place in due if place in places], now, limit)
-            session.change_each("unblock", [(seq,) for _, seq, _ in parked])
-            swept = replace(swept, freed=_free(session, [*parked, *found], places, limit))
+            lane_ids = fence()
+            swept = _promote(
+                session, [lane_id for lane_id in due if lane_id in lane_ids], now, limit
+            )
+            session.change_many("unblock", [{"seq": seq} for _, seq, _ in parked])
+            swept = replace(swept, freed=_free(session, [*parked, *found], lane_ids, limit))
         earliest = _earliest(session, by_route)
     next_due = min(earliest.values(), default=None)
     return replace(swept, next_due=None if next_due is None else nearest_moment(next_due))
 
 
-def new_places(session: Session, count: int) -> Iterator[int]:
-    """Reserve `count` new seqs at the end of the order; needs the write lock."""
-    if not session.change("places", count=count):  # sqlite_sequence was emptied
-        session.change("restore-places")
-        session.change("places", count=count)
-    last = int(session.value("last-place"))
-    return iter(range(last - count + 1, last + 1))
+def new_seqs(session: Session, seqs: Sequence[int]) -> list[dict[str, int]]:
+    """Reserve a `new_seq` at the end of the order for each `seq`; needs the write lock."""
+    if not session.change("reserve-seqs", count=len(seqs)):  # sqlite_sequence was emptied
+        session.change("restore-sequence")
+        session.change("reserve-seqs", count=len(seqs))
+    first = int(session.value("last-seq")) - len(seqs) + 1
+    return [{"seq": seq, "new_seq": new_seq} for new_seq, seq in enumerate(seqs, first)]
 
 
 def _earliest(session: Session, by_route: Mapping[str, Collection[int]]) -> dict[LaneId, float]:
     return {
         (route, lane): moment
         for route, numbers in by_route.items()
-        for lane, moment in fetch(
-            session, session.sql["earliest-due"], {"route": route, "lanes": json.dumps(numbers)}
+        for lane, moment in session.fetch(
+            session.sql["earliest-due"], {"route": route, "lanes": json.dumps(numbers)}
         )
         if isinstance(moment, int | float)  # SQLite sorts non-numeric values after all numbers
     }
@@ -112,7 +113,7 @@ def _resolved(
         if (consumer := consumer_of(route)) is None:
             continue
         values = {"route": route, "after": progress.dead_after.pop(route, 0), "limit": DEAD_ROWS}
-        rows = list(fetch(session, session.sql["dead-page"], values))
+        rows = list(session.fetch(session.sql["dead-page"], values))
         if len(rows) == DEAD_ROWS:
             progress.dead_after[route] = rows[-1][0]
         for seq, lane, message_id in rows:
@@ -128,11 +129,11 @@ def _orphans(
     session: Session, by_route: Mapping[str, Collection[int]], progress: Progress
 ) -> Iterator[Blocked]:
     """Yield the keys of these lanes whose first blocking row is itself held."""
-    execute, query = session.connection.execute, session.sql["stands"]
+    execute, query = session.connection.execute, session.sql["state-of"]
     for route, numbers in by_route.items():
         after = progress.after.pop(route, "")
         values = {"route": route, "after": after, "limit": KEYS}
-        keys = list(fetch(session, session.sql["blocked-keys"], values))
+        keys = list(session.fetch(session.sql["blocked-keys"], values))
         if len(keys) == KEYS:
             progress.after[route] = keys[-1][0]
         for _, first in keys:
@@ -141,26 +142,20 @@ def _orphans(
                 yield (route, row[1]), first, 0
 
 
-def _promote(session: Session, places: Iterable[LaneId], now: int, limit: int) -> Swept:
-    waiting = _due(session, places, now, State.WAITING, limit)
-    scheduled = _due(session, places, now, State.SCHEDULED, limit)
-    session.change_each("ready", [(seq,) for seq in waiting])
+def _promote(session: Session, lane_ids: Iterable[LaneId], now: int, limit: int) -> Swept:
+    waiting = _due(session, lane_ids, now, State.WAITING, limit)
+    scheduled = _due(session, lane_ids, now, State.SCHEDULED, limit)
+    session.change_many("ready", [(seq,) for seq in waiting])
     if scheduled:
-        session.change_each(
-            "renumber",
-            [
-                {"seq": seq, "place": place}
-                for seq, place in zip(scheduled, new_places(session, len(scheduled)), strict=True)
-            ],
-        )
+        session.change_many("renumber", new_seqs(session, scheduled))
     return Swept(due=len(waiting), scheduled=len(scheduled))
 
 
 def _due(
-    session: Session, places: Iterable[LaneId], now: int, state: State, limit: int
+    session: Session, lane_ids: Iterable[LaneId], now: int, state: State, limit: int
 ) -> list[int]:
     found: list[tuple[int, int]] = []
-    for route, lane in places:
+    for route, lane in lane_ids:
         found += session.connection.execute(
             session.sql["due-rows"], (route, lane, now, state, limit)
         ).fetchall()
@@ -168,13 +163,13 @@ def _due(
 
 
 def _free(
-    session: Session, found: Iterable[Blocked], places: Collection[LaneId], limit: int
+    session: Session, found: Iterable[Blocked], lane_ids: Collection[LaneId], limit: int
 ) -> int:
     freed = 0
-    for place, one, after in found:
+    for lane_id, one, after in found:
         room = limit - freed
         if room <= 0:
             break
-        if place in places:
-            freed += release(session, place, one, after=after, limit=min(CHUNK, room))
+        if lane_id in lane_ids:
+            freed += release(session, lane_id, one, after=after, limit=min(CHUNK, room))
     return freed

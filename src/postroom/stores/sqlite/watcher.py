@@ -22,12 +22,12 @@ class Watcher:
         self,
         path: Path,
         connect: Callable[[], sqlite3.Connection],
-        explained: Callable[[sqlite3.Error], StoreError],
+        translate_error: Callable[[sqlite3.Error], StoreError],
     ) -> None:
-        """Set up the thread; `explained` translates SQLite errors."""
+        """Set up the thread; `translate_error` translates SQLite errors."""
         self._path = path
         self._connect = connect
-        self._explained = explained
+        self._translate = translate_error
         self._thread = ConnectionThread("postroom-sqlite-watch", path, self._connected)
         self._notice = Notice()
         self._closing = False
@@ -71,7 +71,7 @@ class Watcher:
             connection.execute(VERSION).fetchone()  # creates the WAL file that is watched
         except sqlite3.Error as error:
             connection.close()
-            raise self._explained(error) from error
+            raise self._translate(error) from error
         self._notice.follow(self._path)
         return connection
 
@@ -93,7 +93,7 @@ class Watcher:
             (version,) = connection.execute(VERSION).fetchone()
         except sqlite3.Error as error:
             self._thread.drop()
-            raise self._explained(error) from error
+            raise self._translate(error) from error
         if version == self._seen:
             return False
         self._seen = version

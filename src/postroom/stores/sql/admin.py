@@ -1,0 +1,163 @@
+"""Inspect, replay, discard and release rows for operators. Every change is audited."""
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from datetime import timedelta
+from typing import Any
+
+from postroom._clock import nearest_moment
+from postroom.message import Entry, State
+from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats
+from postroom.stores.actions import IDLE_INTERVALS, Action, audit_detail, idle_interval
+from postroom.stores.rows import entry_of, inbox_status, micros, record_of
+from postroom.stores.sql.dialect import Dialect, Match, Transaction
+from postroom.stores.sql.leases import heartbeats
+from postroom.stores.sql.migrations import schema_version
+
+
+async def stats(tx: Transaction) -> Stats:
+    """Return counts and ages."""
+    counts: dict[str, dict[State, int]] = defaultdict(dict)
+    oldest: dict[str, float] = {}
+    for route, state, count, created in await tx.rows("count-rows"):
+        counts[route][State(state)] = counts[route].get(State(state), 0) + count
+        if isinstance(created, int | float):
+            oldest[route] = min(created, oldest.get(route, created))
+    return Stats(
+        counts=dict(counts),
+        oldest_unsent_at={route: nearest_moment(moment) for route, moment in oldest.items()},
+        blocked_keys=await tx.value("count-blocked"),
+        relays=await _relays(tx),
+        inbox=dict(await tx.rows("count-inbox")),
+        schema_version=await schema_version(tx),
+    )
+
+
+async def inboxes(tx: Transaction, window: timedelta) -> list[InboxStatus]:
+    """Return the status of each consumer's inbox, sorted by name."""
+    found = []
+    relays = await _relays(tx)
+    for consumer, first, last in await tx.rows("inboxes"):
+        expired = await tx.value(
+            "old-before", consumer=consumer, step=idle_interval(window), steps=IDLE_INTERVALS
+        )
+        found.append(inbox_status(consumer, (first, last, expired), relays))
+    return found
+
+
+async def audit(tx: Transaction, limit: int) -> list[AuditRecord]:
+    """Return audit records, newest first."""
+    return [record_of(row) for row in await tx.rows("records", limit=limit)]
+
+
+async def find(tx: Transaction, query: Query, limit: int) -> list[Entry]:
+    """Return matching rows in `seq` order."""
+    sql, values = filtered(tx.sql, "find", query, tuple(query.states))
+    return [entry_of(row) for row in await tx.fetch(sql, {**values, "limit": limit})]
+
+
+async def matching(tx: Transaction, action: Action, query: Query, limit: int) -> list[Match]:
+    """Return the rows that match the query and the action's states, in `seq` order."""
+    states = _states(action, query)
+    if not states:
+        return []
+    sql, values = filtered(tx.sql, "match", query, states, blocking=action.blocking)
+    return [Match(*row) for row in await tx.fetch(sql, {**values, "limit": limit})]
+
+
+async def apply(
+    tx: Transaction, dialect: Dialect, action: Action, query: Query, *, limit: int, actor: str
+) -> int:
+    """Apply the action to matching rows and audit it; return how many changed."""
+    matches = await matching(tx, action, query, limit)
+    if matches and not tx.single_writer:
+        # Every writer locks lanes before rows, which prevents deadlocks. The rows may have
+        # changed before the lock was granted, so select them again.
+        locked = {(one.route, one.lane) for one in matches}
+        await tx.change_many("lock-lanes", _lane_rows(matches))
+        matches = await matching(tx, action, query, limit)
+        matches = [one for one in matches if (one.route, one.lane) in locked]
+    if not matches:
+        return 0
+    seqs = [one.seq for one in matches]
+    if action.name == "replay":
+        await dialect.reset_versions(tx, seqs)
+        count = await dialect.replay(tx, matches)
+    elif action.name == "discard":
+        count = await dialect.discard(tx, matches, _states(action, query))
+    else:
+        count = await tx.change_many("unblock", [{"seq": seq} for seq in seqs])
+    # Optional: without this query, every sweep must search for held rows that lost their head.
+    if "note-orphaned" in tx.sql:
+        await tx.change_many("note-orphaned", _lane_rows([one for one in matches if one.blocks]))
+    if count:
+        await record(tx, action.audited, actor, audit_detail(query), count)
+    return count
+
+
+async def prepare_replay(
+    tx: Transaction, dialect: Dialect, action: Action, query: Query, limit: int
+) -> int:
+    """Reset key versions for a replay of several transactions; return how many rows match.
+
+    A single batch may not include a key's newest version, and could not reset it.
+    """
+    matches = await matching(tx, action, query, limit)
+    await dialect.reset_versions(tx, [one.seq for one in matches])
+    return len(matches)
+
+
+async def record(tx: Transaction, action: str, actor: str, detail: str, count: int) -> int:
+    """Add an audit record; return its number."""
+    return await tx.insert("record", action=action, actor=actor, detail=detail, count=count)
+
+
+def filtered(
+    sql: Mapping[str, str],
+    name: str,
+    query: Query,
+    states: Collection[State],
+    *,
+    blocking: bool = False,
+) -> tuple[str, dict[str, Any]]:
+    """Return the named SELECT with the filter's conditions (`where-…`), and its parameters.
+
+    A filter for one state uses the dialect's index hint (`index-…`), if it has one.
+    """
+    given: dict[str, Any] = {
+        "after_seq": query.after_seq,
+        "states": [str(state) for state in states] if len(states) > 1 else None,
+        "ids": list(query.ids) or None,
+        "route": query.route,
+        "key": query.key,
+        "type": query.type,
+        "topic": query.topic,
+        "created_from": micros(query.created_from),
+        "created_before": micros(query.created_before),
+        "settled_from": micros(query.settled_from),
+        "settled_before": micros(query.settled_before),
+        "due_before": micros(query.due_before),
+    }
+    values = {field: value for field, value in given.items() if value is not None}
+    conditions, hint = [*values, *(["blocking"] if blocking else [])], ""
+    if len(states) == 1:
+        (state,) = states
+        conditions.append(state)
+        hint = "" if query.ids else sql.get(f"index-{state}", "")
+    where = " and ".join(sql[f"where-{one}"] for one in conditions)
+    return f"{sql[name]} {hint} where {where} {sql['page']}", values
+
+
+def _states(action: Action, query: Query) -> tuple[State, ...]:
+    return tuple(state for state in action.states if not query.states or state in query.states)
+
+
+def _lane_rows(matches: Sequence[Match]) -> list[dict[str, object]]:
+    lane_ids = {(one.route, one.lane) for one in matches}
+    return [{"route": route, "number": number} for route, number in lane_ids]
+
+
+async def _relays(tx: Transaction) -> tuple[RelayStatus, ...]:
+    owned = dict(await tx.rows("count-lanes"))
+    known, now = await heartbeats(tx)
+    return tuple(relay.status(now, owned.get(relay.name, 0)) for relay in known)

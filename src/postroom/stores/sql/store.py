@@ -1,0 +1,149 @@
+"""Implement the parts of the store contract that are the same on every SQL database."""
+
+from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime, timedelta
+from functools import partial
+
+from postroom.lane import Lane
+from postroom.message import Entry
+from postroom.store import AuditRecord, InboxStatus, Query, Stats
+from postroom.stores.actions import RELEASE, Action, Cutoffs, discard_of, replay_of
+from postroom.stores.sql import admin, leases, migrations, retention
+from postroom.stores.sql.dialect import Dialect, Procedure
+from postroom.stores.sql.queries import Migration
+from postroom.stores.sql.statements import SqlWriter
+
+
+class SqlStore(SqlWriter):
+    """Leases, operator actions, retention and migrations over a `Dialect`.
+
+    A subclass adds `open`, `close`, `schema`, `insert` and `now`, and the relay's `read`, `settle`,
+    `hold`, `sweep` and `wait`, whose algorithms differ between databases.
+    """
+
+    _dialect: Dialect
+    _migrations: Sequence[Migration]
+
+    async def migrate(self) -> Sequence[str]:
+        """Create the tables or bring them up to date; return the migrations applied now.
+
+        Safe when several processes start at once, and while an older release is running.
+        """
+        return await migrations.migrate(self._dialect, self._migrations)
+
+    # Methods for the relay
+
+    async def lease(
+        self,
+        relay: str,
+        *,
+        routes: Mapping[str, bool],
+        lease: timedelta,
+        renewal: timedelta,
+        busy: Collection[Lane] = (),
+    ) -> Sequence[Lane]:
+        """Renew the lease, acquire and rebalance lanes, and return all that the relay now owns.
+
+        If a frozen owner's statement still locks a lane, a later call acquires it.
+        """
+        return await self._renew(
+            lambda tx: leases.renew(
+                tx, relay, routes=routes, lease=lease, renewal=renewal, busy=busy
+            )
+        )
+
+    async def give(self, lanes: Sequence[Lane]) -> None:
+        """Give up these lanes; any that the relay no longer owns are left unchanged."""
+        await self._dialect.write(lambda tx: leases.give(tx, lanes))
+
+    async def leave(self, relay: str) -> None:
+        """Give up all of the relay's lanes and deregister the relay."""
+        await self._dialect.write(lambda tx: leases.leave(tx, relay))
+
+    async def _renew(self, renew: Procedure[Sequence[Lane]]) -> Sequence[Lane]:
+        """Run a lease renewal; a subclass that keeps state about its lanes overrides this."""
+        return await self._dialect.write(renew)
+
+    # Methods for operators. Queries and dry runs take no write lock.
+
+    async def stats(self) -> Stats:
+        """Return counts and ages."""
+        return await self._dialect.read(admin.stats, admin=True)
+
+    async def find(self, query: Query, *, limit: int) -> Sequence[Entry]:
+        """Return matching rows in `seq` order."""
+        return await self._dialect.read(lambda tx: admin.find(tx, query, limit), admin=True)
+
+    async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
+        """Return the consumers that have inbox rows, by name; fast for any table size."""
+        return await self._dialect.read(lambda tx: admin.inboxes(tx, window), admin=True)
+
+    async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
+        """Return the audit log, newest first."""
+        return await self._dialect.read(lambda tx: admin.audit(tx, limit))
+
+    async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
+        """Make matching dead rows ready, and sent or waiting ones if named; return how many.
+
+        On a database server, a large replay uses several transactions, to hold locks briefly.
+        """
+        action, batch = replay_of(query), self._dialect.replay_batch
+        if dry_run or batch is None or limit <= batch:
+            return await self._apply(action, query, limit=limit, actor=actor, dry_run=dry_run)
+        count = await self._dialect.write(
+            lambda tx: admin.prepare_replay(tx, self._dialect, action, query, limit), admin=True
+        )
+        # A row that matches again after its replay has a later seq than all rows counted here.
+        done, changed = 0, 1
+        while changed and done < count:
+            room = min(batch, count - done)
+            changed = await self._apply(action, query, limit=room, actor=actor, dry_run=False)
+            done += changed
+        return done
+
+    async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
+        """Delete matching rows that are dead, waiting, held or scheduled; return how many.
+
+        Ready rows are deleted too if the query names that state and an inbox route.
+        """
+        action = discard_of(query)
+        return await self._apply(action, query, limit=limit, actor=actor, dry_run=dry_run)
+
+    async def release(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
+        """Unblock keys: matching dead rows stop blocking the later messages of their key."""
+        return await self._apply(RELEASE, query, limit=limit, actor=actor, dry_run=dry_run)
+
+    async def prune(
+        self,
+        *,
+        sent_before: datetime | None,
+        inbox_before: datetime | Mapping[str, datetime] | None,
+        limit: int,
+        actor: str,
+        dry_run: bool,
+    ) -> tuple[int, int]:
+        """Delete sent rows and inbox rows older than these; return how many of each.
+
+        Uses short transactions of at most `limit` rows. Locked sent rows are left for the next
+        prune.
+        """
+        dialect = self._dialect
+        cutoffs = Cutoffs(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
+        if dry_run:
+            return await dialect.read(lambda tx: retention.count(tx, cutoffs), admin=True)
+        progress = retention.Progress()
+        step = partial(retention.step, dialect=dialect, cutoffs=cutoffs, limit=limit)
+        while not progress.done:
+            progress = await dialect.write(partial(step, previous=progress), admin=True)
+        return progress.sent, progress.inbox
+
+    async def _apply(
+        self, action: Action, query: Query, *, limit: int, actor: str, dry_run: bool
+    ) -> int:
+        dialect = self._dialect
+        if dry_run:
+            find = partial(admin.matching, action=action, query=query, limit=limit)
+            return len(await dialect.read(find, admin=True))
+        return await dialect.write(
+            lambda tx: admin.apply(tx, dialect, action, query, limit=limit, actor=actor), admin=True
+        )

@@ -1,0 +1,187 @@
+"""Run the shared SQL procedures on the SQLite worker thread."""
+
+import json
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple, TypeVar, cast
+
+from postroom.connections.at_once import at_once
+from postroom.message import State
+from postroom.store import consumer_of
+from postroom.stores.actions import set_back
+from postroom.stores.rows import message_mark, seen_key, text_of
+from postroom.stores.sql.dialect import Match, Procedure, Transaction
+from postroom.stores.sql.queries import Migration
+from postroom.stores.sqlite.file import File
+from postroom.stores.sqlite.session import Session
+from postroom.stores.sqlite.sweeping import new_seqs
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class SqliteTransaction:
+    """A `Transaction` whose methods never suspend, so that `at_once` can run a procedure."""
+
+    session: Session
+    single_writer = True
+
+    @property
+    def sql(self) -> Mapping[str, str]:
+        """The queries by name."""
+        return self.session.sql
+
+    async def rows(self, query: str, **values: object) -> Sequence[Any]:
+        """Return the rows of the named query; text that is not UTF-8 is escaped."""
+        return [tuple(map(text_of, row)) for row in await self.fetch(self.sql[query], values)]
+
+    async def value(self, query: str, **values: object) -> Any:
+        """Return the first column of the first row of the named query, or None."""
+        return self.session.value(query, **self._bound(values))
+
+    async def change(self, query: str, **values: object) -> int:
+        """Run the named statement; return how many rows it affected."""
+        return self.session.change(query, **self._bound(values))
+
+    async def change_many(self, query: str, rows: Sequence[Mapping[str, object]]) -> int:
+        """Run the named statement for each set of values; return the total of affected rows."""
+        now = self.session.now()
+        return self.session.change_many(query, [{"now": now, **row} for row in rows])
+
+    async def insert(self, query: str, **values: object) -> int:
+        """Run the named INSERT; return the generated key."""
+        return self.session.connection.execute(self.sql[query], self._bound(values)).lastrowid or 0
+
+    async def fetch(self, sql: str, values: Mapping[str, object]) -> Sequence[Any]:
+        """Return the rows of a query given as SQL text."""
+        return list(self.session.fetch(sql, self._bound(values)))
+
+    async def script(self, sql: str) -> None:
+        """Run several statements without parameters."""
+        self.session.script(sql)
+
+    def _bound(self, values: Mapping[str, object]) -> dict[str, object]:
+        lists = {name: json.dumps(one) for name, one in values.items() if isinstance(one, list)}
+        return {"now": self.session.now(), **values, **lists}
+
+
+class SqliteDialect:
+    """The `Dialect` of an SQLite file."""
+
+    replay_batch = None
+
+    def __init__(self, file: File, location: str) -> None:
+        self._file = file
+        self.location = location
+
+    async def read(
+        self,
+        procedure: Procedure[T],
+        *,
+        admin: bool = False,  # noqa: ARG002 - SQLite has no statement timeout
+        checked: bool = True,
+    ) -> T:
+        """Run the procedure on one snapshot."""
+
+        def job(session: Session) -> T:
+            with session.reading():
+                return run(session, procedure)
+
+        return await self._file.run(job, checked=checked)
+
+    async def write(
+        self, procedure: Procedure[T], *, admin: bool = False, checked: bool = True
+    ) -> T:
+        """Run the procedure under the write lock, and commit.
+
+        A relay's changes need not be durable: after a power failure it owns no lanes, and resends
+        whatever is not recorded as sent.
+        """
+
+        def job(session: Session) -> T:
+            with session.writing(durable=admin):
+                return run(session, procedure)
+
+        return await self._file.run(job, checked=checked)
+
+    async def alter(self, procedure: Procedure[T]) -> T:
+        """Run a procedure that changes the schema, under the write lock."""
+        return await self.write(procedure, admin=True, checked=False)
+
+    async def build_index(self, migration: Migration) -> None:
+        """Build the migration's index. Writers wait: SQLite cannot build it concurrently."""
+
+        async def build(tx: Transaction) -> None:
+            if not await tx.value("catalog-index", name=migration.index):
+                await tx.script(migration.sql)
+
+        await self.alter(build)
+
+    async def reset_versions(self, tx: Transaction, seqs: Sequence[int]) -> None:
+        """Lower the key versions of the handled messages among these rows."""
+        replayed: dict[tuple[str, str], set[int]] = defaultdict(set)
+        for row in await _stored(tx, seqs):
+            if row.state == State.SENT and row.key is not None and isinstance(row.version, int):
+                replayed[row.consumer, row.key].add(row.version)
+        for (consumer, key), versions in replayed.items():
+            values = seen_key(consumer, key)
+            for last, gapless in await tx.rows("version-of", **values):
+                if (version := set_back(last, versions, gapless=bool(gapless))) is not None:
+                    await tx.change("set-version", version=version, **values)
+
+    async def replay(self, tx: Transaction, matches: Sequence[Match]) -> int:
+        """Make these rows ready, and delete their inbox rows and start counts."""
+        stored = await _stored(tx, [one.seq for one in matches])
+        await tx.change_many("delete-start", [row.mark for row in stored])
+        await tx.change_many("delete-mark", [row.mark for row in stored if row.state == State.SENT])
+        kept = {one.seq for one in matches if one.blocks or one.state == State.WAITING}
+        await tx.change_many("replay-in-place", [{"seq": seq} for seq in kept])
+        if moved := [one.seq for one in matches if one.seq not in kept]:
+            session = cast("SqliteTransaction", tx).session
+            await tx.change_many("replay-at-end", new_seqs(session, moved))
+        return len(matches)
+
+    async def discard(
+        self,
+        tx: Transaction,
+        matches: Sequence[Match],
+        states: Sequence[State],  # noqa: ARG002 - under the write lock, no row changes its state
+    ) -> int:
+        """Delete these rows, and mark stored messages in their consumer's inbox."""
+        seqs = [one.seq for one in matches]
+        await tx.change_many("mark", [row.mark for row in await _stored(tx, seqs)])
+        return await tx.change("discard", seqs=seqs)
+
+    async def delete_old(
+        self, tx: Transaction, query: str, *, after: int, **values: object
+    ) -> tuple[int, int]:
+        """Delete one batch. Deleted rows leave the index at once, so `after` need not advance."""
+        return await tx.change(query, **values), after
+
+
+def run(session: Session, procedure: Procedure[T]) -> T:
+    """Run a shared procedure in the session's current transaction."""
+
+    async def call() -> T:
+        return await procedure(SqliteTransaction(session))
+
+    return at_once(call())
+
+
+class _Stored(NamedTuple):
+    consumer: str
+    id: str
+    state: str
+    key: str | None
+    version: object
+
+    @property
+    def mark(self) -> Mapping[str, object]:
+        return message_mark(self.consumer, self.id)
+
+
+async def _stored(tx: Transaction, seqs: Sequence[int]) -> list[_Stored]:
+    """Return the rows among these that a consumer has stored."""
+    rows = await tx.rows("stored-among", seqs=list(seqs))
+    return [_Stored(consumer_of(route) or "", *rest) for route, *rest in rows]
