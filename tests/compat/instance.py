@@ -1,0 +1,78 @@
+"""One instance of an application: it migrates, then writes, relays and consumes until stdin ends.
+
+    python instance.py NAME STORE BROKER [future]
+
+It uses only the API of release 0.1.0, unless `future` adds the migrations of a later release.
+"""
+
+import asyncio
+import itertools
+import sys
+import threading
+from contextlib import contextmanager
+from datetime import timedelta
+
+import psycopg
+
+from postroom import Consumer, Message, Postroom, RelayOptions, Settings
+from postroom.connections import sqlite3_transactions
+
+
+class PostgresqlTransactions:
+    """Begins transactions on one connection for each thread."""
+
+    def __init__(self, url):
+        self.url, self.connections = url, {}
+
+    @contextmanager
+    def __call__(self):
+        if (thread := threading.get_ident()) not in self.connections:
+            self.connections[thread] = psycopg.connect(self.url)
+        with self.connections[thread].transaction():
+            yield self.connections[thread]
+
+    def close(self):
+        for connection in self.connections.values():
+            connection.close()
+
+
+def transactions(url):
+    if url.startswith("sqlite"):
+        return sqlite3_transactions(url.removeprefix("sqlite:///"))
+    return PostgresqlTransactions(url)
+
+
+async def main(name, store, broker, future=None):
+    begin = transactions(store)
+    relay = RelayOptions(renewal=timedelta(seconds=0.3))
+    postroom = Postroom(Settings(store=store, broker=broker, relay=relay))
+    if future:
+        from tests.compat.future import add_future_migrations  # noqa: PLC0415
+
+        add_future_migrations(postroom.store)
+    consumer = Consumer("shipping", begin=begin, store=postroom.store)
+
+    @consumer.on("placed")
+    def ship(message, context):
+        row = f"'{message.key}', {int(message.payload)}, '{name}'"
+        context.connection.execute(f"insert into effect (key, number, handler) values ({row})")  # noqa: S608
+
+    def place(number):
+        key = f"{name}-{number % 16}"
+        with begin() as connection:
+            connection.execute(f"insert into placed values ('{key}', {number})")  # noqa: S608
+            message = Message(type="placed", key=key, payload=str(number).encode())
+            postroom.sync_outbox.put(connection, message)
+
+    async with postroom:
+        await postroom.store.migrate()
+        async with postroom.running_consumer(consumer), postroom.running_relay():
+            stop = asyncio.ensure_future(asyncio.to_thread(sys.stdin.read))
+            for number in itertools.count():
+                await asyncio.to_thread(place, number)
+                if (await asyncio.wait([stop], timeout=0.04))[0]:
+                    break
+
+
+if __name__ == "__main__":
+    asyncio.run(main(*sys.argv[1:]))

@@ -1,0 +1,204 @@
+"""Later migrations are additive, and neither block nor stop the processes that are running."""
+
+import asyncio
+import re
+import sqlite3
+from contextlib import closing
+from datetime import timedelta
+
+import pytest
+
+from postroom.errors import SchemaMismatch, StoreUnavailable
+from postroom.stores.postgresql import Patience, PostgresqlStore
+from postroom.stores.postgresql.schema import _MIGRATION_LOCK
+from postroom.stores.sqlite import SqliteStore
+from tests.compat.future import add_future_migrations
+from tests.postgresql import database
+from tests.stores.pgbouncer import pooled
+from tests.stores.postgresql import connected, drop, lease, message, put
+from tests.waiting import until
+
+INDEX = "select indisvalid from pg_index where indexrelid = to_regclass('postroom_outbox_type')"
+NEW_OBJECT = re.compile(r"create (?:table|sequence|domain|function) (\w+)")
+NEW_INDEX = re.compile(r"create (unique )?index (concurrently )?\w+ on (\w+) ")
+NEW_COLUMN = re.compile(r"alter table \w+ add column \w+ (?!postroom_|\w*serial)\w+( collate \S+)?")
+CONSTANT_DEFAULT = re.compile(r"(( not null)? default (-?\d+|true|false|'[^']*'))?")
+
+
+def violations(sql, *, postgresql):
+    """Yield the statements that could break or block an older release."""
+    sql = re.sub(r"--.*|\$postroom\$(?s:.*?)\$postroom\$", "", sql)
+    statements = [" ".join(one.split()) for one in sql.split(";") if one.strip()]
+    created = set()
+    for statement in statements:
+        if found := NEW_OBJECT.match(statement):
+            created.add(found[1])
+            allowed = "references" not in statement
+        elif found := NEW_INDEX.match(statement):
+            unique, concurrently, table = found.groups()
+            alone = len(statements) == 1 and not unique and bool(concurrently) == postgresql
+            allowed = not concurrently if table in created else alone
+        else:
+            found = NEW_COLUMN.match(statement)
+            allowed = found and CONSTANT_DEFAULT.fullmatch(statement[found.end() :])
+        if not allowed:
+            yield statement
+
+
+@pytest.mark.parametrize(
+    ("store", "baseline"), [(SqliteStore("any.db"), 1), (PostgresqlStore("postgresql:///any"), 2)]
+)
+def test_migrations_after_the_first_release_are_additive(store, baseline):
+    add_future_migrations(store)
+    later = store._migrations[baseline:]
+
+    assert [one.version for one in store._migrations] == list(range(1, baseline + len(later) + 1))
+    assert max(one.recorded_as for one in store._migrations) == baseline
+    for migration in later:
+        assert not list(violations(migration.sql, postgresql=store.name == "postgresql"))
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "alter table postroom_outbox drop column topic;",
+        "alter table postroom_outbox rename key to name;",
+        "alter table postroom_outbox alter lane type integer;",
+        "alter table postroom_outbox add column tenant text not null;",
+        "alter table postroom_outbox add column at bigint default (random());",
+        "alter table postroom_outbox add column n integer check (n > 0);",
+        "alter table postroom_outbox add column n bigserial;",
+        "create index postroom_a on postroom_outbox (type);",
+        "create unique index concurrently postroom_a on postroom_outbox (type);",
+        "create table postroom_b (a text); create index concurrently c on postroom_outbox (type);",
+        "create table postroom_b (seq bigint references postroom_outbox);",
+        "update postroom_outbox set topic = type;",
+        "drop index postroom_outbox_ready;",
+    ],
+)
+def test_the_rule_rejects(sql):
+    assert list(violations(sql, postgresql=True))
+
+
+async def newer(ground, *kinds, **options):
+    store = await ground.store(**options)
+    return store, add_future_migrations(store, kinds)
+
+
+async def test_newer_code_needs_its_migrations_and_older_code_ignores_them(ground):
+    store, names = await newer(ground, "table", "column", "index")
+    with pytest.raises(SchemaMismatch, match="postroom init"):
+        await lease(store)
+
+    assert await store.migrate() == names
+
+    older = await ground.store()
+    assert await older.migrate() == []
+    assert await older.diagnose() == []
+    assert (await older.stats()).schema_version == store._migrations[-1].version
+    assert len(await lease(store)) == 64
+    assert await ground.sql(INDEX) == [(True,)]
+
+
+async def test_concurrent_upgrades_apply_each_migration_once(ground):
+    stores, names = zip(*[await newer(ground, "index", "column") for _ in range(3)], strict=True)
+
+    applied = await asyncio.gather(*(store.migrate() for store in stores))
+
+    assert sorted(name for some in applied for name in some) == names[0]
+    assert await ground.sql(INDEX) == [(True,)]
+
+
+async def test_concurrent_first_migrations_without_a_schema_name(ground):
+    with database(ground.url) as url:
+        stores = [PostgresqlStore(url) for _ in range(4)]
+        try:
+            await asyncio.gather(*(store.open() for store in stores))
+            applied = await asyncio.gather(*(store.migrate() for store in stores))
+        finally:
+            await asyncio.gather(*(store.close() for store in stores))
+
+    assert sum(map(bool, applied)) == 1
+
+
+@pytest.mark.parametrize("how", ["cancelled", "terminated"])
+async def test_an_interrupted_index_build_is_repeated(ground, how):
+    store, names = await newer(ground, "index")
+    async with ground.connected() as writer, writer.transaction():
+        await put(writer, store, message("open"))
+        migrating = asyncio.ensure_future(store.migrate())
+        await until(lambda: ground.sql(INDEX))
+        await ground.put(message("during the build"))
+        # Release 0.1.0 takes this lock whenever it starts with `migrate`.
+        await ground.sql("select pg_advisory_xact_lock($1)", _MIGRATION_LOCK)
+        if how == "cancelled":
+            migrating.cancel()
+        else:
+            await ground.sql(
+                "select pg_terminate_backend(pid) from pg_stat_progress_create_index "
+                "where index_relid = to_regclass('postroom_outbox_type')"
+            )
+        with pytest.raises(asyncio.CancelledError if how == "cancelled" else StoreUnavailable):
+            await migrating
+        assert await ground.sql(INDEX) == [(False,)]
+
+    assert await store.migrate() == names
+
+    assert await ground.sql(INDEX) == [(True,)]
+
+
+async def test_an_index_is_built_behind_a_pooler(ground):
+    with pooled(ground.url) as url:
+        store, names = await newer(ground, "index", url=url)
+
+        assert await store.migrate() == names
+
+        await store.close()
+    assert await ground.sql(INDEX) == [(True,)]
+
+
+async def test_a_migration_gives_up_behind_a_long_transaction(ground):
+    timeouts = Patience(slow=timedelta(seconds=1))
+    store = PostgresqlStore(ground.url, schema=ground.schema, patience=timeouts)
+    ground.stores.append(store)
+    names = add_future_migrations(store, ["column"])
+    await store.open()
+
+    async with ground.connected() as report, report.transaction():
+        await report.execute("select from postroom_outbox")
+        with pytest.raises(StoreUnavailable, match="end the long transaction"):
+            await store.migrate()
+
+    assert await store.migrate() == names
+
+
+@pytest.mark.parametrize("printed", [False, True])
+async def test_an_empty_database_gets_all_migrations_in_transactions(ground, printed):
+    await drop(ground.url, ground.schema)
+    store, _ = await newer(ground, "index", "column")
+
+    async with connected(ground.url) as dump, dump.transaction(isolation="repeatable_read"):
+        await dump.execute("select 1")
+        async with connected(ground.url) as connection:
+            await (connection.execute(store.schema()) if printed else store.migrate())
+
+    assert await ground.sql(INDEX) == [(True,)]
+    assert await store.migrate() == []
+    assert len(await lease(await ground.store())) == 64
+
+
+async def test_sqlite_needs_no_write_lock_if_nothing_is_pending(sqlite_store):
+    with closing(sqlite3.connect(sqlite_store.path)) as writer:
+        writer.execute("begin immediate")
+
+        assert await sqlite_store.migrate() == []
+
+
+async def test_sqlite_records_an_index_that_an_interrupted_migration_built(sqlite_store):
+    names = add_future_migrations(sqlite_store, ["index"])
+    with closing(sqlite3.connect(sqlite_store.path)) as connection:
+        connection.executescript(sqlite_store._migrations[-1].sql)
+
+    assert await sqlite_store.migrate() == names
+
+    assert await sqlite_store.diagnose() == []
