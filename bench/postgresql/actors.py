@@ -31,7 +31,7 @@ async def sleep(ground: Ground) -> int:
             await store.wait(timedelta(seconds=1))
             woken += asyncio.get_running_loop().time() - began < 1
             before, seen = seen, await connection.fetchval(_NEWEST)
-            listener.looked(found=seen != before)
+            listener.record_read(found=seen != before)
             await asyncio.sleep(LOOK)
     return woken
 

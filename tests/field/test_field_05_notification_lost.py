@@ -38,8 +38,8 @@ async def test_field_05_listener_ended(server: Server) -> None:
 
 @pytest.mark.parametrize("server", SERVERS)
 async def test_field_05_silent_wire(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(listener_module, "ASK", 0.2)
-    monkeypatch.setattr(listener_module, "ANSWER", 1.0)
+    monkeypatch.setattr(listener_module, "HEARTBEAT_INTERVAL", 0.2)
+    monkeypatch.setattr(listener_module, "REPLY_TIMEOUT", 1.0)
     address = urlsplit(server.url)
     with ground(server.url) as place, Proxy(address.hostname or "", address.port or 5432) as proxy:
         through = address._replace(netloc=f"{address.username}@127.0.0.1:{proxy.port}").geturl()

@@ -155,7 +155,7 @@ class Ground:
 
     async def proposed(self, store: PostgresqlStore, lanes: Sequence[Lane]) -> None:
         """Let the store find out how far the marks could rise."""
-        store._marks._stirred = True
+        store._marks._saw_rows = True
         store._marks._candidate = None
         await self.look(store, lanes)
 

@@ -85,7 +85,7 @@ async def test_a_wire_cut_without_a_word_hangs_nobody(ground: Ground, proxy: Pro
 
     async with asyncio.timeout(20):
         for call in (store.settle(lanes, sent(entry), keep=False), lease(store), store.stats()):
-            with pytest.raises(StoreUnavailable, match="no answer in time"):
+            with pytest.raises(StoreUnavailable, match="timed out"):
                 await call
     proxy.restore()
 

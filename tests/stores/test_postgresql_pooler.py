@@ -105,7 +105,7 @@ async def test_a_direct_connection_is_not_taken_for_a_pooler(
     await store.wait(timedelta(milliseconds=5))
 
     assert store._listener is not None
-    assert not store._listener.deaf
+    assert not store._listener.pooled
     assert "pooler" not in caplog.text
     await store.close()
 
@@ -151,7 +151,7 @@ async def test_a_pooler_that_is_found_out_late_keeps_no_listener(
         await store.wait(timedelta(0))
 
         assert store._listener is not None
-        assert store._listener.deaf
+        assert store._listener.pooled
         assert await state(untouched) == before
         await store.close()
 

@@ -110,7 +110,7 @@ async def test_whoever_falls_asleep_looks_once_more(ground: Ground) -> None:
     await ground.sql("select setval('postroom_asleep', 0)")
     await ground.sql(PLAIN, "unheard")
     assert store._listener is not None
-    store._listener._asked_at = 0.0
+    store._listener._heartbeat_at = 0.0
 
     await soon(store)
 
@@ -129,7 +129,7 @@ async def test_commits_that_follow_each_other_share_one_word(
     ground: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever was woken says only after a while that it sleeps again, and then looks once more."""
-    monkeypatch.setattr(listener, "REST", 1.0)
+    monkeypatch.setattr(listener, "NOTIFY_COOLDOWN", 1.0)
     store = await asleep(ground)
     await ground.sql(PLAIN, "wakes")
     await soon(store)
@@ -155,7 +155,7 @@ async def test_nobody_is_told_while_each_look_finds_something(
     told = 0
     for number in range(5):
         for found in (True, False):
-            store._listener.looked(found=found)
+            store._listener.record_read(found=found)
         told += await notifications(ground, store, f"busy-{number}")
         await soon(store)
     assert told == 0
@@ -168,7 +168,7 @@ async def test_a_writer_that_gives_up_costs_no_more_than_a_poll(
     ground: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It has taken the word of the sleeper back, and told nobody."""
-    monkeypatch.setattr(listener, "ASK", 0.05)
+    monkeypatch.setattr(listener, "HEARTBEAT_INTERVAL", 0.05)
     store = await asleep(ground)
     async with ground.connected() as writer:
         transaction = writer.transaction()
@@ -228,17 +228,17 @@ async def test_a_silent_wire_is_noticed(
     ground: Ground, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Packets are dropped and nobody says so: the wait ends, and the next one listens anew."""
-    monkeypatch.setattr(listener, "ASK", 0.05)
-    monkeypatch.setattr(listener, "ANSWER", 0.3)
+    monkeypatch.setattr(listener, "HEARTBEAT_INTERVAL", 0.05)
+    monkeypatch.setattr(listener, "REPLY_TIMEOUT", 0.3)
     server = urlsplit(ground.url)
     address = server._replace(netloc=f"{server.username}@127.0.0.1:{proxy.port}").geturl()
     store = await asleep(ground, address)
-    monkeypatch.setattr(listener, "ANSWER", 0.1)
+    monkeypatch.setattr(listener, "REPLY_TIMEOUT", 0.1)
     proxy.silence()
 
     await soon(store)
     proxy.restore()
-    monkeypatch.setattr(listener, "ANSWER", 5.0)
+    monkeypatch.setattr(listener, "REPLY_TIMEOUT", 5.0)
     for _ in range(3):
         await store.wait(NOW)
     waits = asyncio.ensure_future(soon(store))
@@ -272,7 +272,7 @@ async def test_sleeping_leaves_no_dead_rows(ground: Ground) -> None:
     store = await asleep(ground)
     assert store._listener is not None
     for _ in range(20):
-        store._listener._asked_at = 0.0
+        store._listener._heartbeat_at = 0.0
         await store.wait(NOW)
 
     (row,) = await ground.sql("select pg_relation_size('postroom_asleep') as size")

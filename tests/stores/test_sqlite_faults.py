@@ -129,7 +129,7 @@ async def test_an_empty_file_is_a_missing_schema(tmp_path: Path, opened: Make) -
 async def test_a_missing_directory_is_told(tmp_path: Path, opened: Make) -> None:
     store = opened(tmp_path / "nowhere" / "store.db")
 
-    with pytest.raises(StoreUnavailable, match="make it"):
+    with pytest.raises(StoreUnavailable, match="create it"):
         await store.open()
     store.path.parent.mkdir()
     await store.open()
@@ -143,7 +143,7 @@ async def test_migrating_without_a_directory_is_told(tmp_path: Path, opened: Mak
     await store.open()
     (tmp_path / "later").rmdir()
 
-    with pytest.raises(StoreUnavailable, match="make the directory"):
+    with pytest.raises(StoreUnavailable, match="create the directory"):
         await store.migrate()
 
 
@@ -195,7 +195,7 @@ async def test_a_damaged_file_is_no_outage(sqlite_store: SqliteStore, opened: Ma
         file.write(b"\xff" * 100_000)
     store = opened(sqlite_store.path)
 
-    with pytest.raises(StoreError, match="damaged") as caught:
+    with pytest.raises(StoreError, match="corrupt") as caught:
         await use(store)
 
     assert not isinstance(caught.value, StoreUnavailable)

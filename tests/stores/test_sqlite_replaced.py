@@ -89,7 +89,7 @@ async def test_a_file_that_is_gone_is_an_outage_until_there_is_one(
     await lease(sqlite_store)
     await asyncio.to_thread(remove, sqlite_store.path)
 
-    with pytest.raises(StoreUnavailable, match="was there and is gone"):
+    with pytest.raises(StoreUnavailable, match="was deleted or moved"):
         await lease(sqlite_store)
     await sqlite_store.migrate()
     put(sqlite_store, Message(type="t", payload=b"", id="new"))

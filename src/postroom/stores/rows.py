@@ -175,9 +175,9 @@ def _check(row: Sequence[Any]) -> None:
     if type(row[_PAYLOAD]) is not bytes:
         raise TypeError(f"the payload is {type(row[_PAYLOAD]).__name__}, not bytes")
     if bytes in map(type, row[:_PAYLOAD]):
-        raise TypeError("a text is not UTF-8")
+        raise TypeError("a text column is not valid UTF-8")
     if type(row[_ATTEMPTS]) is not int or type(row[_VERSION]) not in _WHOLE:
-        raise TypeError("attempts or version is not a whole number")
+        raise TypeError("attempts or version is not an integer")
 
 
 def _cleaned(row: Sequence[Any]) -> Sequence[Any]:
@@ -200,7 +200,7 @@ def _headers_text(headers: Mapping[str, str]) -> str:
 def _headers(text: str) -> Mapping[str, str]:
     headers = _decode(text)
     if not isinstance(headers, dict):
-        raise TypeError("headers are not an object of texts")
+        raise TypeError("the headers are not a JSON object")
     for value in headers.values():
         if not isinstance(value, str):
             raise TypeError("a header is not text")

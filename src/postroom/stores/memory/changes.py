@@ -57,7 +57,7 @@ class Changes:
         now = self.clock.now()
         keys = {(one.route, one.message.id) for one in messages}
         if len(keys) < len(messages) or any(map(self._has, keys)):
-            raise InvalidMessage("the outbox has a message with this id already; put each once")
+            raise InvalidMessage("the outbox already has a message with this id; use a new id")
         for one in messages:
             entry = _new(one.route, one.message, now)
             due_at = entry.message.deliver_at

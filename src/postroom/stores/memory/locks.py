@@ -37,7 +37,7 @@ class WriteLock:
             if any(ticket.thread == threading.get_ident() for ticket in self._queue):
                 raise StoreError(
                     "a transaction of this memory store is already open in this thread, and "
-                    "waiting for it here would never end; commit it first, or use `async with`"
+                    "waiting for it here would deadlock; commit it first, or use `async with`"
                 )
             ticket = self._join()
         ticket.granted.result()

@@ -20,11 +20,11 @@ CLIENT_ERRORS = (
 _RETRYABLE = {"40001", "40P01"}
 _READ_ONLY = "25006"
 _STORE_OUTAGES = {
-    "53200": "it has no memory left",
-    "53400": "a limit of its configuration was reached",
-    "57014": "a statement took too long and was cancelled",
-    "25P03": "it ended a transaction that was idle for too long: the process was stopped",
-    "25P04": "it ended a transaction that took too long",
+    "53200": "the server is out of memory",
+    "53400": "a configured limit of the server was reached",
+    "57014": "a statement timed out or was cancelled",
+    "25P03": "an idle transaction timed out, probably because this process was suspended",
+    "25P04": "a transaction timed out",
     "XX000": "the server or its pooler reported an internal error",
 }
 """Outages for the store, whose transactions are short; a handler may cause these errors itself."""
@@ -61,7 +61,7 @@ def translate(error: BaseException, location: str) -> StoreError:
     if state:
         return StoreError(f"{location}: {text} ({state})")
     if isinstance(error, TimeoutError):
-        return StoreUnavailable(f"{location}: no answer in time; is the server up and reachable?")
+        return StoreUnavailable(f"{location}: timed out; is the server up and reachable?")
     if isinstance(error, ValueError) and isinstance(error, asyncpg.InterfaceError):
         return StoreError(f"{location}: {error}")
     return StoreUnavailable(f"{location}: {str(error) or type(error).__name__}")

@@ -12,29 +12,31 @@ from postroom.stores.postgresql.database import Database
 from postroom.stores.postgresql.errors import CLIENT_ERRORS
 from postroom.stores.postgresql.transaction import Transaction
 
-SLEEP = 4.0
+IDLE_FLAG_TTL = 4.0
 """Seconds for which a relay's idle flag is valid; writers notify while it is set."""
-ASK = 1.0
+HEARTBEAT_INTERVAL = 1.0
 """Seconds between heartbeats on the listening connection."""
-REST = 0.01
+NOTIFY_COOLDOWN = 0.01
 """Seconds from a notification until the idle flag is set again.
 
 A burst of commits then shares one NOTIFY, which is expensive for the writer that sends it.
 """
-BUSY = 0.25
-"""Seconds for which the idle flag stays clear while polls, one every `REST`, keep finding rows.
+BUSY_PERIOD = 0.25
+"""Seconds for which the idle flag stays clear while polls keep finding rows.
 
 Under load, polling is cheaper than notifications, for the writers too.
 """
-ANSWER = 2.0
+REPLY_TIMEOUT = 2.0
 """Seconds to wait for a reply; a connection whose packets are dropped would hang forever."""
-_ASKED = 3
+_PROBES = 3
 """How many probes check whether a pooler shares the connection's backend."""
-_TRIES = 20
+_UNLISTEN_TRIES = 20
 """How many tries to reach the listening session through a pooler, to run UNLISTEN."""
 _ECHO = "echo"
-_LONGEST_PAUSE = 30.0
-_POOLED = "%s is reached through a transaction pooler: there are no wake-ups, only polling"
+_MAX_BACKOFF = 30.0
+_POOLED = (
+    "%s is reached through a transaction pooler: relays poll, because notifications do not arrive"
+)
 _log = logging.getLogger(__name__)
 
 
@@ -50,29 +52,29 @@ class Listener:
         self._database = database
         self._wrap = wrap
         self._connection: Any = None
-        self._sleep: Callable[[], Awaitable[Sequence[Any]]] = _nothing
+        self._set_flag: Callable[[], Awaitable[Sequence[Any]]] = _nothing
         """Sets the idle flag, on the listening connection."""
         self._channel = ""
-        self._heard = asyncio.Event()
-        self._turn = asyncio.Lock()
+        self._wakeup = asyncio.Event()
+        self._lock = asyncio.Lock()
         """Serializes use of the connection, because several relays of one process may wait."""
         self._echoed = asyncio.Event()
-        self._asked_at = 0.0
-        self._taken = False
+        self._heartbeat_at = 0.0
+        self._flag_cleared = False
         """Whether a writer cleared the idle flag; the relay must set it again and then read."""
         self._found = False
         """Whether a read since the last wait found rows."""
-        self._rested_at = 0.0
+        self._cooldown_until = 0.0
         self._busy_until = 0.0
-        self._deaf = False
+        self._pooled = False
         self._closed = False
-        self._pause = 1.0
+        self._backoff = 1.0
         self._try_at = 0.0
 
     @property
-    def deaf(self) -> bool:
+    def pooled(self) -> bool:
         """Whether a pooler prevents notifications from arriving."""
-        return self._deaf
+        return self._pooled
 
     async def wait(self, sleep: Callable[[], Awaitable[None]]) -> None:
         """Return when another connection has committed since the last call, or `sleep` ends.
@@ -83,70 +85,75 @@ class Listener:
         after that read send a notification.
         """
         found, self._found = self._found, False
-        if self._taken and found and time.monotonic() < self._busy_until:
+        if self._flag_cleared and found and time.monotonic() < self._busy_until:
             with suppress(TimeoutError):
-                async with asyncio.timeout(REST):
+                async with asyncio.timeout(NOTIFY_COOLDOWN):
                     await sleep()
             return
-        await self._hear(sleep)
+        await self._wait_for_notify(sleep)
 
-    def looked(self, *, found: bool) -> None:
+    def record_read(self, *, found: bool) -> None:
         """Record whether a read found rows, to detect load."""
         self._found = self._found or found
 
-    async def _hear(self, sleep: Callable[[], Awaitable[None]]) -> None:
+    async def _wait_for_notify(self, sleep: Callable[[], Awaitable[None]]) -> None:
         sleeping = asyncio.ensure_future(sleep())
-        hearing = asyncio.ensure_future(self._heard.wait())
+        notified = asyncio.ensure_future(self._wakeup.wait())
         try:
             while not (self._closed or sleeping.done()):
-                if self._heard.is_set():
-                    self._heard.clear()
-                    self._taken = True
+                if self._wakeup.is_set():
+                    self._wakeup.clear()
+                    self._flag_cleared = True
                     now = time.monotonic()
-                    self._rested_at, self._busy_until = now + REST, now + BUSY
+                    self._cooldown_until, self._busy_until = (
+                        now + NOTIFY_COOLDOWN,
+                        now + BUSY_PERIOD,
+                    )
                     break
-                async with self._turn:
+                async with self._lock:
                     missed = await self._missed()
                 if missed:
                     break
                 await asyncio.wait(
-                    {sleeping, hearing}, timeout=ASK, return_when=asyncio.FIRST_COMPLETED
+                    {sleeping, notified},
+                    timeout=HEARTBEAT_INTERVAL,
+                    return_when=asyncio.FIRST_COMPLETED,
                 )
         finally:
-            for task in (sleeping, hearing):
+            for task in (sleeping, notified):
                 task.cancel()
-            await asyncio.gather(sleeping, hearing, return_exceptions=True)
+            await asyncio.gather(sleeping, notified, return_exceptions=True)
 
     def close(self) -> None:
         """Close the connection permanently, and end every wait."""
         self._closed = True
         self._drop()
-        self._heard.set()
+        self._wakeup.set()
 
     async def _missed(self) -> bool:
         """Set the idle flag; return whether a commit may have sent no notification."""
-        if self._deaf:
+        if self._pooled:
             return False
-        owed = self._taken
+        must_read = self._flag_cleared
         if self._connection is None:
             if time.monotonic() < self._try_at or not await self._listen():
                 return False
-            owed = True
-        elif not owed and time.monotonic() < self._asked_at + ASK:
+            must_read = True
+        elif not must_read and time.monotonic() < self._heartbeat_at + HEARTBEAT_INTERVAL:
             return False
-        if self._taken:
-            await asyncio.sleep(max(self._rested_at - time.monotonic(), 0))
+        if self._flag_cleared:
+            await asyncio.sleep(max(self._cooldown_until - time.monotonic(), 0))
         # Read again even if another relay has set the flag: earlier commits sent no notification.
-        owed = await self._ask() or owed
-        self._taken = False
-        return owed
+        must_read = await self._renew_flag() or must_read
+        self._flag_cleared = False
+        return must_read
 
-    async def _ask(self) -> bool:
+    async def _renew_flag(self) -> bool:
         """Renew the idle flag; return whether it had lapsed or the connection failed."""
-        self._asked_at = time.monotonic()
+        self._heartbeat_at = time.monotonic()
         try:
-            async with asyncio.timeout(ANSWER):
-                rows = await self._sleep()
+            async with asyncio.timeout(REPLY_TIMEOUT):
+                rows = await self._set_flag()
         except CLIENT_ERRORS:
             self._drop()
             return True
@@ -160,33 +167,33 @@ class Listener:
         try:
             connection = await self._database.connect()
         except CLIENT_ERRORS:
-            self._wait_longer()
+            self._back_off()
             return False
         try:
-            self._deaf = not await self._hears(connection)
-            if not self._deaf:
+            self._pooled = not await self._receives_notifications(connection)
+            if not self._pooled:
                 # Prepared, because it adds to the latency between a commit and the next read.
-                self._sleep = await self._wrap(connection, ANSWER).prepare_with(
-                    "sleep", length=int(SLEEP * 1_000_000)
+                self._set_flag = await self._wrap(connection, REPLY_TIMEOUT).prepare_with(
+                    "sleep", length=int(IDLE_FLAG_TTL * 1_000_000)
                 )
         except (StoreUnavailable, *CLIENT_ERRORS):
             connection.terminate()
-            self._wait_longer()
+            self._back_off()
             return False
         except BaseException:
             connection.terminate()
             raise
-        self._pause = 1.0
-        if self._deaf:
+        self._backoff = 1.0
+        if self._pooled:
             connection.terminate()
             _log.warning(_POOLED, self._database.location)
             return False
         self._connection = connection
         return True
 
-    async def _hears(self, connection: Any) -> bool:
+    async def _receives_notifications(self, connection: Any) -> bool:
         """Run LISTEN; return whether notifications arrive, which a transaction pooler prevents."""
-        tx = self._wrap(connection, ANSWER)
+        tx = self._wrap(connection, REPLY_TIMEOUT)
         backend = await tx.value("backend")
         direct = backend == connection.get_server_pid()
         if not direct and await self._shared(backend):
@@ -203,8 +210,8 @@ class Listener:
 
     async def _unlisten(self, connection: Any, backend: int) -> None:
         """Run UNLISTEN on the pooler's session, because other clients will reuse it."""
-        tx = self._wrap(connection, ANSWER)
-        for _ in range(_TRIES):
+        tx = self._wrap(connection, REPLY_TIMEOUT)
+        for _ in range(_UNLISTEN_TRIES):
             async with connection.transaction():
                 if await tx.value("backend") == backend:
                     await connection.remove_listener(self._channel, self._notified)
@@ -213,40 +220,40 @@ class Listener:
     async def _shared(self, backend: int) -> bool:
         """Return whether this backend process also serves one of the pool's connections."""
 
-        async def ask(tx: Transaction) -> bool:
+        async def probe(tx: Transaction) -> bool:
             return bool(await tx.value("backend") == backend)
 
-        return any([await self._database.read(ask) for _ in range(_ASKED)])
+        return any([await self._database.read(probe) for _ in range(_PROBES)])
 
     async def _echoes(self) -> bool:
         """Return whether a test notification from another connection arrives."""
         self._echoed.clear()
 
-        async def say(tx: Transaction) -> None:
-            await tx.value("notify", channel=self._channel, word=_ECHO)
+        async def notify(tx: Transaction) -> None:
+            await tx.value("notify", channel=self._channel, payload=_ECHO)
 
-        await self._database.write(say)
+        await self._database.write(notify)
         with suppress(TimeoutError):
-            async with asyncio.timeout(ANSWER):
+            async with asyncio.timeout(REPLY_TIMEOUT):
                 await self._echoed.wait()
         return self._echoed.is_set()
 
-    def _notified(self, _connection: Any, _pid: int, _channel: str, word: str) -> None:
-        (self._echoed if word == _ECHO else self._heard).set()
+    def _notified(self, _connection: Any, _pid: int, _channel: str, payload: str) -> None:
+        (self._echoed if payload == _ECHO else self._wakeup).set()
 
     def _ended(self, connection: Any) -> None:
         if connection is self._connection:
             self._connection = None
-            self._heard.set()
+            self._wakeup.set()
 
     def _drop(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.terminate()
 
-    def _wait_longer(self) -> None:
-        self._try_at = time.monotonic() + self._pause
-        self._pause = min(self._pause * 2, _LONGEST_PAUSE)
+    def _back_off(self) -> None:
+        self._try_at = time.monotonic() + self._backoff
+        self._backoff = min(self._backoff * 2, _MAX_BACKOFF)
 
 
 async def _nothing() -> Sequence[Any]:

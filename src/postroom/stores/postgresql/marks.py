@@ -78,8 +78,8 @@ class Marks:
         self._tick = tick
         self._lanes: dict[Lane, Mark] = {}
         self._candidate: Candidate | None = None
-        self._ripe: Candidate | None = None
-        self._stirred = False
+        self._confirmed: Candidate | None = None
+        self._saw_rows = False
         self._propose_at = tick()
         self._keep_at = tick() + KEEP_EVERY
 
@@ -100,19 +100,19 @@ class Marks:
         """
         if self._candidate is not None and oldest >= self._candidate.transaction:
             # Keep it for lanes that other reads cover: later snapshots see at least as much.
-            self._ripe, self._candidate = self._candidate, None
-        ripe = self._ripe
-        if ripe is not None and oldest < ripe.transaction:
-            ripe = None
+            self._confirmed, self._candidate = self._candidate, None
+        confirmed = self._confirmed
+        if confirmed is not None and oldest < confirmed.transaction:
+            confirmed = None
         for lane, one in seen.items():
             mark = self._lanes.get(lane)
             if mark is None:
                 mark = self._lanes[lane] = Mark()
             if mark.nudges != one.nudges:
                 mark.place, mark.nudges, mark.kept = one.mark, one.nudges, one.mark
-            self._stirred = self._stirred or one.first is not None
-            if ripe is not None:
-                bounds = [ripe.position, *(seq - 1 for seq in skip)]
+            self._saw_rows = self._saw_rows or one.first is not None
+            if confirmed is not None:
+                bounds = [confirmed.position, *(seq - 1 for seq in skip)]
                 if one.first is not None:
                     bounds.append(one.first - 1)
                 mark.place = max(mark.place, min(bounds))
@@ -120,13 +120,13 @@ class Marks:
     @property
     def wants_candidate(self) -> bool:
         """Whether marks could advance, and it is time to fetch a new candidate."""
-        return self._candidate is None and self._stirred and self._tick() >= self._propose_at
+        return self._candidate is None and self._saw_rows and self._tick() >= self._propose_at
 
     def propose(self, candidate: Candidate) -> None:
         """Set the candidate, which applies once a snapshot sees everything up to its position."""
         self.highest = max(self.highest, candidate.position)
         self._candidate = candidate
-        self._stirred = False
+        self._saw_rows = False
         self._propose_at = self._tick() + PROPOSE_EVERY
 
     def worth_keeping(self, lanes: Collection[Lane] | None = None) -> Sequence[tuple[Lane, Mark]]:
@@ -159,7 +159,7 @@ class Marks:
         self._lanes.clear()
         self.verified.clear()
         self.sequence_file, self.highest = None, 0
-        self._candidate = self._ripe = None
+        self._candidate = self._confirmed = None
 
 
 def known(lanes: Sequence[Lane], marks: Marks) -> dict[str, Any]:

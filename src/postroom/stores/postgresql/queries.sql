@@ -869,7 +869,7 @@ select set_config('statement_timeout', cast(:timeout as text), false),
 select pg_backend_pid();
 
 -- name: notify
-select pg_notify(:channel, :word);
+select pg_notify(:channel, :payload);
 
 -- name: schema-exists
 select exists (select from pg_namespace where nspname = :name);

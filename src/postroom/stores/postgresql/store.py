@@ -67,7 +67,7 @@ class PostgresqlStore(SqlStore):
         each new connection: use that for tokens that expire.
         """
         if connections < 1:
-            raise ValueError(f"connections={connections}: the store works on at least 1")
+            raise ValueError(f"connections={connections}: must be at least 1")
         self.dsn = dsn
         self._names = Names(schema, check_prefix(prefix))
         self._clock = clock
@@ -189,7 +189,7 @@ class PostgresqlStore(SqlStore):
         if self._marks.wants_candidate:
             self._marks.propose(await self._database.write(reading.position))
         if self._listener is not None:
-            self._listener.looked(found=bool(entries))
+            self._listener.record_read(found=bool(entries))
         return entries
 
     async def settle(

@@ -24,7 +24,7 @@ _LATE = 10_000_000
 
 
 @dataclass(slots=True)
-class Todo:
+class RouteTasks:
     """The sweep's pending work in the lanes of one route."""
 
     earliest: list[int] = field(default_factory=list)
@@ -53,27 +53,27 @@ class Todo:
 class Found:
     """The sweep's pending work in all routes."""
 
-    routes: dict[str, Todo] = field(default_factory=dict)
+    routes: dict[str, RouteTasks] = field(default_factory=dict)
     below: tuple[Lane, int] | None = None
     """A ready row below the mark of its lane."""
 
     @property
     def anything(self) -> bool:
         """Whether there is anything to write."""
-        return self.below is not None or any(todo.anything for todo in self.routes.values())
+        return self.below is not None or any(tasks.anything for tasks in self.routes.values())
 
     @property
     def incomplete(self) -> bool:
         """Whether `search` needs to run."""
         return any(
-            todo.expired or todo.reason or todo.below or todo.check_dead
-            for todo in self.routes.values()
+            tasks.expired or tasks.reason or tasks.below or tasks.check_dead
+            for tasks in self.routes.values()
         )
 
     @property
     def next_due(self) -> datetime | None:
         """When something is due next."""
-        moments = [moment for todo in self.routes.values() for moment in todo.earliest]
+        moments = [moment for tasks in self.routes.values() for moment in tasks.earliest]
         return nearest_moment(min(moments)) if moments else None
 
 
@@ -84,22 +84,22 @@ async def look(
     found = Found()
     for route, owned in by_route(lanes).items():
         searches = progress.of(route)
-        todo = found.routes[route] = Todo()
+        tasks = found.routes[route] = RouteTasks()
         rows = await _look(tx, owned, searches)
         *_, orphaned, check_dead, now = rows[0]
         for number, due_at, parked_until, *_ in rows:
             if due_at is not None:
-                todo.earliest.append(due_at)
+                tasks.earliest.append(due_at)
                 if due_at <= now:
-                    todo.due[number] = due_at
+                    tasks.due[number] = due_at
             if parked_until is not None and parked_until <= now:
-                todo.expired.append(number)
+                tasks.expired.append(number)
         if orphans:
             # New lanes are also a reason: their previous owner may have exited before it searched.
             reason = (owned, orphaned)
-            todo.reason = reason if searches.keys.is_due(reason) else None
-            todo.below = searches.below.left
-            todo.check_dead = bool(check_dead)
+            tasks.reason = reason if searches.keys.is_due(reason) else None
+            tasks.below = searches.below.left
+            tasks.check_dead = bool(check_dead)
     return found
 
 
@@ -114,15 +114,15 @@ async def search(
 ) -> None:
     """Run the searches that `look` requested, and add their results to `found`."""
     for route, owned in by_route(lanes).items():
-        searches, todo = progress.of(route), found.routes[route]
-        if todo.expired:
-            rows = await tx.rows("expired-parked", route=route, numbers=todo.expired, limit=limit)
-            todo.parked = [tuple(row) for row in rows]
-        if todo.check_dead:
-            todo.resolved = await _resolved(tx, owned, searches)
-        if todo.reason:
-            todo.orphans += await _orphans(tx, owned, searches.keys, todo.reason)
-        if todo.below and found.below is None:
+        searches, tasks = progress.of(route), found.routes[route]
+        if tasks.expired:
+            rows = await tx.rows("expired-parked", route=route, numbers=tasks.expired, limit=limit)
+            tasks.parked = [tuple(row) for row in rows]
+        if tasks.check_dead:
+            tasks.resolved = await _resolved(tx, owned, searches)
+        if tasks.reason:
+            tasks.orphans += await _orphans(tx, owned, searches.keys, tasks.reason)
+        if tasks.below and found.below is None:
             found.below = await _below(tx, marks, owned, searches)
 
 
@@ -132,13 +132,13 @@ async def sweep(
     """Apply `found` to the lanes that the relay still owns; at most `limit` rows of each kind."""
     swept = Swept()
     for route, owned in by_route(lanes).items():
-        todo = found.routes[route]
-        if not todo.anything:
+        tasks = found.routes[route]
+        if not tasks.anything:
             continue
         numbers = await fence(tx, owned)
         ours = [lane for lane in owned if lane.number in numbers]
         if ours:
-            swept = await _sweep(tx, marks, ours, todo, swept, limit)
+            swept = await _sweep(tx, marks, ours, tasks, swept, limit)
     if found.below is not None:
         lane, seq = found.below
         await tx.change("nudge-lane", route=lane.route, number=lane.number, seq=seq)
@@ -200,11 +200,16 @@ async def _orphans(
 
 
 async def _sweep(
-    tx: Transaction, marks: Marks, lanes: Sequence[Lane], todo: Todo, swept: Swept, limit: int
+    tx: Transaction,
+    marks: Marks,
+    lanes: Sequence[Lane],
+    tasks: RouteTasks,
+    swept: Swept,
+    limit: int,
 ) -> Swept:
     route, numbers = lanes[0].route, {lane.number for lane in lanes}
-    due = [number for number in todo.due if number in numbers]
-    values = {"route": route, "numbers": due, "since": [todo.due[number] for number in due]}
+    due = [number for number in tasks.due if number in numbers]
+    values = {"route": route, "numbers": due, "since": [tasks.due[number] for number in due]}
     waiting = scheduled = freed = 0
     if due and (room := limit - swept.due):
         waiting = await tx.value(
@@ -212,15 +217,15 @@ async def _sweep(
         )
     if due and (room := limit - swept.scheduled):
         scheduled = await tx.value("promote-scheduled", state="scheduled", limit=room, **values)
-    parked = [one for one in todo.parked if one[1] in numbers]
+    parked = [one for one in tasks.parked if one[1] in numbers]
     if parked:
         await tx.change("unblock", seq=[seq for _, _, seq in parked])
-    resolved = [one for one in todo.resolved if one[1] in numbers]
+    resolved = [one for one in tasks.resolved if one[1] in numbers]
     if resolved:
         await tx.change("delete-dead", seqs=[seq for _, _, seq in resolved])
     blocked = [
         one
-        for one in (*parked, *resolved, *todo.orphans)
+        for one in (*parked, *resolved, *tasks.orphans)
         if one[0] is not None and one[1] in numbers
     ]
     if blocked:

@@ -13,7 +13,7 @@ _FIXES = {
     sqlite3.SQLITE_FULL: "the disk is full: free some space",
     sqlite3.SQLITE_PERM: "access is not permitted: check the permissions",
     sqlite3.SQLITE_PROTOCOL: "the lock protocol failed: is it on a network file system?",
-    sqlite3.SQLITE_NOMEM: "there is no memory left",
+    sqlite3.SQLITE_NOMEM: "out of memory",
 }
 _RECONNECT = frozenset(_FIXES) - {sqlite3.SQLITE_FULL} | {
     sqlite3.SQLITE_NOTADB,
@@ -48,5 +48,5 @@ def translate(error: sqlite3.Error, path: Path, busy: timedelta) -> StoreError:
     if code == sqlite3.SQLITE_NOTADB:
         return StoreError(f"{path} is not an SQLite database; is the path right?")
     if code == sqlite3.SQLITE_CORRUPT:
-        return StoreError(f"{path} is damaged: restore it from a backup ({error})")
+        return StoreError(f"{path} is corrupt: restore it from a backup ({error})")
     return StoreError(f"{path}: {error}")

@@ -81,7 +81,7 @@ class File:
         except OSError as error:
             raise StoreUnavailable(
                 f"cannot create {self._path}: {error.strerror}; "
-                "make the directory and check its permissions"
+                "create the directory and check its permissions"
             ) from error
 
     async def run(self, job: Callable[[Session], T], *, checked: bool = True) -> T:
@@ -157,10 +157,12 @@ class File:
 
     def _connect(self) -> sqlite3.Connection:
         if not self._path.parent.is_dir():
-            raise StoreUnavailable(f"the directory {self._path.parent} does not exist: make it")
+            raise StoreUnavailable(f"the directory {self._path.parent} does not exist: create it")
         if not self._path.exists():
             if self._known:
-                raise StoreUnavailable(f"the database {self._path} was there and is gone")
+                raise StoreUnavailable(
+                    f"the database {self._path} was deleted or moved while it was open"
+                )
             raise SchemaMismatch(f"there is no database at {self._path} yet: run `postroom init`")
         try:
             check(self._path)

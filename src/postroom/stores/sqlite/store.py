@@ -56,7 +56,7 @@ class SqliteStore(SqlStore):
     ) -> None:
         """Set the file's path (`~` is expanded) and the table prefix; opens nothing."""
         if os.fspath(path) in {"", ":memory:"}:
-            raise ValueError("each connection would get a database of its own: use MemoryStore")
+            raise ValueError("connections cannot share an in-memory database: use MemoryStore")
         check_span("busy_timeout", busy_timeout, most=LONGEST_PATIENCE)
         try:
             self.path = Path(path).expanduser().absolute()

@@ -11,7 +11,7 @@ from postroom._notice import VERSION, Notice
 from postroom.errors import StoreError
 from postroom.stores.sqlite.thread import ConnectionThread
 
-_CHECK = 0.2
+_REPLACED_CHECK_INTERVAL = 0.2
 """Seconds between checks of whether the file was replaced."""
 
 
@@ -36,18 +36,18 @@ class Watcher:
     async def begin(self) -> None:
         """Record the current data version as the baseline, unless there already is one."""
         if self._seen is None:
-            await self._thread.run(self._look)
+            await self._thread.run(self._poll)
 
     async def commit_or(self, other: "asyncio.Future[None]") -> None:
         """Return after the next commit, or when the future is done."""
-        enough = threading.Event()
+        stop = threading.Event()
         watching = asyncio.ensure_future(
-            self._thread.run(lambda connection: self._follow(connection, enough))
+            self._thread.run(lambda connection: self._follow(connection, stop))
         )
         try:
             await asyncio.wait({watching, other}, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            enough.set()
+            stop.set()
             self._notice.ring()
             (failure,) = await asyncio.gather(watching, return_exceptions=True)
         if isinstance(failure, BaseException):
@@ -75,9 +75,9 @@ class Watcher:
         self._notice.follow(self._path)
         return connection
 
-    def _follow(self, connection: sqlite3.Connection, enough: threading.Event) -> None:
-        check_at = time.monotonic() + _CHECK
-        while not (self._closing or self._look(connection) or enough.is_set()):
+    def _follow(self, connection: sqlite3.Connection, stop: threading.Event) -> None:
+        check_at = time.monotonic() + _REPLACED_CHECK_INTERVAL
+        while not (self._closing or self._poll(connection) or stop.is_set()):
             with self._thread.resting():
                 self._notice.wait()
             if not self._thread.connected:
@@ -85,9 +85,9 @@ class Watcher:
             if time.monotonic() >= check_at:
                 if self._thread.replaced:
                     return
-                check_at = time.monotonic() + _CHECK
+                check_at = time.monotonic() + _REPLACED_CHECK_INTERVAL
 
-    def _look(self, connection: sqlite3.Connection) -> bool:
+    def _poll(self, connection: sqlite3.Connection) -> bool:
         """Return whether there was a commit since the last check."""
         try:
             (version,) = connection.execute(VERSION).fetchone()
