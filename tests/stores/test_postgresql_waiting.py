@@ -146,7 +146,7 @@ async def test_nobody_is_told_while_each_look_finds_something(
     ground: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In a busy time the relay asks by itself, so that no writer pays for telling it."""
-    monkeypatch.setattr(listener, "BUSY", 3600.0)
+    monkeypatch.setattr(listener, "BUSY_PERIOD", 3600.0)
     store = await asleep(ground)
     assert store._listener is not None
     await ground.sql(PLAIN, "wakes")
