@@ -8,8 +8,8 @@ import pytest
 from rich.console import Console
 
 from postroom._clock import to_micros
-from postroom.cli import change
-from postroom.cli.screen import made_table
+from postroom.cli import confirmation
+from postroom.cli.output import made_table
 from tests.programs.shop import Shop
 
 # dead
@@ -75,7 +75,7 @@ def test_a_dry_run_is_exact_and_changes_nothing(shop: Shop) -> None:
 def test_without_a_limit_all_are_meant(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, action: str
 ) -> None:
-    monkeypatch.setattr(change, "_CHUNK", 2)
+    monkeypatch.setattr(confirmation, "_CHUNK", 2)
     shop.dead(5)
 
     listed = shop.cli("dead", "list", "--limit", "2", "--json").json

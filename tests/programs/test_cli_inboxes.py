@@ -9,7 +9,7 @@ from textwrap import dedent
 
 import pytest
 
-from postroom.cli import change
+from postroom.cli import confirmation
 from postroom.message import Message
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept
@@ -298,7 +298,7 @@ def test_versions_that_were_handled_are_handled_again_up_to_the_newest(
     notes: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However many they are: what takes several transactions would leave the first ones stale."""
-    monkeypatch.setattr(change, "_CHUNK", 2)
+    monkeypatch.setattr(confirmation, "_CHUNK", 2)
     minding = NOTES.replace("keep_handled=True", "keep_handled=True, versions=ParkGaps()")
     (notes.path / "notes.py").write_text("from postroom import ParkGaps\n" + minding)
     ids = notes.put(*(replace(notes.order(n, key="ann"), version=n) for n in range(1, 6)))

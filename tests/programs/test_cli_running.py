@@ -216,13 +216,13 @@ def test_two_signals_at_once_are_one(shop: Shop) -> None:
 AGAIN = dedent("""
     import asyncio, signal, sys, threading
     from postroom import _signals
-    from postroom.cli import start
+    from postroom.cli import runtime
 
     kind, _signals._ONE_WISH = signal.Signals[sys.argv[1]], float(sys.argv[2])
 
     async def main() -> None:
         stop, release = asyncio.Event(), threading.Event()
-        with start.stopped_by_signals(stop):
+        with runtime.stopped_by_signals(stop):
             handler = asyncio.get_running_loop().run_in_executor(None, release.wait)
             signal.raise_signal(kind)
             await stop.wait()

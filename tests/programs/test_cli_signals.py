@@ -8,14 +8,14 @@ from textwrap import dedent
 
 import pytest
 
-from postroom.cli.start import run
+from postroom.cli.runtime import run
 from tests.programs.shop import billing_shop
 
 PROGRAM = """
 import asyncio, io, signal, sys, threading
 import typer
 from postroom.app import Postroom
-from postroom.cli import start
+from postroom.cli import runtime
 from postroom.cli.main import app
 
 async def hang(*numbers):
@@ -28,7 +28,7 @@ async def hang(*numbers):
         print("cleaned up")
 
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
-start._REPEAT = 3600
+runtime._REPEAT = 3600
 {}
 app(sys.argv[1:])
 """
@@ -61,7 +61,7 @@ def test_a_signal_lets_a_command_clean_up(shop, args, number):
 
 def test_a_later_second_signal_ends_the_process(shop):
     patch = """
-        start._REPEAT = -1
+        runtime._REPEAT = -1
         Postroom.__aenter__ = lambda _: hang(signal.SIGTERM, signal.SIGTERM)
     """
 

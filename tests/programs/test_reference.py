@@ -9,7 +9,7 @@ import typer.main
 
 import postroom
 from postroom._document import dotted_keys
-from postroom.cli.exits import MEANINGS
+from postroom.cli.exit_codes import MEANINGS
 from postroom.cli.main import app
 from postroom.codecs import PutOptions
 from postroom.settings import Settings, _table

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 import typer
 
-from postroom.cli.screen import document, local, say, show, table
-from postroom.cli.selection import Limit
-from postroom.cli.start import Json, examples, opened, run
+from postroom.cli.filters import Limit
+from postroom.cli.output import document, local, say, show, table
+from postroom.cli.runtime import Json, examples, opened, run
 from postroom.store import AuditRecord
 
 app = typer.Typer()

@@ -8,20 +8,9 @@ import typer
 
 from postroom._clock import span
 from postroom.app import Postroom
-from postroom.cli.change import ALL, Act, Change
-from postroom.cli.exits import CommandFailed, Exit
-from postroom.cli.piles import Piles, piles_of
-from postroom.cli.screen import (
-    counted,
-    document,
-    first_line,
-    local,
-    say,
-    show,
-    show_fields,
-    table,
-)
-from postroom.cli.selection import (
+from postroom.cli.confirmation import ALL, Act, Change
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.filters import (
     DeadIds,
     Key,
     Limit,
@@ -32,7 +21,18 @@ from postroom.cli.selection import (
     UpTo,
     selected,
 )
-from postroom.cli.start import DryRun, Json, Yes, common, examples, opened, run
+from postroom.cli.output import (
+    counted,
+    document,
+    first_line,
+    local,
+    say,
+    show,
+    show_fields,
+    table,
+)
+from postroom.cli.piles import Piles, piles_of
+from postroom.cli.runtime import DryRun, Json, Yes, common, examples, opened, run
 
 app = typer.Typer(
     no_args_is_help=True,

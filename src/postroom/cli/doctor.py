@@ -8,11 +8,11 @@ import typer
 from postroom import doctor as doctors
 from postroom._redact import redacted
 from postroom.app import Postroom
-from postroom.cli.exits import cure_of
-from postroom.cli.loading import Consumers, consumers_at
+from postroom.cli.exit_codes import cure_of
+from postroom.cli.loader import Consumers, consumers_at
+from postroom.cli.output import document, show
 from postroom.cli.overview import overview
-from postroom.cli.screen import document, show
-from postroom.cli.start import Json, common, examples, fail_if, opened, run
+from postroom.cli.runtime import Json, common, examples, fail_if, opened, run
 from postroom.consumer import Consumer
 from postroom.doctor import SETTLED, Finding
 from postroom.drivers import MEMORY

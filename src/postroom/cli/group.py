@@ -8,9 +8,9 @@ import typer
 from typer.core import TyperGroup
 
 from postroom._redact import redacted
-from postroom.cli.exits import CommandFailed, Exit, code_of, cure_of
-from postroom.cli.screen import say
-from postroom.cli.start import Common
+from postroom.cli.exit_codes import CommandFailed, Exit, code_of, cure_of
+from postroom.cli.output import say
+from postroom.cli.runtime import Common
 from postroom.errors import PostroomError
 
 _WITH_VALUE = ("--config",)

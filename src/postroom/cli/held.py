@@ -6,10 +6,8 @@ from typing import Annotated, Any
 
 import typer
 
-from postroom.cli.change import ALL, Change
-from postroom.cli.inboxes import require_inbox
-from postroom.cli.screen import document, first_line, local, place_of, say, show, table
-from postroom.cli.selection import (
+from postroom.cli.confirmation import ALL, Change
+from postroom.cli.filters import (
     Ids,
     Key,
     Limit,
@@ -20,7 +18,9 @@ from postroom.cli.selection import (
     route_of,
     selected,
 )
-from postroom.cli.start import DryRun, Json, Yes, examples, opened, run
+from postroom.cli.inboxes import require_inbox
+from postroom.cli.output import document, first_line, local, place_of, say, show, table
+from postroom.cli.runtime import DryRun, Json, Yes, examples, opened, run
 from postroom.desk import Desk
 from postroom.message import Entry, State
 from postroom.store import Query

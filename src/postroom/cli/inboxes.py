@@ -9,9 +9,9 @@ from rich.console import RenderableType
 
 from postroom._redact import redacted
 from postroom.app import Postroom
-from postroom.cli.exits import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.output import age, counted, made_table, say
 from postroom.cli.reasons import waiting_because
-from postroom.cli.screen import age, counted, made_table, say
 from postroom.consumer import Consumer
 from postroom.message import State
 from postroom.settings import suggestion

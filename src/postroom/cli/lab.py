@@ -15,10 +15,10 @@ from typing import Annotated, Any
 import typer
 
 from postroom._redact import redacted
-from postroom.cli.exits import CommandFailed, Exit
-from postroom.cli.lab_screen import Screen
-from postroom.cli.screen import document, err, out, say, table
-from postroom.cli.start import examples
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.lab_run import Screen
+from postroom.cli.output import document, err, out, say, table
+from postroom.cli.runtime import examples
 from postroom.lab import brokers, runner, timeline
 from postroom.lab.broker import EMBEDDED, NoBroker
 from postroom.lab.database import Unusable

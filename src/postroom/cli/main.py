@@ -15,15 +15,15 @@ from postroom.cli import (
     held,
     prune,
     replay,
-    running,
     setup,
     status,
     topology,
     waiting,
+    workers,
 )
-from postroom.cli.exits import MEANINGS, CommandFailed, Exit
+from postroom.cli.exit_codes import MEANINGS, CommandFailed, Exit
 from postroom.cli.group import Commands
-from postroom.cli.start import EPILOG_BREAK, Common, examples
+from postroom.cli.runtime import EPILOG_BREAK, Common, examples
 
 _EPILOG = EPILOG_BREAK.join(
     [
@@ -61,7 +61,7 @@ else:
         )
 
 
-for part in (setup.app, topology.app, running.app, status.app, doctor.app):
+for part in (setup.app, topology.app, workers.app, status.app, doctor.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")

@@ -12,9 +12,9 @@ from postroom._clock import span
 from postroom._redact import redacted
 from postroom.app import Postroom
 from postroom.cli.inboxes import InboxSeen, inbox_table, inboxes_seen, known_in
+from postroom.cli.output import age, counted, made_table, printable
 from postroom.cli.queues import BrokerSeen, brokers_seen, queue_table, told
 from postroom.cli.reasons import waiting_because
-from postroom.cli.screen import age, counted, made_table, printable
 from postroom.consumer import Consumer
 from postroom.doctor import Finding
 from postroom.lane import LANES

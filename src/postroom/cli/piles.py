@@ -8,12 +8,12 @@ from typing import Any, Protocol
 
 from postroom.app import Postroom
 from postroom.broker import Broker, DeadLetter, Keeper
-from postroom.cli.change import ALL, Act, in_turn
-from postroom.cli.exits import CommandFailed, Exit
+from postroom.cli.confirmation import ALL, Act, in_turn
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.filters import Selection, route_of
 from postroom.cli.inboxes import require_inbox
+from postroom.cli.output import entry_document, message_document, place_of, say
 from postroom.cli.queues import title_of
-from postroom.cli.screen import entry_document, message_document, place_of, say
-from postroom.cli.selection import Selection, route_of
 from postroom.errors import BrokerError
 from postroom.message import State, made_at
 from postroom.store import Query, inbox_route

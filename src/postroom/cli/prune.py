@@ -7,10 +7,10 @@ import typer
 
 from postroom._clock import span
 from postroom.app import Postroom
-from postroom.cli.exits import CommandFailed, Exit
-from postroom.cli.screen import age, document, say, show
-from postroom.cli.selection import older_than
-from postroom.cli.start import DryRun, Json, common, examples, opened, run
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.filters import older_than
+from postroom.cli.output import age, document, say, show
+from postroom.cli.runtime import DryRun, Json, common, examples, opened, run
 from postroom.settings import Retention
 
 app = typer.Typer()

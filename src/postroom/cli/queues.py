@@ -11,7 +11,7 @@ from rich.console import RenderableType
 from postroom._redact import redacted
 from postroom.app import Postroom
 from postroom.broker import Broker, Introduced, Keeper, QueueStatus
-from postroom.cli.screen import age, counted, made_table
+from postroom.cli.output import age, counted, made_table
 from postroom.consumer import Consumer
 from postroom.doctor import Finding, missing_queues
 from postroom.errors import BrokerError, TopologyMissing

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Sequence
 
-from postroom.cli.screen import first_line
+from postroom.cli.output import first_line
 from postroom.message import Entry, State
 from postroom.status import Stats
 from postroom.store import Query, Store

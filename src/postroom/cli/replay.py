@@ -10,11 +10,9 @@ import typer
 
 from postroom._clock import span
 from postroom.app import Postroom
-from postroom.cli.change import ALL, Change, in_turn
-from postroom.cli.exits import CommandFailed, Exit
-from postroom.cli.inboxes import require_inbox
-from postroom.cli.screen import say
-from postroom.cli.selection import (
+from postroom.cli.confirmation import ALL, Change, in_turn
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.filters import (
     Ids,
     Key,
     RouteName,
@@ -24,7 +22,9 @@ from postroom.cli.selection import (
     route_of,
     selected,
 )
-from postroom.cli.start import DryRun, Json, Yes, common, examples, opened, run
+from postroom.cli.inboxes import require_inbox
+from postroom.cli.output import say
+from postroom.cli.runtime import DryRun, Json, Yes, common, examples, opened, run
 from postroom.message import State
 from postroom.store import Query, consumer_of
 

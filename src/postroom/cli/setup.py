@@ -9,9 +9,9 @@ import typer
 
 from postroom._redact import redacted
 from postroom.app import Postroom
-from postroom.cli.exits import CommandFailed, Exit, cure_of
-from postroom.cli.screen import document, say, show
-from postroom.cli.start import Json, common, examples, opened, run
+from postroom.cli.exit_codes import CommandFailed, Exit, cure_of
+from postroom.cli.output import document, say, show
+from postroom.cli.runtime import Json, common, examples, opened, run
 from postroom.cli.template import SECRETS_OMITTED, template
 from postroom.drivers import broker_of, store_of
 from postroom.errors import TopologyMissing

@@ -11,13 +11,13 @@ import typer
 from rich.live import Live
 
 from postroom import doctor as doctors
-from postroom.cli.change import ALL
-from postroom.cli.exits import CommandFailed, Exit
-from postroom.cli.loading import Consumers, consumers_at
+from postroom.cli.confirmation import ALL
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.filters import older_than, spellings
+from postroom.cli.loader import Consumers, consumers_at
+from postroom.cli.output import document, entry_document, out, say, show_entry
 from postroom.cli.overview import Overview, as_document, as_screen, overview
-from postroom.cli.screen import document, entry_document, out, say, show_entry
-from postroom.cli.selection import older_than, spellings
-from postroom.cli.start import Json, examples, fail_if, opened, run, stopped_by_signals
+from postroom.cli.runtime import Json, examples, fail_if, opened, run, stopped_by_signals
 from postroom.store import Query, consumer_of
 
 app = typer.Typer()

@@ -8,11 +8,11 @@ import typer
 
 from postroom._redact import redacted
 from postroom.broker import Broker, Builder, TopologyPart
-from postroom.cli.exits import CommandFailed, Exit
-from postroom.cli.loading import consumer_at
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.loader import consumer_at
+from postroom.cli.output import document, say, show, table
 from postroom.cli.queues import title_of
-from postroom.cli.screen import document, say, show, table
-from postroom.cli.start import Json, common, examples, run
+from postroom.cli.runtime import Json, common, examples, run
 from postroom.drivers import broker_of
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, require_broker

@@ -5,12 +5,12 @@ from typing import Annotated
 
 import typer
 
-from postroom.cli.change import ALL, Change
-from postroom.cli.exits import CommandFailed, Exit
+from postroom.cli.confirmation import ALL, Change
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.filters import Ids, Key, RouteName, Selection, Type, UpTo, route_of, selected
 from postroom.cli.inboxes import require_inbox
-from postroom.cli.screen import counted, say
-from postroom.cli.selection import Ids, Key, RouteName, Selection, Type, UpTo, route_of, selected
-from postroom.cli.start import DryRun, Json, Yes, examples, opened, run
+from postroom.cli.output import counted, say
+from postroom.cli.runtime import DryRun, Json, Yes, examples, opened, run
 from postroom.message import State
 
 app = typer.Typer()

@@ -21,8 +21,8 @@ import typer
 
 from postroom import _signals
 from postroom.app import Postroom
-from postroom.cli.exits import CommandFailed, Exit, code_of
-from postroom.cli.screen import confirm, say
+from postroom.cli.exit_codes import CommandFailed, Exit, code_of
+from postroom.cli.output import confirm, say
 from postroom.doctor import file_of
 from postroom.drivers import MEMORY, scheme_of
 from postroom.errors import SchemaMismatch

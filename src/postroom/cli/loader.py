@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from postroom.cli.exits import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.consumer import Consumer
 from postroom.settings import suggestion
 

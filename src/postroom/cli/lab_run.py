@@ -9,7 +9,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from postroom.cli.screen import counted, err
+from postroom.cli.output import counted, err
 from postroom.lab.plants import PLANTS
 from postroom.lab.report import FIGURES, Report, Result
 from postroom.lab.runner import Plan, Skipped, Started

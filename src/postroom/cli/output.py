@@ -13,7 +13,7 @@ from rich.table import Table
 from rich.text import Text
 
 from postroom._clock import span
-from postroom.cli.exits import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.payloads import MAX_INDENTED, Payload
 from postroom.message import Entry, Message
 from postroom.store import consumer_of

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from postroom._garbage import collected_seldom
+from postroom.cli.gc_tuning import collected_seldom
 
 
 @pytest.fixture(autouse=True)

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
-from postroom.cli.screen import confirm, document, show
+from postroom.cli.output import confirm, document, show
 
 ALL = 1_000_000_000
 """A limit that no database reaches."""

@@ -10,8 +10,8 @@ from uuid import UUID
 import typer
 
 from postroom._document import ExplainedError
-from postroom.cli.exits import CommandFailed, Exit
-from postroom.cli.screen import local
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.output import local
 from postroom.message import State
 from postroom.settings import duration
 from postroom.store import Query, inbox_route

@@ -9,17 +9,18 @@ from typing import Annotated, Any
 import typer
 
 from postroom import events
-from postroom._garbage import collected_seldom
 from postroom._tasks import task_group
 from postroom.app import Postroom, require_own_names
 from postroom.broker import ALL_TOPICS, Keeper
-from postroom.cli.exits import CommandFailed, Exit
+from postroom.cli.counters import Tally
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.filters import older_than
+from postroom.cli.gc_tuning import collected_seldom
 from postroom.cli.inboxes import InboxSeen
-from postroom.cli.loading import consumers_at
+from postroom.cli.loader import consumers_at
+from postroom.cli.output import document, say
 from postroom.cli.overview import told_unserved, unserved
-from postroom.cli.screen import document, say
-from postroom.cli.selection import older_than
-from postroom.cli.start import (
+from postroom.cli.runtime import (
     Json,
     common,
     examples,
@@ -30,7 +31,6 @@ from postroom.cli.start import (
     ticking,
     warn_of_new_broker,
 )
-from postroom.cli.tally import Tally
 from postroom.consumer import Consumer
 from postroom.consumer.stored import STILL_RUNNING
 from postroom.errors import BrokerUnavailable, StoreError
