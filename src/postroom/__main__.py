@@ -20,7 +20,7 @@ def run() -> None:
     except ModuleNotFoundError as error:
         if error.name not in {"typer", "rich"}:
             raise
-        sys.exit("postroom: the command line needs more: install the extra `cli` of postroom")
+        sys.exit("postroom: the command line needs Typer and Rich: install the extra `cli`")
 
 
 if __name__ == "__main__":

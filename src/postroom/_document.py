@@ -88,7 +88,7 @@ def duration(text: str) -> timedelta:
     except OverflowError:
         length = timedelta.max
     if length > LONGEST:
-        raise ExplainedError(f"{written[:40]} is too long a time; at most {LONGEST.days}d")
+        raise ExplainedError(f"{written[:40]} is too long; the maximum is {LONGEST.days}d")
     return length
 
 
@@ -196,17 +196,17 @@ _SIZES = dict.fromkeys(("", "b", "byte", "bytes"), 1) | {
 }
 
 GRACE = Kind(wanted="a duration", example='"25s"', read=_duration)
-ADDRESS = Kind(wanted="an address", example='"sqlite:///postroom.db"', read=_text, secret=True)
+URL = Kind(wanted="a URL", example='"sqlite:///postroom.db"', read=_text, secret=True)
 FLAG = Kind(wanted="true or false", example="true", read=flag, toml=True)
-COUNT = Kind(wanted="a whole number from 1", example="500", read=_count, toml=True)
+COUNT = Kind(wanted="a positive integer", example="500", read=_count, toml=True)
 BYTES = Kind(wanted="a number of bytes", example='"8MiB"', read=_bytes)
 _OF_TYPE: Mapping[object, Kind] = {
     timedelta: Kind(wanted="a duration", example='"15s"', read=_positive),
     bool: FLAG,
     int: COUNT,
     float: Kind(wanted="a number", example="2.0", read=_number, toml=True),
-    str: Kind(wanted="a text", example='"orders"', read=_text),
-    tuple[str, ...]: Kind(wanted="a list of texts", example='["shop.*"]', read=_texts, toml=True),
+    str: Kind(wanted="a string", example='"orders"', read=_text),
+    tuple[str, ...]: Kind(wanted="a list of strings", example='["shop.*"]', read=_texts, toml=True),
 }
 
 
@@ -292,10 +292,12 @@ class Reader:
     def _named(self, kind: Named, raw: object, path: str) -> dict[str, Any]:
         if not isinstance(raw, Mapping):
             raise SettingsError(f"{self.file}: {path}: expected a table, for example [{path}]")
-        set_apart = [key.removeprefix(f"{path}.") for key in self.variables if _within(key, path)]
+        from_environment = [
+            key.removeprefix(f"{path}.") for key in self.variables if _within(key, path)
+        ]
         return {
             name: self._value(kind.each, raw.get(name), f"{path}.{name}")
-            for name in dict.fromkeys([*raw, *set_apart])
+            for name in dict.fromkeys([*raw, *from_environment])
         }
 
     def _value(self, kind: Kind, raw: object, path: str) -> object:
@@ -309,7 +311,7 @@ class Reader:
             raise SettingsError(f"{origin}: {error}") from None
         except (ValueError, OverflowError):
             if isinstance(value, str) and not value.strip():
-                got = "an empty text"
+                got = "an empty string"
             elif kind.secret:
                 got = f"a value of type {type(value).__name__}"
             else:
@@ -343,7 +345,7 @@ def parse(text: str, file: str) -> Mapping[str, Any]:
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:
-        hint = '; text stands in quotes: store = "sqlite:///shop.db"' if _BARE.search(text) else ""
+        hint = '; put strings in quotes: store = "sqlite:///shop.db"' if _BARE.search(text) else ""
         if _MISSPELLED_FLAG.search(text):
             hint = "; write true or false, in lower case"
         raise SettingsError(f"{file}: not valid TOML: {error}{hint}") from error
@@ -370,21 +372,23 @@ def named_tables(table: Table) -> Iterator[str]:
 def unknown(key: str, table: Table, path: str, root: Table) -> str:
     """Return the error text for an unknown key, with where it belongs or a likely correction."""
     place = f"in [{path}]" if path else "at the top level"
-    homes = list(_homes(key, root))
-    hint = f"it belongs to {' or '.join(homes)}" if homes else suggestion(key, table.keys)
+    headings = list(_headings_of(key, root))
+    hint = f"it belongs to {' or '.join(headings)}" if headings else suggestion(key, table.keys)
     return f"unknown key {key!r} {place}; {hint}"
 
 
-def _homes(key: str, table: Table, heading: str = "the top, before all tables") -> Iterator[str]:
+def _headings_of(
+    key: str, table: Table, heading: str = "the top, before all tables"
+) -> Iterator[str]:
     """Yield the headings under which this key is a single value."""
     if isinstance(table.keys.get(key), Kind):
         yield heading
     path = heading.strip("[]") + "." if heading.startswith("[") else ""
     for name, kind in table.keys.items():
         if isinstance(kind, Table):
-            yield from _homes(key, kind, f"[{path}{name}]")
+            yield from _headings_of(key, kind, f"[{path}{name}]")
         elif isinstance(kind, Tables):
-            yield from _homes(key, kind.each, f"[[{path}{name}]]")
+            yield from _headings_of(key, kind.each, f"[[{path}{name}]]")
 
 
 def suggestion(name: str, known: Iterable[str]) -> str:

@@ -18,7 +18,13 @@ from postroom.broker import Broker, Introduced
 from postroom.connections.sqlstates import comes_back
 from postroom.consumer import Consumer
 from postroom.desk import Desk
-from postroom.doctor import Finding, at_start, elsewhere, grace_exceeded, implicit_broker
+from postroom.doctor import (
+    Finding,
+    at_start,
+    grace_exceeded,
+    implicit_broker,
+    mismatch_after_commit,
+)
 from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.events import Committed, ConsumerPaused, Event, Observer, Stopping, Subscribed, Warned
@@ -33,7 +39,7 @@ from postroom.settings import Settings, require_broker
 from postroom.store import Store, Writer
 
 _HOUR = 3600.0
-_PATIENCE = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(seconds=10))
+_OPEN_BACKOFF = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(seconds=10))
 
 
 class Postroom:
@@ -89,9 +95,9 @@ class Postroom:
         self.routes = Routes(self.settings.routes)
         self.store: Store = store or store_of(self.settings)
         self.broker: Broker = broker or broker_of(self.settings)
-        made = {DEFAULT_BROKER: self.broker, **(brokers or {})}
-        missing = (name for name in self.settings.brokers if name not in made)
-        self.brokers: Mapping[str, Broker] = made | {
+        drivers = {DEFAULT_BROKER: self.broker, **(brokers or {})}
+        missing = (name for name in self.settings.brokers if name not in drivers)
+        self.brokers: Mapping[str, Broker] = drivers | {
             name: broker_of(self.settings, name) for name in missing
         }
         limits = self.settings.limits
@@ -144,11 +150,11 @@ class Postroom:
                 Observers(self.observers).emit(
                     Warned(
                         about="start",
-                        problem=f"the database is not there yet: {error.reason}",
-                        cure="none if it is starting: it is asked again; else correct the address",
+                        problem=f"the database is not available yet: {error.reason}",
+                        cure="Postroom keeps retrying; unless it is starting, check its URL",
                     )
                 )
-                await asyncio.sleep(_PATIENCE.delay(attempt).total_seconds())
+                await asyncio.sleep(_OPEN_BACKOFF.delay(attempt).total_seconds())
             else:
                 self.health.waits(None)
                 return
@@ -182,16 +188,16 @@ class Postroom:
             pruning.cancel()
 
     async def _prune(self) -> None:
-        kept = self.settings.retention
+        retention = self.settings.retention
         desk = Desk(self.store, actor="relay", observers=self.observers)
-        while kept.automatic:
+        while retention.automatic:
             try:
-                await desk.prune_old(sent=kept.sent, inbox=kept.inbox)
+                await desk.prune_old(sent=retention.sent, inbox=retention.inbox)
             except StoreUnavailable:
                 pass  # the relay reports it; retry in an hour
             except StoreError as error:
                 fix = "it is retried in an hour; check the relay's grants if it fails again"
-                self._report(Finding(about="pruning", problem=error.reason, cure=fix))
+                self._report(Finding(about="pruning", problem=error.reason, fix=fix))
             await asyncio.sleep(_HOUR)
 
     async def run_consumer(self, consumer: Consumer, stop: asyncio.Event | None = None) -> None:
@@ -209,9 +215,12 @@ class Postroom:
         broker = self.broker_of(consumer)
         if consumer.broker == DEFAULT_BROKER:
             self._report(self.implicit_broker())
-        looks = (at_start(consumer, broker, self.settings.retention), elsewhere(consumer, effect))
+        checks = (
+            at_start(consumer, broker, self.settings.retention),
+            mismatch_after_commit(consumer, effect),
+        )
         async with task_group() as group:
-            warnings = [group.create_task(self._warn(look)) for look in looks]
+            warnings = [group.create_task(self._warn(check)) for check in checks]
             await self._consume(consumer, broker, stop or asyncio.Event())
             for warning in warnings:
                 warning.cancel()
@@ -241,7 +250,7 @@ class Postroom:
 
     def _report(self, found: Finding | None) -> None:
         if found is not None:
-            warning = Warned(about=found.about, problem=found.problem, cure=found.cure)
+            warning = Warned(about=found.about, problem=found.problem, cure=found.fix)
             Observers(self.observers).emit(warning)
 
     async def _warn(self, found: AsyncIterator[Finding]) -> None:
@@ -289,7 +298,7 @@ class Postroom:
         are cancelled and its error is raised. Raises SettingsError if two consumers of one broker
         have the same name.
         """
-        require_own_names(consumers)
+        require_unique_names(consumers)
         stop = asyncio.Event()
         with stopped_by_signals(stop, lambda _kind: self.stopping()):
             async with task_group() as group:
@@ -317,7 +326,7 @@ class Postroom:
                     yield
         """
         relay = self.relay()
-        async with _beside(partial(self.run_relay, relay=relay)):
+        async with _in_background(partial(self.run_relay, relay=relay)):
             yield relay
 
     @asynccontextmanager
@@ -330,23 +339,23 @@ class Postroom:
             async with postroom, postroom.running_relay(), postroom.running_consumer(billing):
                 ...
         """
-        begun = asyncio.Event()
+        started = asyncio.Event()
 
         def observe(event: Event) -> None:
             if isinstance(event, Subscribed | ConsumerPaused):
-                begun.set()
+                started.set()
 
         observed = consumer.within(observers=[observe])
-        async with _beside(partial(self.run_consumer, observed)) as running:
-            running.add_done_callback(lambda _: begun.set())
-            await begun.wait()
+        async with _in_background(partial(self.run_consumer, observed)) as running:
+            running.add_done_callback(lambda _: started.set())
+            await started.wait()
             if running.done():
                 await running
             yield
 
 
 @asynccontextmanager
-async def _beside(
+async def _in_background(
     run: Callable[[asyncio.Event], Coroutine[None, None, None]],
 ) -> AsyncIterator[asyncio.Task[None]]:
     """Run a task during the block, then set its stop event and await it."""
@@ -359,14 +368,14 @@ async def _beside(
         await task
 
 
-def require_own_names(consumers: Iterable[Consumer]) -> None:
+def require_unique_names(consumers: Iterable[Consumer]) -> None:
     """Reject two consumers with the same name: each would get only some of the messages."""
     seen: set[tuple[str, str | None]] = set()
     for consumer in consumers:
         # The same name on another broker is allowed: that is how a consumer migrates.
         if (consumer.name, consumer.broker) in seen:
             raise SettingsError(
-                f"two consumers are called {consumer.name!r}, and each would get only a part of "
-                "the messages: give each a name of its own"
+                f"two consumers are called {consumer.name!r}, and each would get only some of "
+                "the messages: give each a unique name"
             )
         seen.add((consumer.name, consumer.broker))

@@ -25,17 +25,17 @@ from postroom.store import InboxStatus, Query, Store, inbox_route
 
 SETTLED = timedelta(seconds=30)
 """The time in which a process's consumers start and the ones that it replaces exit."""
-_AT_ONCE = timedelta(hours=1)
+_RENAME_WINDOW = timedelta(hours=1)
 """A consumer that starts within this time after another went idle may be the same one, renamed."""
 
-_SCARCE = 16 * 2**20
+_MIN_FREE_BYTES = 16 * 2**20
 """The minimum free disk space: four times the size of a SQLite WAL at a checkpoint."""
 
 _MAX_SCANNED = 1000
 """RabbitMQ has to read all dead letters of a group to find the oldest."""
 
-_AWAY = "start the database of its `begin`, or correct the address there"
-_FULL = "free space on the disk of the database of its `begin`"
+_FIX_OUTAGE = "start the database of its `begin`, or correct the URL there"
+_FIX_DISK = "free space on the disk of the database of its `begin`"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,8 +43,9 @@ class Finding:
     """A detected problem and its fix."""
 
     about: str
+    """What was checked, such as `store` or `consumer billing`."""
     problem: str
-    cure: str
+    fix: str
 
 
 async def is_new(store: Store, consumer: str) -> bool:
@@ -57,18 +58,18 @@ async def predecessors(store: Store, consumer: str) -> Finding | None:
     """Report inactive consumers that a new consumer may have been renamed from."""
     now = await store.now()
     found = await store.inboxes(window=SETTLED)
-    silent = [
+    inactive = [
         f"{one.consumer} (since {span(now - one.last_at)})"
         for one in found
         if one.consumer != consumer and not one.alive and now - one.last_at >= SETTLED
     ]
-    if not silent:
+    if not inactive:
         return None
     return Finding(
         about=f"consumer {consumer}",
-        problem=f"its name is new, and these are silent: {', '.join(silent)}; if it was renamed, "
-        "whatever comes again takes effect a second time",
-        cure="give it the old name again; if it is another consumer, all is well",
+        problem=f"its name is new, and these consumers are inactive: {', '.join(inactive)}; if it "
+        "was renamed, redelivered messages take effect a second time",
+        fix="restore the old name; if it is a different consumer, ignore this",
     )
 
 
@@ -78,36 +79,36 @@ def successors(inboxes: Sequence[InboxStatus], now: datetime) -> Iterator[Findin
     A consumer that was active only briefly, as in development, does not count as a predecessor.
     """
     for old in inboxes:
-        if old.alive or min(now - old.last_at, old.last_at - old.first_at) < _AT_ONCE:
+        if old.alive or min(now - old.last_at, old.last_at - old.first_at) < _RENAME_WINDOW:
             continue
         for new in inboxes:
-            late = new.first_at - old.last_at
-            if timedelta(0) <= late < _AT_ONCE <= new.last_at - old.last_at:
+            gap = new.first_at - old.last_at
+            if timedelta(0) <= gap < _RENAME_WINDOW <= new.last_at - old.last_at:
                 yield Finding(
                     about=f"consumer {new.consumer}",
-                    problem=f"it began {span(late)} after "
-                    f"{old.consumer} fell silent; if it was renamed, what {old.consumer} had "
-                    "handled takes effect again when it comes again",
-                    cure=f"name it {old.consumer} again; if it is another one, forget the old with "
-                    "`postroom prune --inbox-older-than`",
+                    problem=f"it started {span(gap)} after {old.consumer} became inactive; if it "
+                    f"was renamed, messages that {old.consumer} handled take effect again when "
+                    "they are redelivered",
+                    fix=f"name it {old.consumer} again; if it is a different consumer, delete the "
+                    "old ids with `postroom prune --inbox-older-than`",
                 )
 
 
-async def window(
-    name: str, broker: Broker, topics: Collection[str], kept: Retention
+async def broker_retention(
+    name: str, broker: Broker, topics: Collection[str], retention: Retention
 ) -> Finding | None:
     """Compare how long handled ids are kept with how long the broker can deliver them again."""
     if not isinstance(broker, Rewindable) or not topics:
         return None
-    back = await broker.kept_for(sorted(topics))
-    if back is None or back <= kept.inbox:
+    redeliverable = await broker.kept_for(sorted(topics))
+    if redeliverable is None or redeliverable <= retention.inbox:
         return None
     return Finding(
         about=f"broker {name}",
-        problem=f"it keeps messages for {span(back)} and can deliver them again, but ids of "
-        f"handled messages are kept for {span(kept.inbox)} (and sent messages in the outbox for "
-        f"{span(kept.sent)}): an older copy takes effect a second time",
-        cure=f'write [retention] and below it inbox = "{span(back)}"',
+        problem=f"it keeps messages for {span(redeliverable)} and can deliver them again, but ids "
+        f"of handled messages are kept for {span(retention.inbox)} (and sent messages in the "
+        f"outbox for {span(retention.sent)}): an older duplicate takes effect a second time",
+        fix=f'set inbox = "{span(redeliverable)}" under [retention]',
     )
 
 
@@ -119,9 +120,9 @@ async def compacted(name: str, broker: Broker, topics: Collection[str]) -> Findi
         return None
     return Finding(
         about=f"broker {name}",
-        problem=f"it compacts {', '.join(found)}: of each key it keeps the newest message only, "
+        problem=f"it compacts {', '.join(found)}: it keeps only the newest message of each key, "
         "and a consumer that was down misses the others",
-        cure="set cleanup.policy=delete there; if only the newest of a key matters, all is well",
+        fix="set cleanup.policy=delete there; ignore this if only a key's newest message matters",
     )
 
 
@@ -136,7 +137,7 @@ async def idle_queues(broker: Broker, consumers: Collection[str]) -> AsyncIterat
                 about=f"group {queue.group}",
                 problem=f"{queue.ready} message{'s' if queue.ready > 1 else ''} and no consumer is "
                 "alive",
-                cure="run it: postroom consume MODULE:CONSUMER",
+                fix="run it: postroom consume MODULE:CONSUMER",
             )
     for one in missing_queues(broker, queues, consumers):
         yield one
@@ -151,57 +152,60 @@ def missing_queues(
     for group in sorted({*consumers} - {queue.group for queue in queues}):
         yield Finding(
             about=f"group {group}",
-            problem="it has no queue in the broker, so no message comes to it",
-            cure="make it: postroom topology MODULE:CONSUMER --apply",
+            problem="it has no queue in the broker, so it receives no messages",
+            fix="create it: postroom topology MODULE:CONSUMER --apply",
         )
 
 
-async def old_letters(broker: Broker, kept: Retention) -> AsyncIterator[Finding]:
+async def old_letters(broker: Broker, retention: Retention) -> AsyncIterator[Finding]:
     """Yield the groups whose oldest dead letter is older than the inbox retention."""
     if not isinstance(broker, Keeper):
         return
     now = datetime.now(UTC)
-    most = _MAX_SCANNED if broker.name == "amqp" else math.inf
-    for group in sorted({queue.group for queue in await broker.queues() if 0 < queue.dead <= most}):
+    max_letters = _MAX_SCANNED if broker.name == "amqp" else math.inf
+    for group in sorted(
+        {queue.group for queue in await broker.queues() if 0 < queue.dead <= max_letters}
+    ):
         try:
             oldest = await broker.dead_letters(group, limit=1)
         except BrokerUnavailable:
             continue  # a monitoring user may not read them; their count is reported anyway
         for one in oldest:
             age = now - (made_at(one.message.id) or one.died_at)
-            if age > kept.inbox:
+            if age > retention.inbox:
                 yield Finding(
                     about=f"group {group}",
                     problem=f"its oldest dead letter is {span(age)} old, and ids of handled "
-                    f"messages are kept for {span(kept.inbox)}: a copy may have taken effect",
-                    cure=f"look before you replay it: postroom dead list --from {group}",
+                    f"messages are kept for {span(retention.inbox)}: a duplicate may have taken "
+                    "effect",
+                    fix=f"inspect it before a replay: postroom dead list --from {group}",
                 )
 
 
-async def old_dead(store: Store, kept: Retention, route: str | None = None) -> Finding | None:
+async def old_dead(store: Store, retention: Retention, route: str | None = None) -> Finding | None:
     """Report a dead message in the database that is older than the inbox retention."""
     for entry in await store.find(Query(states=(State.DEAD,), route=route), limit=1):
         age = await store.now() - (entry.created_at or await store.now())
-        if age > kept.inbox:
+        if age > retention.inbox:
             return Finding(
                 about=f"route {entry.route}",
                 problem=f"its oldest dead message is {span(age)} old, and ids of handled "
-                f"messages are kept for {span(kept.inbox)}: a copy may have taken effect",
-                cure=f"look before you replay it: postroom dead list --route {entry.route}",
+                f"messages are kept for {span(retention.inbox)}: a duplicate may have taken effect",
+                fix=f"inspect it before a replay: postroom dead list --route {entry.route}",
             )
     return None
 
 
-async def unpruned(store: Store, kept: Retention) -> Finding | None:
+async def unpruned(store: Store, retention: Retention) -> Finding | None:
     """Report sent messages that are older than twice their retention period."""
     for entry in await store.find(Query(states=(State.SENT,)), limit=1):
         age = await store.now() - (entry.settled_at or await store.now())
-        if age > 2 * kept.sent:
+        if age > 2 * retention.sent:
             return Finding(
                 about="retention.sent",
-                problem=f"the oldest sent message is {span(age)} old, though they are to be "
-                f"kept for {span(kept.sent)}: nobody prunes, and the table grows",
-                cure="run `postroom prune` once a day, or write automatic = true under [retention]",
+                problem=f"the oldest sent message is {span(age)} old, but the retention is "
+                f"{span(retention.sent)}: pruning is not running, and the table grows",
+                fix="run `postroom prune` once a day, or set automatic = true under [retention]",
             )
     return None
 
@@ -217,7 +221,7 @@ def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding
         about="broker",
         problem=f"no broker is configured, so messages go to the local file {file_of(broker)}, "
         "which other machines cannot read",
-        cure="set POSTROOM_BROKER or `broker` in postroom.toml; to keep the file, set it to "
+        fix="set POSTROOM_BROKER or `broker` in postroom.toml; to keep the file, set it to "
         f"{settings.broker}",
     )
 
@@ -231,7 +235,7 @@ def size_limit(name: str, broker: Broker, limits: Limits) -> Finding | None:
         about=f"broker {name}",
         problem=f"it accepts payloads up to {accepted} bytes, but limits.max_payload_bytes is "
         f"{limits.max_payload_bytes}: a larger message is committed and then dead",
-        cure="raise max_message_bytes in the broker's URL, or lower limits.max_payload_bytes",
+        fix="raise max_message_bytes in the broker's URL, or lower limits.max_payload_bytes",
     )
 
 
@@ -241,7 +245,7 @@ def grace_exceeded(consumer: str, grace: timedelta) -> Finding:
         about=f"consumer {consumer}",
         problem=f"still running after the grace period of {span(grace)}; its handlers are rolled "
         "back and their messages will be delivered again",
-        cure="raise `grace` if handlers need longer",
+        fix="raise `grace` if handlers need longer",
     )
 
 
@@ -249,7 +253,7 @@ async def diagnosed(about: str, driver: Store | Broker) -> AsyncIterator[Finding
     """Yield the problems that a driver finds on its own server."""
     if isinstance(driver, Diagnosable):
         for one in await driver.diagnose():
-            yield Finding(about=about, problem=one.problem, cure=one.fix)
+            yield Finding(about=about, problem=one.problem, fix=one.fix)
 
 
 async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Finding]:
@@ -261,46 +265,46 @@ async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Find
     if isinstance(broker, SubscriptionChecker) and consumer.topics:
         found += await broker.check_subscription(consumer.name, consumer.topics, repair=False)
     for one in found:
-        yield Finding(about=f"consumer {consumer.name}", problem=one.problem, cure=one.fix)
+        yield Finding(about=f"consumer {consumer.name}", problem=one.problem, fix=one.fix)
 
 
-def linked(about: str, place: Store | Broker) -> Finding | None:
+def hard_link(about: str, driver: Store | Broker) -> Finding | None:
     """Report a store or broker file that has a second hard link."""
-    path = file_of(place)
+    path = file_of(driver)
     if path is None or not path.exists() or path.stat().st_nlink <= 1:
         return None
     return Finding(
         about=about,
-        problem=f"{path} has another name (a hard link): who opens it by that one uses another "
-        "log, which damages the file or ends in disk errors",
-        cure=f"remove the other name; `find DIRECTORY -samefile {path}` tells it",
+        problem=f"{path} has another name (a hard link): a process that opens that name uses "
+        "another write-ahead log, which corrupts the file or causes I/O errors",
+        fix=f"remove the other name; `find DIRECTORY -samefile {path}` finds it",
     )
 
 
-def cramped(about: str, place: Store | Broker) -> Finding | None:
+def low_disk(about: str, driver: Store | Broker) -> Finding | None:
     """Report a store or broker file whose disk is nearly full."""
-    path = file_of(place)
+    path = file_of(driver)
     # The file itself may not exist yet.
     if path is None or not (directory := path.resolve().parent).exists():
         return None
     free = shutil.disk_usage(directory).free
-    if free >= _SCARCE:
+    if free >= _MIN_FREE_BYTES:
         return None
     return Finding(
         about=about,
         problem=f"the disk of {path} has {free / 2**20:.1f} MiB left, and once it is full nothing "
         "can be written",
-        cure="free space there",
+        fix="free space there",
     )
 
 
-def file_of(place: Store | Broker) -> Path | None:
+def file_of(driver: Store | Broker) -> Path | None:
     """Return the path of a store's or broker's file, existing or not; None if it uses no file."""
-    path = getattr(place, "path", None)
+    path = getattr(driver, "path", None)
     return path if isinstance(path, Path) else None
 
 
-async def apart(consumer: Consumer) -> Finding | None:
+async def database_mismatch(consumer: Consumer) -> Finding | None:
     """Report a consumer whose transactions are not in the database of its store."""
     about = f"consumer {consumer.name}"
     if not any(True for _ in consumer.handlers):
@@ -310,23 +314,25 @@ async def apart(consumer: Consumer) -> Finding | None:
         if not await is_apart(consumer):
             return None
     except StoreUnavailable as error:
-        cure = _FULL if disk_full(error) else _AWAY
-        return Finding(about=about, problem=error.reason, cure=cure)
+        fix = _FIX_DISK if disk_full(error) else _FIX_OUTAGE
+        return Finding(about=about, problem=error.reason, fix=fix)
     except PostroomError as error:
-        return Finding(about=about, problem=error.reason, cure=TOGETHER)
-    return Finding(about=about, problem=APART, cure=TOGETHER)
+        return Finding(about=about, problem=error.reason, fix=TOGETHER)
+    return Finding(about=about, problem=APART, fix=TOGETHER)
 
 
-async def elsewhere(consumer: Consumer, effect: asyncio.Event) -> AsyncIterator[Finding]:
+async def mismatch_after_commit(
+    consumer: Consumer, effect: asyncio.Event
+) -> AsyncIterator[Finding]:
     """After the consumer's first commit, check that its store sees the inbox row."""
     store = consumer.store
     await effect.wait()
     if isinstance(store, Store) and not await at_work(store, consumer.name, within=SETTLED):
-        yield Finding(about=f"consumer {consumer.name}", problem=APART, cure=TOGETHER)
+        yield Finding(about=f"consumer {consumer.name}", problem=APART, fix=TOGETHER)
 
 
 async def at_start(
-    consumer: Consumer, broker: Broker | None, kept: Retention
+    consumer: Consumer, broker: Broker | None, retention: Retention
 ) -> AsyncIterator[Finding]:
     """Yield the findings about a consumer that has just started.
 
@@ -335,16 +341,16 @@ async def at_start(
     store = consumer.store
     new = isinstance(store, Store) and await is_new(store, consumer.name)
     if isinstance(store, Store):
-        old = await old_dead(store, kept, inbox_route(consumer.name))
+        old = await old_dead(store, retention, inbox_route(consumer.name))
         if old is not None:
             yield old
     if broker is not None:
-        short = await window(consumer.broker or "", broker, consumer.topics, kept)
+        short = await broker_retention(consumer.broker or "", broker, consumer.topics, retention)
         if short is not None:
             yield short
-        thin = await compacted(consumer.broker or "", broker, consumer.topics)
-        if thin is not None:
-            yield thin
+        compaction = await compacted(consumer.broker or "", broker, consumer.topics)
+        if compaction is not None:
+            yield compaction
     if new and isinstance(store, Store):
         await asyncio.sleep(SETTLED.total_seconds())
         if (found := await predecessors(store, consumer.name)) is not None:

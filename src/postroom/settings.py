@@ -14,10 +14,10 @@ from urllib.parse import quote, unquote
 from postroom._arguments import check_fields
 from postroom._clock import check_span
 from postroom._document import (
-    ADDRESS,
     COUNT,
     FLAG,
     GRACE,
+    URL,
     Named,
     Reader,
     Table,
@@ -68,7 +68,7 @@ class Retention:
         if self.inbox < self.sent:
             raise ValueError(
                 "retention.inbox must be at least retention.sent: a sent message that is "
-                "replayed after its id was forgotten takes effect twice"
+                "replayed after its id was pruned takes effect twice"
             )
 
 
@@ -154,20 +154,20 @@ class Settings:
         settings: Settings = reader.build(table, document)
         given = {*document, *reader.variables}
         _check_misnamed_urls(environ, settings, given)
-        addresses: list[str] = [key for key in ("store", "broker") if key in given]
-        addresses += [f"brokers.{name}" for name in settings.brokers]
-        settings = replace(settings, origins={key: reader.origin(key) for key in addresses})
-        return _beside(file, settings, reader.variables) if file else settings
+        url_keys: list[str] = [key for key in ("store", "broker") if key in given]
+        url_keys += [f"brokers.{name}" for name in settings.brokers]
+        settings = replace(settings, origins={key: reader.origin(key) for key in url_keys})
+        return _with_resolved_paths(file, settings, reader.variables) if file else settings
 
 
-def require_broker(name: str, known: Collection[str], who: str) -> None:
+def require_broker(name: str, known: Collection[str], subject: str) -> None:
     """Raise SettingsError, with the setting to add, if no broker has this name.
 
-    `who` starts the error message, as in `consumer 'billing' consumes from`.
+    `subject` starts the error message, as in `consumer 'billing' consumes from`.
     """
     if name not in known:
         raise SettingsError(
-            f"{who} the broker {name!r}, which has no address: write [brokers] and below it "
+            f"{subject} the broker {name!r}, which has no URL: under [brokers], add "
             f'{name} = "kafka://host"; {suggestion(name, known)}'
         )
 
@@ -175,23 +175,23 @@ def require_broker(name: str, known: Collection[str], who: str) -> None:
 def _check_name(broker: str) -> None:
     """Reject a reserved broker name, or one that an environment variable could not express."""
     if broker == DEFAULT_BROKER:
-        raise SettingsError(f"brokers: {broker!r} is the one whose address stands in `broker`")
+        raise SettingsError(f"brokers: {broker!r} is reserved for the URL in `broker`")
     if not re.fullmatch(r"[a-z][a-z0-9_]*", broker):
         raise SettingsError(
-            f"brokers: {broker!r} is not a name of small letters, digits and _, such as 'audit'"
+            f"brokers: {broker!r} must consist of lowercase letters, digits and _, such as 'audit'"
         )
 
 
-def anchored(address: str, folder: Path) -> str:
+def resolve_sqlite_url(url: str, folder: Path) -> str:
     """Resolve a relative SQLite URL against the folder; return any other URL unchanged."""
-    scheme, _, rest = address.partition(":///")
+    scheme, _, rest = url.partition(":///")
     path = unquote(rest.partition("?")[0])
     if scheme != "sqlite" or path in {"", ":memory:"} or path.startswith(("/", "~")):
-        return address
+        return url
     return f"sqlite:///{quote(str(folder))}/{rest}"
 
 
-def _beside(file: Path, settings: Settings, variables: Collection[str]) -> Settings:
+def _with_resolved_paths(file: Path, settings: Settings, variables: Collection[str]) -> Settings:
     """Resolve the file's relative SQLite paths, and the default ones, against its folder.
 
     Otherwise a command that cron runs with `--config` would open or create another database.
@@ -201,8 +201,8 @@ def _beside(file: Path, settings: Settings, variables: Collection[str]) -> Setti
     if folder == Path.cwd():
         return settings
 
-    def found(key: str, address: str) -> str:
-        return address if key in variables else anchored(address, folder)
+    def found(key: str, url: str) -> str:
+        return url if key in variables else resolve_sqlite_url(url, folder)
 
     broker = found("broker", settings.broker)
     return replace(
@@ -222,10 +222,10 @@ def _table() -> Table:
     timing = {key: kind for key, kind in relay.keys.items() if key != "keep_sent"}
     return Table(
         {
-            "store": ADDRESS,
-            "broker": ADDRESS,
+            "store": URL,
+            "broker": URL,
             "grace": GRACE,
-            "brokers": Named(ADDRESS),
+            "brokers": Named(URL),
             "relay": Table(timing, relay.build),
             "routes": Tables(table_of(Route(), retry=_retry_table(RetryPolicy()))),
             "retention": Table({"keep_sent": FLAG, **table_of(Retention()).keys}, _retention),
@@ -292,11 +292,11 @@ def _variables(table: Table, environ: Mapping[str, str]) -> dict[str, tuple[str,
         elif own and section in named:
             found[f"{named[section]}.{own.lower()}"] = (name, text)
         elif name.startswith(PREFIX) and name != f"{PREFIX}CONFIG":
-            _check_stranger(name, [each.removeprefix(PREFIX) for each in known])
+            _check_unknown_variable(name, [each.removeprefix(PREFIX) for each in known])
     return found
 
 
-def _check_stranger(name: str, known: list[str]) -> None:
+def _check_unknown_variable(name: str, known: list[str]) -> None:
     """Reject an unknown variable that looks like a misspelled setting.
 
     Unrelated variables can share the prefix: Kubernetes sets POSTROOM_PORT and others in every pod

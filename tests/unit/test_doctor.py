@@ -71,7 +71,7 @@ async def test_a_new_name_beside_a_silent_one_is_probably_a_renamed_consumer(
 
     assert found is not None
     assert found.about == "consumer invoicing"
-    assert "these are silent: billing (since 1m);" in found.problem
+    assert "these consumers are inactive: billing (since 1m);" in found.problem
     assert "shipping" not in found.problem
 
 
@@ -102,20 +102,20 @@ async def test_a_rename_is_found_afterwards_too(store: MemoryStore, clock: Manua
     found = list(doctor.successors(await store.inboxes(window=DAY), await store.now()))
 
     assert [one.about for one in found] == ["consumer invoicing"]
-    assert found[0].problem.startswith("it began 5m after billing fell silent")
+    assert found[0].problem.startswith("it started 5m after billing became inactive")
 
 
 async def test_a_broker_that_remembers_longer_than_the_inbox_is_told_with_the_numbers() -> None:
-    found = await doctor.window("default", Log(), ["t"], Retention())
+    found = await doctor.broker_retention("default", Log(), ["t"], Retention())
 
     assert found is not None
     assert "keeps messages for 60d" in found.problem
     assert "ids of handled messages are kept for 30d (and sent messages in the outbox for 7d)" in (
         found.problem
     )
-    assert found.cure == 'write [retention] and below it inbox = "60d"'
-    assert await doctor.window("default", Log(), ["t"], Retention(inbox=60 * DAY)) is None
-    assert await doctor.window("default", MemoryBroker(), ["t"], Retention()) is None
+    assert found.fix == 'set inbox = "60d" under [retention]'
+    assert await doctor.broker_retention("default", Log(), ["t"], Retention(inbox=60 * DAY)) is None
+    assert await doctor.broker_retention("default", MemoryBroker(), ["t"], Retention()) is None
 
 
 async def test_a_consumer_warns_when_it_starts(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,14 +186,14 @@ async def test_a_file_with_a_second_name_is_told(tmp_path: Path) -> None:
     await store.open()
     await store.migrate()
     await store.close()
-    assert doctor.linked("store", store) is None
+    assert doctor.hard_link("store", store) is None
 
     (tmp_path / "other.db").hardlink_to(store.path)
 
-    found = doctor.linked("store", store)
+    found = doctor.hard_link("store", store)
     assert found is not None
     assert "hard link" in found.problem
-    assert doctor.linked("store", MemoryStore()) is None
+    assert doctor.hard_link("store", MemoryStore()) is None
 
 
 @contextmanager
@@ -216,10 +216,10 @@ async def test_the_cure_for_a_full_disk_is_space(tmp_path: Path, begin: Begin, c
     consumer = Consumer("billing", begin=begin, store=SqliteStore(tmp_path / "shop.db"))
     consumer.on("t")(lambda _message, _context: None)
 
-    found = await doctor.apart(consumer)
+    found = await doctor.database_mismatch(consumer)
 
     assert found is not None
-    assert found.cure.startswith(cure)
+    assert found.fix.startswith(cure)
 
 
 async def test_effects_in_another_database_are_warned_of_before_anything_fails() -> None:
@@ -247,4 +247,4 @@ async def test_effects_where_the_store_is_are_well(store: MemoryStore) -> None:
     handle(store, "billing", "1")
     consumer = Consumer("billing", begin=store.begin, store=store)
 
-    assert [one async for one in doctor.elsewhere(consumer, effect)] == []
+    assert [one async for one in doctor.mismatch_after_commit(consumer, effect)] == []

@@ -11,7 +11,7 @@ from textwrap import dedent
 import pytest
 
 from postroom import events
-from postroom.app import Postroom, require_own_names
+from postroom.app import Postroom, require_unique_names
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
 from postroom.settings import Settings
@@ -69,7 +69,7 @@ async def test_two_consumers_of_one_name_are_refused(settings: Settings) -> None
     with pytest.raises(SettingsError, match="two consumers are called 'billing'"):
         await postroom.serve(made("billing"), made("billing"))
 
-    require_own_names([made("billing"), made("billing", "new"), made("mail")])
+    require_unique_names([made("billing"), made("billing", "new"), made("mail")])
 
 
 async def test_serve_gives_the_signals_back_where_none_came(settings: Settings) -> None:
@@ -90,7 +90,7 @@ SERVING = dedent("""
     from postroom.app import Postroom
     from postroom.settings import Settings
 
-    _signals._ONE_WISH = float(sys.argv[1])
+    _signals._DUPLICATE_WINDOW = float(sys.argv[1])
 
     def interrupt(event: events.Event) -> None:
         if isinstance(event, events.RelayStarted):

@@ -73,7 +73,7 @@ def test_the_template_has_the_addresses_without_passwords(
 
     assert (settings.store, settings.broker) == (written, written)
     assert HUSH not in text
-    assert ("POSTROOM_STORE has the whole address" in text) == (url != written)
+    assert ("POSTROOM_STORE has the full URL" in text) == (url != written)
 
 
 def test_the_template_shows_every_key(tmp_path: Path) -> None:
@@ -243,25 +243,26 @@ def test_further_brokers_have_names_in_the_file_and_in_the_environment(tmp_path:
             "[brokers]\naudit = 'kafka://h'\n[[routes]]\nbroker = 'audti'",
             (
                 "postroom.toml: routes: 'default' goes to the broker 'audti', which has no "
-                'address: write [brokers] and below it audti = "kafka://host"; '
+                'URL: under [brokers], add audti = "kafka://host"; '
                 "did you mean 'audit'?"
             ),
         ),
         (
             "[brokers]\ndefault = 'kafka://h'",
-            "postroom.toml: brokers: 'default' is the one whose address stands in `broker`",
+            "postroom.toml: brokers: 'default' is reserved for the URL in `broker`",
         ),
         (
             "[brokers]\naudit-log = 'kafka://h'",
             (
-                "postroom.toml: brokers: 'audit-log' is not a name of small letters, digits and _, "
+                "postroom.toml: brokers: 'audit-log' must consist of lowercase letters, "
+                "digits and _, "
                 "such as 'audit'"
             ),
         ),
         (
             "[brokers]\naudit = 5",
             (
-                "postroom.toml: brokers.audit: expected an address, not a value of type int; "
+                "postroom.toml: brokers.audit: expected a URL, not a value of type int; "
                 'for example audit = "sqlite:///postroom.db"'
             ),
         ),

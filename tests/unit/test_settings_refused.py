@@ -105,14 +105,14 @@ def test_routes_by_the_environment_are_refused(tmp_path: Path) -> None:
         (
             "[relay]\nbatch = '500'",
             (
-                "postroom.toml: relay.batch: expected a whole number from 1, not '500'; "
+                "postroom.toml: relay.batch: expected a positive integer, not '500'; "
                 "for example batch = 500"
             ),
         ),
         (
             "[relay]\nbatch = true",
             (
-                "postroom.toml: relay.batch: expected a whole number from 1, not True; "
+                "postroom.toml: relay.batch: expected a positive integer, not True; "
                 "for example batch = 500"
             ),
         ),
@@ -126,7 +126,7 @@ def test_routes_by_the_environment_are_refused(tmp_path: Path) -> None:
         (
             "[[routes]]\ntypes = 'shop.*'",
             (
-                "postroom.toml: routes[0].types: expected a list of texts, not 'shop.*'; "
+                "postroom.toml: routes[0].types: expected a list of strings, not 'shop.*'; "
                 'for example types = ["shop.*"]'
             ),
         ),
@@ -138,7 +138,7 @@ def test_routes_by_the_environment_are_refused(tmp_path: Path) -> None:
         (
             "store = 5",
             (
-                "postroom.toml: store: expected an address, not a value of type int; "
+                "postroom.toml: store: expected a URL, not a value of type int; "
                 'for example store = "sqlite:///postroom.db"'
             ),
         ),
@@ -152,7 +152,7 @@ def test_a_wrong_kind_is_refused_with_file_key_and_example(
 
 def test_a_wrong_variable_is_named(tmp_path: Path) -> None:
     assert refusal(tmp_path, POSTROOM_RELAY__BATCH="many") == (
-        "POSTROOM_RELAY__BATCH: expected a whole number from 1, not 'many'; for example batch = 500"
+        "POSTROOM_RELAY__BATCH: expected a positive integer, not 'many'; for example batch = 500"
     )
 
 
@@ -198,7 +198,7 @@ def test_a_file_that_is_not_toml_is_refused(tmp_path: Path) -> None:
 
 
 def test_text_without_quotes_is_told_from_other_mistakes(tmp_path: Path) -> None:
-    quotes = 'text stands in quotes: store = "sqlite:///shop.db"'
+    quotes = 'put strings in quotes: store = "sqlite:///shop.db"'
 
     assert refusal(tmp_path, "store = sqlite:///shop.db").endswith(quotes)
     assert refusal(tmp_path, "[relay]\npoll = 50ms").endswith(quotes)
@@ -276,9 +276,9 @@ def test_redacted_hides_any_password_of_one_line(password: str) -> None:
 def test_absurd_times_are_refused(tmp_path: Path) -> None:
     """Such a time could be added to no moment: it broke only what used it first."""
     assert refusal(tmp_path, '[retention]\nsent = "1000000d"\n') == (
-        "postroom.toml: retention.sent: 1000000d is too long a time; at most 36500d"
+        "postroom.toml: retention.sent: 1000000d is too long; the maximum is 36500d"
     )
-    assert "at most 36500d" in refusal(tmp_path, POSTROOM_RELAY__LEASE="9" * 400 + "w")
+    assert "the maximum is 36500d" in refusal(tmp_path, POSTROOM_RELAY__LEASE="9" * 400 + "w")
     assert load(tmp_path, '[retention]\ninbox = "36500d"\n').retention.inbox == LONGEST
 
 
