@@ -11,8 +11,8 @@ from pkgutil import resolve_name
 
 # Public: `__all__` of these modules or, without one, what they define.
 MODULES = """
-    broker codecs connections consumer errors events ids outcome relay settings statement store
-    integrations.sqlalchemy stores.memory stores.postgresql stores.sqlite
+    broker codecs connections consumer errors events ids operations outcome relay settings statement
+    store integrations.sqlalchemy stores.memory stores.postgresql stores.sqlite
     brokers.kafka brokers.memory brokers.nats brokers.rabbitmq brokers.redis brokers.sqlite
 """
 # Public too: what the docs import, and these, which the docs or the driver contracts refer to.

@@ -41,8 +41,8 @@ def test_status_shows_each_broker_and_what_is_wrong_there(two: Shop) -> None:
     away = two.cli("status", "--json", **AWAY)
 
     assert seen.json["problems"] == [
-        "topic shop.order-placed: 1 message, nobody subscribes",
-        "topic audit.noted: 1 message, nobody subscribes",
+        "topic shop.order-placed: 1 message and no subscriber",
+        "topic audit.noted: 1 message and no subscriber",
     ]
     assert seen.json["broker"]["queues"][0]["topic"] == "shop.order-placed"
     assert seen.json["brokers"]["audit"]["queues"][0]["topic"] == "audit.noted"
@@ -119,7 +119,7 @@ def test_a_new_broker_that_nobody_has_named_is_told_of(
     shop = billing_shop(tmp_path, monkeypatch)
     assert shop.cli("init").code == 0
     shop.put(shop.order())
-    word = f"nothing names a broker, so a new and empty one is used, {tmp_path}/postroom-broker.db"
+    word = f"no broker is configured, so a new and empty one is used, {tmp_path}/postroom-broker.db"
 
     named = shop.cli(*command, "--until-empty", POSTROOM_BROKER="sqlite:///broker.db")
     shop.put(shop.order())
@@ -138,4 +138,4 @@ def test_a_relay_that_sends_to_named_brokers_alone_needs_no_other(empty_shop: Sh
 
     done = empty_shop.cli("relay", "--until-empty")
 
-    assert (done.code, "nothing names a broker" in done.err) == (0, False)
+    assert (done.code, "no broker is configured" in done.err) == (0, False)

@@ -8,8 +8,8 @@ import pytest
 from rich.console import Console
 
 from postroom._clock import to_micros
-from postroom.cli import confirmation
-from postroom.cli.output import made_table
+from postroom.cli.output import build_table
+from postroom.operations import changes
 from tests.programs.shop import Shop
 
 # dead
@@ -38,7 +38,7 @@ def test_dead_list_for_people_gives_the_reason(shop: Shop) -> None:
 
     lines = shop.cli("dead", "list").out.splitlines()
 
-    assert lines[0].split() == ["id", "type", "key", "where", "attempts", "given", "up", "reason"]
+    assert lines[0].split() == ["id", "type", "key", "where", "attempts", "dead", "since", "reason"]
     assert lines[1].startswith(one)
     assert "1000" in lines[1]
     assert shop.cli("dead", "list", "--key", "none").out == "no dead messages\n"
@@ -48,7 +48,7 @@ def test_an_id_stays_whole_on_a_narrow_terminal(capsys: pytest.CaptureFixture[st
     """It is what people copy into the next command."""
     message_id = "0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e"
 
-    Console(width=60).print(made_table(("id", "reason"), [(message_id, "no such customer " * 9)]))
+    Console(width=60).print(build_table(("id", "reason"), [(message_id, "no such customer " * 9)]))
 
     assert message_id in capsys.readouterr().out
 
@@ -75,14 +75,14 @@ def test_a_dry_run_is_exact_and_changes_nothing(shop: Shop) -> None:
 def test_without_a_limit_all_are_meant(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, action: str
 ) -> None:
-    monkeypatch.setattr(confirmation, "_CHUNK", 2)
+    monkeypatch.setattr(changes, "_BATCH", 2)
     shop.dead(5)
 
     listed = shop.cli("dead", "list", "--limit", "2", "--json").json
     counted = shop.cli("dead", action, "--dry-run")
     done = shop.cli("dead", action, "--yes", "--json").json
 
-    told = {"replay": "made ready to be tried again", "discard": "deleted"}[action]
+    told = {"replay": "replayed", "discard": "deleted"}[action]
     assert (listed["count"], listed["total"]) == (2, 5)
     assert counted.out == f"5 dead messages would be {told}\n"
     assert done["count"] == 5
@@ -113,7 +113,7 @@ def test_release_of_an_unknown_id_exits_with_4(shop: Shop) -> None:
     done = shop.cli("held", "release", head, follower, "--yes")
 
     assert (done.code, done.out) == (4, "")
-    assert f"no dead head of a key: {follower}" in done.err
+    assert f"not the head of a parked key: {follower}" in done.err
     assert shop.cli("held", "list", "--json").json["count"] == 1
 
 
@@ -256,7 +256,7 @@ def test_prune_goes_by_the_settings(shop: Shop) -> None:
 
     assert dry.json == {"sent": 1, "inbox": 0, "dry_run": True}
     assert done.out.splitlines() == [
-        "1 sent messages older than 7d deleted",
+        "1 sent message older than 7d deleted",
         "0 handled ids older than 30d deleted",
     ]
     assert shop.states() == {}
@@ -288,7 +288,7 @@ def test_prune_refuses_to_forget_what_can_be_replayed(shop: Shop) -> None:
 
 
 def test_audit_lists_changes_the_newest_first(shop: Shop) -> None:
-    assert shop.cli("audit").out == "nobody changed anything\n"
+    assert shop.cli("audit").out == "no changes are recorded\n"
     shop.dead(2, key="a")
     assert shop.cli("dead", "replay", "--limit", "1", "--yes").code == 0
     assert shop.cli("dead", "discard", "--key", "a", "--yes").code == 0

@@ -41,9 +41,9 @@ def test_a_healthy_shop_has_nothing_to_worry_about(shop: Shop) -> None:
 
     assert (done.code, done.err) == (0, "")
     assert done.out.splitlines() == [
-        "asked store sqlite:///shop.db?busy_timeout=200ms",
-        "asked broker default",
-        "nothing to worry about",
+        "checked store sqlite:///shop.db?busy_timeout=200ms",
+        "checked broker default",
+        "no problems found",
     ]
 
 
@@ -58,12 +58,12 @@ def test_a_renamed_consumer_and_an_old_dead_letter_are_found(shop: Shop) -> None
     assert done.code == 1
     renamed, letter, dead = done.json["findings"]
     assert renamed["about"] == "consumer invoicing"
-    assert renamed["problem"].startswith("it began 30m after billing fell silent")
+    assert renamed["problem"].startswith("it started 30m after billing became inactive")
     assert renamed["cure"].startswith("name it billing again")
     assert letter["about"] == "group shipping"
     assert "its oldest dead letter is 40d old" in letter["problem"]
     assert dead["problem"].startswith("group shipping: 1 dead letter")
-    assert "! consumer invoicing: it began" in text
+    assert "! consumer invoicing: it started" in text
     assert "  -> name it billing again" in text
 
 
@@ -99,7 +99,7 @@ def test_what_status_worries_about_is_found_too(shop: Shop) -> None:
     assert problems == [
         "route default: 1 dead (postroom dead list --route default)",
         "2 unsent and no relay alive (postroom relay)",
-        "topic shop.order-placed: 1 message, nobody subscribes",
+        "topic shop.order-placed: 1 message and no subscriber",
     ]
 
 
@@ -216,7 +216,7 @@ def test_the_topics_of_a_consumer_are_looked_at(shop: Shop) -> None:
     assert well.code == 0, well.out
     assert "store of billing" in well.json["asked"]
     (found,) = short.json["findings"]
-    assert found["cure"] == 'write [retention] and below it inbox = "90d"'
+    assert found["cure"] == 'set inbox = "90d" under [retention]'
 
 
 APART = """

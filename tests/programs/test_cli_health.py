@@ -109,7 +109,7 @@ def test_a_relay_waits_for_a_database_that_starts_later(shop: Shop, server: Serv
         process = shop.process("relay", "--health", "127.0.0.1:0", POSTROOM_STORE=address)
         url = served(process)
         assert process.stderr is not None
-        assert "the database is not there yet" in next(iter(process.stderr))
+        assert "the database is not available yet" in next(iter(process.stderr))
         early, why = asyncio.run(probing.probe(url))
         proxy.restore()
         asyncio.run(probing.until(url, lambda report: report["ready"]))

@@ -9,8 +9,8 @@ from textwrap import dedent
 
 import pytest
 
-from postroom.cli import confirmation
 from postroom.message import Message
+from postroom.operations import changes
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept
 from tests.programs.shop import Shop
@@ -79,7 +79,7 @@ def test_the_inbox_is_seen_while_the_broker_is_away(shop: Shop) -> None:
     done = shop.cli("dead", "list", "--from", "billing", "--json", **away)
 
     assert (done.code, done.json["count"]) == (3, 1)
-    assert "broker is away" in done.err
+    assert "broker is unreachable" in done.err
 
 
 def test_an_inbox_elsewhere_is_not_taken_for_an_empty_one(shop: Shop) -> None:
@@ -115,7 +115,7 @@ def test_a_release_of_what_waits_for_another_try_names_the_cure(shop: Shop) -> N
     done = shop.cli("held", "release", "--from", "billing", "--key", "bad", "--yes")
 
     assert done.out.startswith("0 keys were")
-    assert "a head waits for its next try; `postroom retry` tries it now" in done.err
+    assert "a head is waiting for a retry; `postroom retry` retries it now" in done.err
     assert shop.cli("held", "release", "--key", "good", "--yes").err.startswith("note: no such key")
 
 
@@ -147,16 +147,16 @@ def test_status_tells_consumers_from_the_outbox(shop: Shop) -> None:
     assert alone.code == 1
     assert alone.json["problems"] == [
         "consumer billing: 1 dead (postroom dead list --from billing)",
-        "3 messages are stored for consumer billing and nobody runs it",
+        "3 messages are stored for consumer billing, which is not running",
         "consumer billing: messages wait, because no handler takes shop.refunded",
     ]
     assert (alone.json["outbox"]["unsent"], alone.json["outbox"]["dead"]) == (0, 0)
     billing = beside["consumers"]["billing"]
     assert [billing[name] for name in ("ready", "waiting", "dead", "running")] == [1, 2, 1, 1]
     assert (beside["relays"], beside["outbox"]["routes"]) == ([], {})
-    assert not any("nobody runs it" in each for each in beside["problems"])
+    assert not any("which is not running" in each for each in beside["problems"])
     assert [each for each in paused if "paused" in each] == [
-        "consumer billing: paused, something that it needs is away (see its log)"
+        "consumer billing: paused, because a dependency is unavailable (see its log)"
     ]
 
 
@@ -189,9 +189,9 @@ def test_what_waits_can_be_tried_at_once(shop: Shop) -> None:
     done = shop.cli("retry", "--from", "billing", "--yes")
     stored = shop.cli("show", order.id, "--json").json
 
-    assert done.out == "1 message that waits was made ready to be tried now\n"
+    assert done.out == "1 waiting message was made ready for a retry\n"
     assert [one["action"] for one in shop.cli("audit", "--json").json["records"]] == ["retry"]
-    assert "for 1 dead message there is `postroom dead replay`" in done.err
+    assert "a retry leaves out 1 dead message; use `postroom dead replay`" in done.err
     assert (stored["state"], stored["attempts"], stored["due_at"]) == ("ready", 0, None)
     assert shop.cli("status", "--json").json["consumers"]["mail"]["waiting"] == 1
 
@@ -207,7 +207,7 @@ def test_what_waits_for_a_consumer_that_is_gone_can_be_deleted(shop: Shop) -> No
     consumers = shop.cli("status", "--json").json["consumers"]
 
     assert everything.code == 2
-    assert done.out == "2 messages that wait were deleted\n"
+    assert done.out == "2 waiting messages were deleted\n"
     assert [consumers["billing"][state] for state in ("ready", "waiting", "dead")] == [0, 0, 1]
     assert consumers["mail"]["ready"] == 1
 
@@ -298,7 +298,7 @@ def test_versions_that_were_handled_are_handled_again_up_to_the_newest(
     notes: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However many they are: what takes several transactions would leave the first ones stale."""
-    monkeypatch.setattr(confirmation, "_CHUNK", 2)
+    monkeypatch.setattr(changes, "_BATCH", 2)
     minding = NOTES.replace("keep_handled=True", "keep_handled=True, versions=ParkGaps()")
     (notes.path / "notes.py").write_text("from postroom import ParkGaps\n" + minding)
     ids = notes.put(*(replace(notes.order(n, key="ann"), version=n) for n in range(1, 6)))

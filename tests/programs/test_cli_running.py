@@ -218,7 +218,7 @@ AGAIN = dedent("""
     from postroom import _signals
     from postroom.cli import runtime
 
-    kind, _signals._ONE_WISH = signal.Signals[sys.argv[1]], float(sys.argv[2])
+    kind, _signals._DUPLICATE_WINDOW = signal.Signals[sys.argv[1]], float(sys.argv[2])
 
     async def main() -> None:
         stop, release = asyncio.Event(), threading.Event()
@@ -339,7 +339,7 @@ def test_a_relay_without_tables_ends_with_3(empty_shop: Shop) -> None:
 @pytest.mark.parametrize(
     ("path", "expected"),
     [
-        ("shipping", "does not say which consumer of the module"),
+        ("shipping", "names a module but no consumer"),
         ("shipping:", "is not MODULE:CONSUMER"),
         ("./shipping:shipping", "is not MODULE:CONSUMER, such as shop.shipping:consumer"),
         ("shipping.py:shipping", "there is no module 'shipping.py' in"),
@@ -350,7 +350,7 @@ def test_a_relay_without_tables_ends_with_3(empty_shop: Shop) -> None:
         ("shipping:other", "shipping:other is a int, not a Consumer"),
         ("broken:consumer", "importing 'broken' failed: ZeroDivisionError: division by zero"),
         ("needs:consumer", "importing 'needs' failed: ModuleNotFoundError: No module named 'xyz'"),
-        ("nothing:consumer", "the module has no consumer; make one"),
+        ("nothing:consumer", "the module has no consumer; define one"),
     ],
 )
 def test_a_wrong_path_is_explained(shipping: Shop, path: str, expected: str) -> None:
@@ -362,7 +362,7 @@ def test_a_wrong_path_is_explained(shipping: Shop, path: str, expected: str) -> 
     assert (code, out) == (2, "")
     assert expected in err
     assert "Traceback" not in err
-    assert ("the same command with --debug shows where" in err) == ("importing" in expected)
+    assert ("the same command with --debug shows the traceback" in err) == ("importing" in expected)
 
 
 def test_a_consumer_without_handlers_ends_with_2(shipping: Shop) -> None:
@@ -385,7 +385,7 @@ def test_a_person_at_a_terminal_is_asked(shop: Shop, answer: str, code: int) -> 
 
     os.close(master)
     os.close(slave)
-    assert "Delete 2 dead messages for good? [y/N]" in err
+    assert "Delete 2 dead messages permanently? [y/N]" in err
     assert process.returncode == code
     assert ("2 dead messages were deleted" in out) == (code == 0)
 

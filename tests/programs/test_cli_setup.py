@@ -43,7 +43,7 @@ def test_init_does_only_what_is_missing_and_says_so(empty_shop: Shop) -> None:
     ]
     assert note.startswith("The store has to be the database of your application")
     assert second.out.splitlines() == [
-        "postroom.toml: was there, left as it is",
+        "postroom.toml: exists, not changed",
         "sqlite:///postroom.db: up to date",
         "sqlite:///postroom-broker.db: ready",
     ]
@@ -185,7 +185,7 @@ def test_init_refuses_tables_of_a_newer_version(shop: Shop) -> None:
 @pytest.mark.parametrize(
     ("text", "environ", "told"),
     [
-        ("", {"POSTROOM_STORE": ""}, "POSTROOM_STORE: expected an address, not an empty text"),
+        ("", {"POSTROOM_STORE": ""}, "POSTROOM_STORE: expected a URL, not an empty string"),
         ("", {"POSTROOM_BROKER": "sqlit:///b.db"}, "POSTROOM_BROKER: unknown scheme 'sqlit'"),
         ('store = "sqlit:///a.db"', {}, "postroom.toml: store: unknown scheme 'sqlit'"),
         (
@@ -302,7 +302,7 @@ def test_in_the_wrong_folder_the_folder_is_asked_about(empty_shop: Shop) -> None
 
     assert done.code == 3
     assert done.err.splitlines()[1] == (
-        f"  -> nothing names a database in {empty_shop.path}: is it the folder of your "
+        f"  -> no database is configured in {empty_shop.path}: is it the folder of your "
         "postroom.toml?"
     )
 

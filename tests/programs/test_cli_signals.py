@@ -28,7 +28,7 @@ async def hang(*numbers):
         print("cleaned up")
 
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
-runtime._REPEAT = 3600
+runtime._DUPLICATE_WINDOW = 3600
 {}
 app(sys.argv[1:])
 """
@@ -61,7 +61,7 @@ def test_a_signal_lets_a_command_clean_up(shop, args, number):
 
 def test_a_later_second_signal_ends_the_process(shop):
     patch = """
-        runtime._REPEAT = -1
+        runtime._DUPLICATE_WINDOW = -1
         Postroom.__aenter__ = lambda _: hang(signal.SIGTERM, signal.SIGTERM)
     """
 

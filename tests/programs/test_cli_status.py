@@ -68,7 +68,7 @@ def test_status_finds_what_waits_too_long(shop: Shop) -> None:
 
     done = shop.cli("status", "--json", "--max-age", "0s")
 
-    assert any("the oldest unsent message waits for" in each for each in done.json["problems"])
+    assert any("the oldest unsent message has waited for" in each for each in done.json["problems"])
 
 
 def test_no_text_of_a_message_steers_the_terminal(shop: Shop) -> None:
@@ -78,7 +78,7 @@ def test_no_text_of_a_message_steers_the_terminal(shop: Shop) -> None:
     seen = shop.cli("status").out
 
     assert "\x1b[2J" not in seen
-    assert r"! topic \x1b[2J\x0aall is well: 1 message, nobody subscribes" in seen
+    assert r"! topic \x1b[2J\x0aall is well: 1 message and no subscriber" in seen
 
 
 def test_status_worries_about_what_nobody_consumes(shop: Shop) -> None:
@@ -91,15 +91,17 @@ def test_status_worries_about_what_nobody_consumes(shop: Shop) -> None:
     old = shop.cli("status", "--check", "--max-age", "0s", "--json")
 
     assert unclaimed.code == 1
-    assert unclaimed.json["problems"] == ["topic shop.order-placed: 2 messages, nobody subscribes"]
+    assert unclaimed.json["problems"] == ["topic shop.order-placed: 2 messages and no subscriber"]
     assert unclaimed.json["broker"]["queues"][0]["group"] == ""
     assert (fresh.code, fresh.json["problems"]) == (0, [])
     assert fresh.json["broker"]["queues"][0]["consumers"] == 0
     assert old.code == 1
     (told,) = old.json["problems"]
-    assert told.startswith("group shipping: the oldest message of shop.order-placed waits for ")
+    assert told.startswith(
+        "group shipping: the oldest message of shop.order-placed has waited for "
+    )
     assert told.endswith(" and no consumer is alive")
-    assert "(nobody)" not in shop.cli("status").out
+    assert "(none)" not in shop.cli("status").out
 
 
 def test_status_says_where_blocked_keys_are_shown(shop: Shop) -> None:
@@ -153,8 +155,8 @@ def test_the_last_relay_is_missed_unless_it_was_stopped(shop: Shop) -> None:
 
     assert (stopped.code, alive.code, gone.code, replaced.code) == (0, 0, 1, 0)
     (told,) = gone.json["problems"]
-    assert told.startswith("relay killed: gone for 2h")
-    assert told.endswith("without having stopped, and no other is alive (postroom relay)")
+    assert told.startswith("relay killed: no heartbeat for 2h")
+    assert told.endswith("and no clean stop, and no other relay is alive (postroom relay)")
 
 
 def test_until_empty_is_not_empty_with_messages_that_nobody_serves(shop: Shop) -> None:
@@ -231,8 +233,8 @@ def test_show_of_an_unknown_id_exits_with_4(shop: Shop) -> None:
 @pytest.mark.parametrize(
     ("given", "cure"),
     [
-        ("01a2987b", "the whole id is needed"),
-        ("01a2987b-7c1e-7d55", "the whole id is needed"),
+        ("01a2987b", "give the whole id"),
+        ("01a2987b-7c1e-7d55", "give the whole id"),
         ("01a2987b-7c1e-7d55-8f0e-2f1f5b6c7d8e", "sent messages are deleted by prune"),
         ("order-7", "sent messages are deleted by prune"),
     ],
@@ -292,7 +294,7 @@ def test_a_broker_that_lacks_its_exchange_is_not_away(shop: Shop, rabbitmq: str)
 
     assert (status.code, doctor.code, init.code) == (3, 1, 0)
     assert seen.json["broker"]["reachable"] is True
-    assert "away" not in status.out
+    assert "unreachable" not in status.out
     for said in (status.out, doctor.out, init.err):
         assert "the exchange 'sales' does not exist" in said
         assert "`postroom topology MODULE:CONSUMER --apply` makes what is missing" in said

@@ -135,7 +135,10 @@ def test_readme_example(tmp_path: Path) -> None:
             run.terminate()
 
 
-@pytest.mark.parametrize("page", ["docs/guides/sqlalchemy.md", "docs/guides/cloudevents.md"])
+@pytest.mark.parametrize(
+    "page",
+    ["docs/guides/sqlalchemy.md", "docs/guides/cloudevents.md", "docs/reference/operations.md"],
+)
 def test_program_and_its_output(page: str, tmp_path: Path) -> None:
     """The program of the page prints what the page says."""
     program, shown = list(blocks(page))[:2]

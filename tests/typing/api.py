@@ -66,6 +66,7 @@ from postroom.connections.sqlalchemy import begin_immediately
 from postroom.drivers import open_broker, open_store
 from postroom.events import Dead, Event
 from postroom.integrations.sqlalchemy import SessionOutbox
+from postroom.operations import ChangeResult, DeadMessage, Operations, Selection
 from postroom.store import Store
 from postroom.stores.memory import MemoryStore, MemoryTransaction
 from postroom.stores.sqlite import SqliteStore
@@ -321,3 +322,15 @@ async def look(desk: Desk) -> int:
     dead = Query(states=[State.DEAD], created_before=datetime.now(UTC))
     assert_type(await desk.find(dead), Sequence[Entry])
     return await desk.replay(dead, dry_run=True)
+
+
+async def operate(postroom: Postroom, consumer: Consumer) -> None:
+    """A console queries, previews and applies."""
+    operations = Operations(postroom)
+    assert_type((await operations.status(consumer)).unsent, int)
+    dead = await operations.dead_letters(Selection(consumer="billing"))
+    assert_type(dead.messages, Sequence[DeadMessage])
+    change = operations.replay_dead(Selection(ids=[one.message.id for one in dead.messages]))
+    assert_type(await change.preview(), ChangeResult)
+    assert_type(await change.apply(actor="web:alice"), ChangeResult)
+    assert_type((await operations.prune().apply(actor="cron")).inbox, int)

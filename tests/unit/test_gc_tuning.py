@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from postroom.cli.gc_tuning import collected_seldom
+from postroom.cli.gc_tuning import raised_gc_threshold
 
 
 @pytest.fixture(autouse=True)
@@ -18,7 +18,7 @@ def _as_it_was() -> Iterator[None]:
 def test_it_looks_seldom_while_a_relay_runs() -> None:
     gc.set_threshold(700, 11, 12)
 
-    with collected_seldom():
+    with raised_gc_threshold():
         during = gc.get_threshold()
 
     assert during == (10_000, 11, 12)
@@ -30,5 +30,5 @@ def test_who_has_set_it_keeps_it(first: int) -> None:
     """0 means never."""
     gc.set_threshold(first, 11, 12)
 
-    with collected_seldom():
+    with raised_gc_threshold():
         assert gc.get_threshold() == (first, 11, 12)

@@ -5,7 +5,7 @@ from collections import Counter
 from postroom import events
 
 
-class Tally:
+class EventCounter:
     """Counts events by type, and tracks which routes and consumers are paused."""
 
     def __init__(self) -> None:
@@ -26,7 +26,7 @@ class Tally:
             case _:
                 pass
 
-    def of(self, kind: type[events.Event]) -> int:
+    def count(self, kind: type[events.Event]) -> int:
         """Return the number of events of this type."""
         return self._counts[kind]
 

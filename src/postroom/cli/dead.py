@@ -1,85 +1,56 @@
 """The `dead` commands: list, show, replay and discard dead messages."""
 
-from collections.abc import Callable, Sequence
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
 from typing import Annotated, Any
 
 import typer
 
-from postroom._clock import span
-from postroom.app import Postroom
-from postroom.cli.confirmation import ALL, Act, Change
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.confirmation import Dialog
+from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
 from postroom.cli.filters import (
+    ChangeLimit,
     DeadIds,
     Key,
     Limit,
     RouteName,
-    Selection,
     Since,
     Type,
-    UpTo,
-    selected,
+    parse_selection,
 )
 from postroom.cli.output import (
-    counted,
-    document,
-    first_line,
-    local,
-    say,
-    show,
-    show_fields,
-    table,
+    echo,
+    entry_document,
+    eprint,
+    format_time,
+    message_document,
+    place_of,
+    print_fields,
+    print_json,
+    print_notices,
+    print_table,
 )
-from postroom.cli.piles import Piles, piles_of
-from postroom.cli.runtime import DryRun, Json, Yes, common, examples, opened, run
+from postroom.cli.runtime import DryRun, Json, Yes, examples, global_options, opened, run
+from postroom.errors import AmbiguousPosition, DuplicateRisk, MessageNotFound, OperationError
+from postroom.operations import Change, DeadMessage, DeadMessages, Operations, Selection
+from postroom.operations.notices import broker_title, first_line
+from postroom.operations.selection import ALL
 
 app = typer.Typer(
     no_args_is_help=True,
-    help="Look at messages that were given up, send them again, or delete them.",
+    help="List, show, replay or discard dead messages.",
 )
 
 _BROKER_POSITION = "postroom-broker-position"
-_CHECKED_FOR_ORDER = 1000
-"""How many messages of a replay are read to warn about their order."""
 
 From = Annotated[
     str | None,
     typer.Option(
-        "--from", metavar="GROUP", help="Only what this consumer gave up, also at the broker."
+        "--from", metavar="GROUP", help="Only this consumer's, including those in a broker."
     ),
 ]
-
-
-def _dead(group: str | None) -> tuple[str, str]:
-    return f"dead message{_of(group)}", f"dead messages{_of(group)}"
-
-
-def _of(group: str | None) -> str:
-    return "" if group is None else f" of {group}"
-
-
-async def _piles(postroom: Postroom, group: str | None, selection: Selection) -> Piles:
-    """Return the dead letter sources; a missing group may exist in Kafka, which is not queried."""
-    try:
-        return await piles_of(postroom, group, selection)
-    except CommandFailed as error:
-        if group is None or error.code is not Exit.NOT_FOUND:
-            raise
-        named, _, consumer = group.rpartition(":")
-        brokers = postroom.brokers
-        meant = [brokers[named]] if named in brokers else brokers.values()
-        if not any(broker.name == "kafka" for broker in meant):
-            raise
-        name = consumer if named in brokers else group
-        raise CommandFailed(
-            Exit.NOT_FOUND,
-            f"found no consumer {name!r} outside Kafka, and `postroom dead` cannot list or change "
-            "Kafka's dead letters",
-            cure=f'with mode="broker" they are in the topic {name}.dead (after the group_prefix, '
-            f"if one is set): read it with Kafka's tools. In other modes they are in the "
-            f"consumer's inbox; {error.cure}",
-        ) from error
 
 
 @app.command(
@@ -101,54 +72,24 @@ def list_dead(
     limit: Limit = 100,
     as_json: Json = False,
 ) -> None:
-    """List dead messages, the oldest first, with the reason."""
-    wanted = selected(type_name=type_name, key=key, route=route, since=since)
-
-    async def work() -> tuple[Sequence[dict[str, Any]], int, Piles]:
-        async with opened(context) as postroom:
-            piles = await _piles(postroom, group, wanted)
-            found = await piles.find(wanted, limit=limit)
-            total = len(found) if len(found) < limit else await piles.count(wanted)
-            return found, total, piles
-
-    found, total, piles = run(work())
-    if as_json:
-        document({"count": len(found), "total": total, "messages": found})
-    elif not found:
-        unread = f" (not searched: {', '.join(piles.unread)})" if piles.unread else ""
-        show(f"no dead messages{_of(group)}{unread}")
-        if group is None:
-            say("what a broker keeps of a consumer is listed with --from GROUP")
-    else:
-        _show_list(found)
-        if len(found) < total:
-            say(f"the first {len(found)} of {total}; more with --limit")
-    _end(incomplete=piles.incomplete)
-
-
-def _show_list(found: Sequence[dict[str, Any]]) -> None:
-    # Two dead letters can share an id; the position identifies one.
-    numbered = any("position" in each for each in found)
-    fields = [*(["position"] if numbered else []), "id", "type", "key", "where", "attempts"]
-    found = [_with_broker_position(each) for each in found]
-    if any(each["broker position"] for each in found):
-        fields.insert(-1, "broker position")
-    table(
-        (*fields, "given up", "reason"),
-        (
-            (*map(each.get, fields), local(each["settled_at"]), first_line(each["error"]))
-            for each in found
-        ),
+    """List dead messages with their errors, oldest first."""
+    selection = parse_selection(
+        consumer=group, type_name=type_name, key=key, route=route, since=since
     )
-
-
-def _with_broker_position(message: dict[str, Any]) -> dict[str, Any]:
-    return {**message, "broker position": message["headers"].get(_BROKER_POSITION)}
-
-
-def _end(*, incomplete: bool) -> None:
-    """Exit with the same code as `status` if a broker was unreachable."""
-    if incomplete:
+    dead = _find(context, selection, limit)
+    found = [_document(one, inbox=group is not None) for one in dead.messages]
+    if as_json:
+        print_json({"count": len(found), "total": dead.total, "messages": found})
+    elif not found:
+        unsearched = f" (not searched: {', '.join(dead.unsearched)})" if dead.unsearched else ""
+        echo(f"no dead messages{_of(group)}{unsearched}")
+        if group is None:
+            eprint("a consumer's dead letters in a broker are listed with --from GROUP")
+    else:
+        _print_list(found)
+        if len(found) < dead.total:
+            eprint(f"the first {len(found)} of {dead.total}; more with --limit")
+    if dead.incomplete:
         raise typer.Exit(int(Exit.UNREACHABLE))
 
 
@@ -166,23 +107,19 @@ def show_dead(
     group: From = None,
     as_json: Json = False,
 ) -> None:
-    """Show one dead message with its payload, the reason, and where a handler raised it."""
-    wanted = selected([message_id])
-
-    async def work() -> Sequence[dict[str, Any]]:
-        async with opened(context) as postroom:
-            piles = await _piles(postroom, group, wanted.widened())
-            return await piles.find(await _all_named(piles, group, wanted), limit=ALL)
-
-    if not (found := run(work())):
+    """Show one dead message with its payload, its error and the handler's traceback."""
+    dead = _find(context, parse_selection([message_id], consumer=group), ALL)
+    if not dead.messages:
         raise CommandFailed(Exit.NOT_FOUND, f"{message_id} is no longer dead")
-    first, *others = found
+    first, *others = (_document(one, inbox=group is not None) for one in dead.messages)
     if as_json:
-        document(first)
+        print_json(first)
     else:
-        show_fields(first)
+        print_fields(first)
     if others:
-        say(f"also dead: {', '.join(each['where'] for each in others)}; --from shows one of them")
+        eprint(
+            f"also dead: {', '.join(each['where'] for each in others)}; --from shows one of them"
+        )
 
 
 @app.command(
@@ -192,7 +129,7 @@ def show_dead(
         "postroom dead replay --type shop.order-placed --since 2h --yes",
         "postroom dead replay 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
         "postroom dead replay --from shipping --key order-7",
-        "postroom dead replay --force  # also what is older than consumers remember",
+        "postroom dead replay --force  # also those older than retention.inbox",
     ),
 )
 def replay(  # noqa: PLR0913 - its parameters are its options
@@ -204,29 +141,31 @@ def replay(  # noqa: PLR0913 - its parameters are its options
     key: Key = None,
     route: RouteName = None,
     since: Since = None,
-    limit: UpTo = None,
+    limit: ChangeLimit = None,
     force: Annotated[
         bool,
-        typer.Option("--force", help="Also what is older than consumers remember handling."),
+        typer.Option("--force", help="Also replay messages older than retention.inbox."),
     ] = False,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
 ) -> None:
-    """Send dead messages again, under the same id: who handled a copy already drops it."""
-    wanted = selected(ids, type_name=type_name, key=key, route=route, since=since)
-    change = Change(
+    """Queue dead messages again with the same ids, so that consumers drop duplicates."""
+    selection = parse_selection(
+        ids, consumer=group, type_name=type_name, key=key, route=route, since=since
+    )
+    dialog = Dialog(
         action="replay",
-        what=_dead(group),
-        question="Try {what} again?" if group is None else "Have {what} handled again?",
-        told="made ready to be tried again" if group is None else "given to its handlers again",
-        limit=limit,
+        noun="dead message",
+        suffix=_of(group),
+        question="Replay {what}?",
+        outcome="replayed",
         dry_run=dry_run,
         yes=yes,
         as_json=as_json,
     )
-    window = None if force or dry_run else common(context).settings().retention.inbox
-    _make(context, group, wanted, change, Piles.replay, window)
+    change = partial(Operations.replay_dead, limit=limit, allow_duplicates=force or dry_run)
+    _change(context, selection, dialog, change)
 
 
 @app.command(
@@ -235,7 +174,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         "postroom dead discard 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
         "postroom dead discard --type shop.test --dry-run --json",
         "postroom dead discard --from shipping --since 1d --yes",
-        "postroom dead discard --from shipping 17  # one copy, by its position",
+        "postroom dead discard --from shipping 17  # one dead letter, by its position",
     ),
 )
 def discard(  # noqa: PLR0913 - its parameters are its options
@@ -247,88 +186,104 @@ def discard(  # noqa: PLR0913 - its parameters are its options
     key: Key = None,
     route: RouteName = None,
     since: Since = None,
-    limit: UpTo = None,
+    limit: ChangeLimit = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
 ) -> None:
-    """Delete dead messages for good."""
-    wanted = selected(ids, type_name=type_name, key=key, route=route, since=since)
-    change = Change(
+    """Delete dead messages permanently."""
+    selection = parse_selection(
+        ids, consumer=group, type_name=type_name, key=key, route=route, since=since
+    )
+    dialog = Dialog(
         action="discard",
-        what=_dead(group),
-        question="Delete {what} for good?",
-        told="deleted",
-        limit=limit,
+        noun="dead message",
+        suffix=_of(group),
+        question="Delete {what} permanently?",
+        outcome="deleted",
         dry_run=dry_run,
         yes=yes,
         as_json=as_json,
     )
-    _make(context, group, wanted, change, Piles.discard)
+    _change(context, selection, dialog, partial(Operations.discard_dead, limit=limit))
 
 
-def _make(
-    context: typer.Context,
-    group: str | None,
-    wanted: Selection,
-    change: Change,
-    act: Callable[[Piles, Selection], Act],
-    window: timedelta | None = None,
-) -> None:
-    """Count, confirm and apply the change in every source.
-
-    With `window`, refuse older messages: consumers may have pruned their ids and would not detect a
-    duplicate.
-    """
-
-    async def work() -> bool:
+def _find(context: typer.Context, selection: Selection, limit: int) -> DeadMessages:
+    async def work() -> DeadMessages:
         async with opened(context) as postroom:
-            piles = await _piles(postroom, group, wanted.widened())
-            exact = await _all_named(piles, group, wanted)
-            if window is not None:
-                await _refuse_forgotten(piles, exact, window)
-            if change.action == "replay":
-                await _warn_if_overtaken(piles, exact, change.limit or ALL)
-            await change.make(act(piles, exact))
-            return piles.incomplete
+            with _from_option(context, selection) as (selected, broker):
+                return await Operations(postroom).dead_letters(selected, broker=broker, limit=limit)
 
-    _end(incomplete=run(work()))
+    dead = run(work())
+    print_notices(dead.warnings)
+    return dead
 
 
-async def _warn_if_overtaken(piles: Piles, wanted: Selection, limit: int) -> None:
-    """Warn of messages whose key did not wait; handled successors leave no row to check."""
-    found = await piles.find(wanted, limit=min(limit, _CHECKED_FOR_ORDER))
-    keys = [each["key"] for each in found if each["key"] is not None and not each.get("blocks")]
-    if keys:
-        others = " (and others)" if len(set(keys)) > 1 else ""
-        say(
-            f"warning: the key {keys[0][:100]!r}{others} was released or never parked: if later "
-            "messages of that key were delivered meanwhile, they have overtaken the dead one, "
-            "and the replay is out of order"
-        )
+def _change(
+    context: typer.Context, selection: Selection, dialog: Dialog, change: Callable[..., Change]
+) -> None:
+    async def work() -> None:
+        async with opened(context) as postroom:
+            with _from_option(context, selection) as (selected, broker):
+                await dialog.run(change(Operations(postroom), selected, broker=broker))
+
+    run(work())
 
 
-async def _refuse_forgotten(piles: Piles, wanted: Selection, window: timedelta) -> None:
-    if old := await piles.older(wanted, datetime.now(UTC) - window):
-        kept = span(window)
-        raise CommandFailed(
-            Exit.USAGE,
-            f"{counted(old, 'message')} older than {kept}: who handled a copy may have forgotten "
-            "it by now, and would do so again",
-            cure="`postroom dead list` shows them; --force sends them all the same",
-        )
-
-
-async def _all_named(piles: Piles, group: str | None, wanted: Selection) -> Selection:
-    """Return the selection with the ids as they are stored; fail if one is missing."""
-    if not wanted.ids:
-        return wanted
-    found = await piles.find(wanted.widened(), limit=ALL)
-    there = {str(each[name]) for each in found for name in ("id", "position") if name in each}
-    return wanted.require(
-        there,
-        f"not among the dead messages{_of(group)}",
-        cure="`postroom dead list` shows what is there; with --from GROUP also what a broker keeps"
+@contextmanager
+def _from_option(
+    context: typer.Context, selection: Selection
+) -> Iterator[tuple[Selection, str | None]]:
+    """Split `--from BROKER:GROUP` into a selection and a broker, and word errors with flags."""
+    group = selection.consumer
+    broker, _, consumer = (group or "").rpartition(":")
+    named = broker in global_options(context).settings().by_broker
+    fixes: dict[type[OperationError], str] = {
+        MessageNotFound: "`postroom dead list` lists them; --from GROUP adds those in a broker"
         if group is None
-        else f"`postroom dead list --from {group}` shows what is there",
+        else f"`postroom dead list --from {group}` lists them",
+        DuplicateRisk: "`postroom dead list` shows them; --force replays them anyway",
+    }
+    try:
+        with suggesting(fixes):
+            yield (replace(selection, consumer=consumer), broker) if named else (selection, None)
+    except AmbiguousPosition as error:
+        options = " or ".join(f"--from {name}:{group}" for name in error.brokers)
+        raise CommandFailed(
+            Exit.USAGE, error.problem, fix=f"name one of them: {options}"
+        ) from error
+
+
+def _of(group: str | None) -> str:
+    return "" if group is None else f" of {group}"
+
+
+def _document(dead: DeadMessage, *, inbox: bool) -> dict[str, Any]:
+    if dead.entry is not None:
+        where = "inbox" if inbox else place_of(dead.entry.route)
+        return {"where": where, **entry_document(dead.entry)}
+    return {
+        "where": broker_title(dead.broker or ""),
+        **message_document(dead.message),
+        "group": dead.consumer,
+        "position": dead.position,
+        "attempts": dead.attempts,
+        "error": dead.error,
+        "settled_at": dead.dead_at,
+    }
+
+
+def _print_list(found: Sequence[dict[str, Any]]) -> None:
+    # Two dead letters can share an id; the position identifies one.
+    numbered = any("position" in each for each in found)
+    fields = [*(["position"] if numbered else []), "id", "type", "key", "where", "attempts"]
+    found = [{**each, "broker position": each["headers"].get(_BROKER_POSITION)} for each in found]
+    if any(each["broker position"] for each in found):
+        fields.insert(-1, "broker position")
+    print_table(
+        (*fields, "dead since", "reason"),
+        (
+            (*map(each.get, fields), format_time(each["settled_at"]), first_line(each["error"]))
+            for each in found
+        ),
     )

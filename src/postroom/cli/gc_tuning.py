@@ -4,20 +4,20 @@ import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-_BATCHES = 10_000
+_THRESHOLD = 10_000
 """Allocations between collections: more than the objects of all batches in flight."""
 
 
 @contextmanager
-def collected_seldom() -> Iterator[None]:
+def raised_gc_threshold() -> Iterator[None]:
     """Raise the collection threshold during the block, unless it is already higher or disabled.
 
     By default Python collects after every 700 allocations (2,000 in newer versions), which is
     several times per batch, and frees nothing. That costs a seventh of a relay's CPU time.
     """
     first, *others = before = gc.get_threshold()
-    if 0 < first < _BATCHES:
-        gc.set_threshold(_BATCHES, *others)
+    if 0 < first < _THRESHOLD:
+        gc.set_threshold(_THRESHOLD, *others)
     try:
         yield
     finally:

@@ -8,22 +8,23 @@ import typer
 from typer.core import TyperGroup
 
 from postroom._redact import redacted
-from postroom.cli.exit_codes import CommandFailed, Exit, code_of, cure_of
-from postroom.cli.output import say
-from postroom.cli.runtime import Common
-from postroom.errors import PostroomError
+from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
+from postroom.cli.output import eprint
+from postroom.cli.runtime import GlobalOptions
+from postroom.errors import OperationError, PostroomError
+from postroom.operations.checks import fix_for
 
 _WITH_VALUE = ("--config",)
 _FLAGS = ("--debug",)
 
 
-class Commands(TyperGroup):
+class RootGroup(TyperGroup):
     """Takes `--config` and `--debug` before and after the command, and prints errors."""
 
     def __init__(self, **options: Any) -> None:
         """Build the group, and hide the value placeholder of flags in the help."""
         super().__init__(**options)
-        _without_kinds(self)
+        _hide_flag_metavars(self)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Move the global options to the front, where they are declared."""
@@ -31,7 +32,7 @@ class Commands(TyperGroup):
             try:
                 arg.encode()
             except UnicodeEncodeError:
-                raise typer.BadParameter(f"{arg!a} is no text in UTF-8", ctx=ctx) from None
+                raise typer.BadParameter(f"{arg!a} is not valid UTF-8", ctx=ctx) from None
         return super().parse_args(ctx, _globals_first(args))
 
     def invoke(self, ctx: Any) -> Any:
@@ -39,39 +40,44 @@ class Commands(TyperGroup):
         try:
             return super().invoke(ctx)
         except Exception as error:
-            if isinstance(error, _NOT_OURS) or hasattr(error, "exit_code"):
+            if isinstance(error, _HANDLED_BY_TYPER) or hasattr(error, "exit_code"):
                 raise
-            code, reason, cure = _told(error)
-            if isinstance(ctx.obj, Common) and ctx.obj.debug:
-                say(redacted("".join(traceback.format_exception(error))))
-            say(f"error: {redacted(reason)}", "bold red")
-            if cure:
-                say(f"  -> {redacted(cure)}")
+            code, reason, fix = _describe(error)
+            if isinstance(ctx.obj, GlobalOptions) and ctx.obj.debug:
+                eprint(redacted("".join(traceback.format_exception(error))))
+            if isinstance(error, CommandFailed):
+                for note in getattr(error, "__notes__", ()):
+                    eprint(f"warning: {redacted(note)}")
+            eprint(f"error: {redacted(reason)}", "bold red")
+            if fix:
+                eprint(f"  -> {redacted(fix)}")
             ctx.exit(int(code))
 
 
-def _without_kinds(command: Any) -> None:
+def _hide_flag_metavars(command: Any) -> None:
     for option in command.params:
         if getattr(option, "is_flag", False):
             option.metavar = ""
     for each in getattr(command, "commands", {}).values():
-        _without_kinds(each)
+        _hide_flag_metavars(each)
 
 
-_NOT_OURS = (typer.Abort, BrokenPipeError)
+_HANDLED_BY_TYPER = (typer.Abort, BrokenPipeError)
 
 
-def _told(error: Exception) -> tuple[Exit, str, str]:
+def _describe(error: Exception) -> tuple[Exit, str, str]:
     match error:
         case CommandFailed():
-            return error.code, error.reason, error.cure
+            return error.code, error.reason, error.fix
+        case OperationError():
+            return exit_code_for(error), error.problem, error.fix
         case PostroomError():
-            return code_of(error), error.reason, cure_of(error)
+            return exit_code_for(error), error.reason, fix_for(error)
         case OSError():
-            return Exit.FAULT, f"{type(error).__name__}: {error}", "--debug shows where"
+            return Exit.BUG, f"{type(error).__name__}: {error}", "--debug shows the traceback"
         case _:
             reason = f"{type(error).__name__}: {error}"
-            return Exit.FAULT, reason, "this should not happen; --debug shows where it did"
+            return Exit.BUG, reason, "this should not happen; --debug shows the traceback"
 
 
 def _globals_first(args: Sequence[str]) -> list[str]:

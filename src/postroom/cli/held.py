@@ -1,41 +1,30 @@
 """The `held` commands: list and release keys that are blocked by an unsent head."""
 
-from collections.abc import AsyncIterator, Sequence
-from functools import partial
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 import typer
 
-from postroom.cli.confirmation import ALL, Change
-from postroom.cli.filters import (
-    Ids,
-    Key,
-    Limit,
-    RouteName,
-    Selection,
-    Type,
-    UpTo,
-    route_of,
-    selected,
-)
-from postroom.cli.inboxes import require_inbox
-from postroom.cli.output import document, first_line, local, place_of, say, show, table
+from postroom.cli.confirmation import Dialog
+from postroom.cli.exit_codes import suggesting
+from postroom.cli.filters import ChangeLimit, Ids, Key, Limit, RouteName, Type, parse_selection
+from postroom.cli.output import echo, eprint, format_time, place_of, print_json, print_table
 from postroom.cli.runtime import DryRun, Json, Yes, examples, opened, run
-from postroom.desk import Desk
-from postroom.message import Entry, State
-from postroom.store import Query
+from postroom.errors import MessageNotFound
+from postroom.operations import BlockedKey, Operations
+from postroom.operations.notices import first_line
 
 app = typer.Typer(
     no_args_is_help=True,
-    help="Look at keys that wait behind a message that is not sent, and let them go on.",
+    help="List and release keys that are blocked by an unsent message.",
 )
 
 From = Annotated[
     str | None,
-    typer.Option("--from", metavar="GROUP", help="Only keys that wait for this consumer."),
+    typer.Option("--from", metavar="GROUP", help="Only the keys of this consumer."),
 ]
 
-_PAGE = 500
+_SEE_LIST = "`postroom held list` shows the blocked keys"
 
 
 @app.command(
@@ -56,29 +45,26 @@ def list_held(
     limit: Limit = 100,
     as_json: Json = False,
 ) -> None:
-    """List blocked keys: the message at their head, why it is not sent, and how many wait.
+    """List blocked keys with their head, its error, and the number of held messages.
 
-    Also messages that wait for an earlier version of their key, and block nothing.
+    Also lists messages that wait for an earlier version of their key.
     """
-    wanted = selected(type_name=type_name, key=key, route=route_of(route, group))
+    selection = parse_selection(consumer=group, type_name=type_name, key=key, route=route)
 
-    async def work() -> Sequence[dict[str, Any]]:
+    async def work() -> Sequence[BlockedKey]:
         async with opened(context) as postroom:
-            if group is not None:
-                await require_inbox(postroom, group)
-            heads = _heads(postroom.desk, wanted, limit)
-            return [await _blocked(postroom.desk, head) async for head in heads]
+            return await Operations(postroom).blocked_keys(selection, limit=limit)
 
     found = run(work())
     if as_json:
-        document({"count": len(found), "keys": found})
+        print_json({"count": len(found), "keys": [_document(one) for one in found]})
     elif not found:
-        show("no key is blocked")
+        echo("no key is blocked")
     else:
-        columns = ("where", "key", "waiting behind", "head", "state", "next try", "reason")
-        table(columns, (tuple(_shown(each)) for each in found))
+        columns = ("where", "key", "held", "head", "state", "next retry", "reason")
+        print_table(columns, map(_row, found))
         if len(found) == limit:
-            say(f"the first {limit}; more with --limit")
+            eprint(f"the first {limit}; more with --limit")
 
 
 @app.command(
@@ -98,23 +84,23 @@ def release(  # noqa: PLR0913 - its parameters are its options
     type_name: Type = None,
     key: Key = None,
     route: RouteName = None,
-    limit: UpTo = None,
+    limit: ChangeLimit = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
 ) -> None:
-    """Let keys go on past their dead heads; the heads stay dead and can be replayed later.
+    """Unblock parked keys; their heads stay dead and can be replayed later.
 
-    Replayed, a head comes after the messages that have passed it.
-    A head that waits for its next try is not dead: it goes on by itself.
+    A replayed head comes after the messages that have passed it.
+    A head that waits for a retry is not dead, and needs no release.
     """
-    wanted = selected(ids, type_name=type_name, key=key, route=route_of(route, group))
-    change = Change(
+    selection = parse_selection(ids, consumer=group, type_name=type_name, key=key, route=route)
+    dialog = Dialog(
         action="release",
-        what=("key", "keys"),
-        question="Let {what} go on past the dead head?",
-        told="let go past the dead head",
-        limit=limit,
+        noun="key",
+        question="Release {what}? Held messages will overtake the dead head.",
+        outcome="released",
+        hints={"head_waiting": "`postroom retry` retries it now", "not_parked": _SEE_LIST},
         dry_run=dry_run,
         yes=yes,
         as_json=as_json,
@@ -122,60 +108,18 @@ def release(  # noqa: PLR0913 - its parameters are its options
 
     async def work() -> None:
         async with opened(context) as postroom:
-            if group is not None:
-                await require_inbox(postroom, group)
-            exact = await _all_blocking(postroom.desk, wanted)
-            if not await change.make(partial(postroom.desk.release, exact.query(State.DEAD))):
-                await _tell_why_none(postroom.desk, exact)
+            await dialog.run(Operations(postroom).release(selection, limit=limit))
 
-    run(work())
+    with suggesting({MessageNotFound: _SEE_LIST}):
+        run(work())
 
 
-async def _tell_why_none(desk: Desk, wanted: Selection) -> None:
-    """Explain why nothing was released, and suggest a command."""
-    found = await desk.find(wanted.query(State.WAITING), limit=_PAGE)
-    if any(one.blocks and one.message.key for one in found):
-        say("note: a head waits for its next try; `postroom retry` tries it now")
-    else:
-        say("note: no such key is parked; `postroom held list` shows what is there")
-
-
-async def _all_blocking(desk: Desk, wanted: Selection) -> Selection:
-    """Return the selection with the ids as they are stored; fail if one is not a parked head."""
-    if not wanted.ids:
-        return wanted
-    found = await desk.find(wanted.widened().query(State.DEAD), limit=ALL)
-    heads = {entry.message.id for entry in found if entry.blocks and entry.message.key is not None}
-    return wanted.require(
-        heads, "no dead head of a key", cure="`postroom held list` shows what is there"
-    )
-
-
-async def _heads(desk: Desk, wanted: Selection, limit: int) -> AsyncIterator[Entry]:
-    """Yield the rows that block their key or wait for another version, reading page by page."""
-    found = after = 0
-    while True:
-        query = wanted.query(State.WAITING, State.DEAD, after_seq=after)
-        page = await desk.find(query, limit=_PAGE)
-        for entry in page:
-            waits = entry.blocks or entry.state is State.WAITING
-            if waits and entry.message.key is not None:
-                yield entry
-                found += 1
-                if found == limit:
-                    return
-        if len(page) < _PAGE:
-            return
-        after = page[-1].seq
-
-
-async def _blocked(desk: Desk, head: Entry) -> dict[str, Any]:
-    behind = Query(states=(State.HELD,), route=head.route, key=head.message.key)
+def _document(blocked: BlockedKey) -> dict[str, Any]:
+    head = blocked.head
     return {
         "route": head.route,
-        "key": head.message.key,
-        # A dry-run discard gives an exact count without reading payloads.
-        "held": await desk.discard(behind, limit=ALL, dry_run=True),
+        "key": blocked.key,
+        "held": blocked.held,
         "head": head.message.id,
         "type": head.message.type,
         "state": head.state.value,
@@ -185,13 +129,14 @@ async def _blocked(desk: Desk, head: Entry) -> dict[str, Any]:
     }
 
 
-def _shown(key: dict[str, Any]) -> tuple[object, ...]:
+def _row(blocked: BlockedKey) -> tuple[object, ...]:
+    head = blocked.head
     return (
-        place_of(key["route"]),
-        key["key"],
-        key["held"],
-        key["head"],
-        key["state"],
-        local(key["due_at"]),
-        first_line(key["error"]),
+        place_of(head.route),
+        blocked.key,
+        blocked.held,
+        head.message.id,
+        head.state.value,
+        format_time(head.due_at),
+        first_line(head.error),
     )

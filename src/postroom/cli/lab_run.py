@@ -1,20 +1,41 @@
-"""Display the lab's progress while it runs, and then the results table."""
+"""Run the lab and display its progress and results; the only module that imports the lab."""
 
+import asyncio
+import re
+import shutil
+import signal
+import tempfile
 import time
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
+import typer
 from rich.console import Console
 from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from postroom.cli.output import counted, err
+from postroom._redact import redacted
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.output import eprint, err, out, print_json, print_table
+from postroom.lab import brokers, runner, timeline
+from postroom.lab.broker import EMBEDDED, NoBroker
+from postroom.lab.database import Unusable
+from postroom.lab.ground import DriverMissing
 from postroom.lab.plants import PLANTS
 from postroom.lab.report import FIGURES, Report, Result
 from postroom.lab.runner import Plan, Skipped, Started
+from postroom.lab.servers.postgresql import ServerMissing
+from postroom.operations.notices import counted
 
-_HEADS = {
+__all__ = ["PLANTS", "Plan", "list_scenarios", "run_plan"]
+
+_STDOUT = Path("-")
+_HEADERS = {
     "duplicate_effects": "duplicate\neffects",
     "out_of_order": "out of\norder",
 }
@@ -22,7 +43,7 @@ _HEADS = {
 _NAIVE = "naive (save, then\npublish): to compare,\nnot judged"
 
 
-class Screen:
+class _Display:
     """Shows a run: one line per finished scenario, plus live progress on a terminal."""
 
     def __init__(self, plan: Plan) -> None:
@@ -41,7 +62,7 @@ class Screen:
         """Start the live display."""
         if self._console.is_terminal:
             self._live = Live(
-                get_renderable=self._now,
+                get_renderable=self._progress,
                 console=self._console,
                 transient=True,
                 refresh_per_second=4,
@@ -59,28 +80,28 @@ class Screen:
         if self._live is not None:
             self._live.stop()
 
-    def note(self, news: Started | Skipped | Result) -> None:
+    def note(self, update: Started | Skipped | Result) -> None:
         """Report a scenario that started, was skipped or finished."""
-        if isinstance(news, Skipped):
-            line = Text(f"-- {news.name}: SKIPPED, {news.why}", style="yellow")
+        if isinstance(update, Skipped):
+            line = Text(f"-- {update.name}: SKIPPED, {update.why}", style="yellow")
             self._console.print(line, soft_wrap=True)
             return
-        if isinstance(news, Started):
-            self._running[news.name] = time.monotonic()
+        if isinstance(update, Started):
+            self._running[update.name] = time.monotonic()
             return
-        self._running.pop(news.name, None)
+        self._running.pop(update.name, None)
         self._done += 1
-        self._failed += not news.passed
-        self._console.print(_line(news), soft_wrap=True)
+        self._failed += not update.passed
+        self._console.print(_line(update), soft_wrap=True)
 
-    def tell(self, report: Report, console: Console) -> None:
+    def print_report(self, report: Report, console: Console) -> None:
         """Print the results table and the failed checks."""
         console.print(_table(report))
         for result in report.scenarios:
             for what in result.failed:
                 console.print(Text(f"{result.name}: did not hold: {what}", style="red"))
         if report.plant:
-            _tell_plant(report, console)
+            _print_plant(report, console)
         if report.kept:
             console.print(f"the schemas {report.kept}_* are left in the database")
         verdict = "passed" if report.passed else "FAILED"
@@ -94,7 +115,7 @@ class Screen:
             text += f"; skipped: {', '.join(report.skipped)}"
         console.print(Text(text, style="bold green" if report.passed else "bold red"))
 
-    def _now(self) -> Table:
+    def _progress(self) -> Table:
         table = Table.grid(padding=(0, 2))
         for name, began in self._running.items():
             table.add_row(Text(name, style="cyan"), Text(f"{time.monotonic() - began:.0f} s"))
@@ -123,7 +144,7 @@ def _table(report: Report) -> Table:
     table.add_column("scenario")
     for head in (
         "messages",
-        *(_HEADS.get(name, name) for name in FIGURES),
+        *(_HEADERS.get(name, name) for name in FIGURES),
         "resent",
         "kills",
         "recovery",
@@ -150,10 +171,143 @@ def _cells(result: Result, name: str) -> list[Text]:
     ]
 
 
-def _tell_plant(report: Report, console: Console) -> None:
+def _print_plant(report: Report, console: Console) -> None:
     caught = report.caught()
     if not caught:
         console.print(Text(f"{report.plant} was NOT caught", style="bold red"))
     for scenario, figures in caught.items():
         counts = ", ".join(f"{name} = {count}" for name, count in figures.items())
         console.print(Text(f"{report.plant} was caught by {scenario}: {counts}"), soft_wrap=True)
+
+
+def list_scenarios() -> None:
+    """Print the scenarios."""
+    print_table(("scenario", "needs", "what happens"), runner.names())
+
+
+def run_plan(plan: Plan, *, keep: Path | None, json: Path | None, html: Path | None) -> None:
+    """Run the plan and report the results; exits with 1 if a scenario failed."""
+    _check(plan)
+    for path in (json, html):
+        _writable(path)
+    display = _Display(plan)
+    with _folder(keep) as root, display:
+        report = _run(plan, root, display, keep=keep is not None)
+    _report(report, display, json=json, html=html)
+    if not report.passed:
+        raise typer.Exit(Exit.PROBLEM)
+
+
+def _check(plan: Plan) -> None:
+    """Reject a plan that cannot run, and suggest valid options."""
+    if not re.fullmatch("sqlite|postgresql|postgres(ql)?://.+", plan.store):
+        raise CommandFailed(
+            Exit.USAGE,
+            f"there is no store {redacted(plan.store)!r}",
+            fix="sqlite, postgresql, or the URL of a PostgreSQL database",
+        )
+    if plan.broker != EMBEDDED and not brokers.name_of(plan.broker):
+        raise CommandFailed(
+            Exit.USAGE,
+            f"there is no broker {redacted(plan.broker)!r}",
+            fix=f"embedded, {', '.join(brokers.KINDS)}, or a URL such as "
+            "amqp://user:password@host:port/vhost",
+        )
+    known = [name for name, _, _ in runner.names()]
+    runnable = {*(one.name for one in replace(plan, only=(), plant="").chosen()), *runner.OTHERS}
+    for name in plan.only:
+        if name not in known:
+            raise CommandFailed(
+                Exit.USAGE, f"there is no scenario {name!r}", fix="`postroom lab --list` lists them"
+            )
+        if name not in runnable:
+            raise CommandFailed(
+                Exit.USAGE,
+                f"{name} needs another store or broker",
+                fix="`postroom lab --list` says which",
+            )
+    if plan.plant and plan.plant not in PLANTS:
+        raise CommandFailed(
+            Exit.USAGE, f"there is no variant {plan.plant!r}", fix=f"one of {', '.join(PLANTS)}"
+        )
+    if not plan.chosen() and not any(map(plan.includes, runner.OTHERS)):
+        raise CommandFailed(
+            Exit.USAGE,
+            f"nothing catches {plan.plant} on {redacted(plan.store)} and {redacted(plan.broker)}",
+            fix=_options_that_catch(plan),
+        )
+
+
+def _options_that_catch(plan: Plan) -> str:
+    """Return the options with which a scenario catches the planted bug."""
+    for broker in (EMBEDDED, *brokers.KINDS):
+        for store in ("sqlite", "postgresql"):
+            if replace(plan, store=store, broker=broker).chosen():
+                return f"--store {store} --broker {broker}"
+    return "leave --only out"
+
+
+def _writable(path: Path | None) -> None:
+    if path is not None and not path.absolute().parent.is_dir():
+        raise CommandFailed(Exit.USAGE, f"there is no folder {path.absolute().parent}")
+
+
+@contextmanager
+def _folder(keep: Path | None) -> Iterator[Path]:
+    """Yield a folder for the run's files: `keep`, or a temporary one that is removed afterwards."""
+    if keep is not None:
+        if keep.exists() and (not keep.is_dir() or any(keep.iterdir())):
+            raise CommandFailed(Exit.USAGE, f"{keep} is not an empty folder")
+        keep.mkdir(parents=True, exist_ok=True)
+        yield keep.absolute()
+        eprint(f"all files are in {keep.absolute()}")
+        return
+    root = Path(tempfile.mkdtemp(prefix="postroom-lab-"))
+    try:
+        yield root
+    finally:
+        shutil.rmtree(root, ignore_errors=True)
+
+
+def _run(plan: Plan, root: Path, display: _Display, *, keep: bool) -> Report:
+    stopped: list[int] = []
+    try:
+        work = runner.run(plan, root, display.note, keep=keep)
+        return asyncio.run(_stoppable(work, stopped))
+    except asyncio.CancelledError:
+        raise typer.Exit(128 + stopped[0]) from None
+    except (DriverMissing, ServerMissing) as error:
+        raise CommandFailed(Exit.USAGE, str(error)) from error
+    except NoBroker as error:
+        raise CommandFailed(Exit.UNREACHABLE, str(error)) from error
+    except Unusable as error:
+        raise CommandFailed(
+            Exit.UNREACHABLE, f"{redacted(plan.store)} cannot be used: {error}"
+        ) from error
+    except KeyboardInterrupt:
+        raise typer.Exit(128 + signal.SIGINT) from None
+
+
+def _report(report: Report, display: _Display, *, json: Path | None, html: Path | None) -> None:
+    """Print the report, and write the requested JSON and HTML files."""
+    display.print_report(report, err() if json == _STDOUT else out())
+    if json == _STDOUT:
+        print_json(report.to_dict())
+    elif json is not None:
+        report.write(json)
+    if html is not None:
+        timeline.write(report, html)
+
+
+async def _stoppable(run: Coroutine[Any, Any, Report], stopped: list[int]) -> Report:
+    """Run the lab; SIGTERM and SIGINT end it, with all its processes."""
+    work = asyncio.create_task(run)
+
+    def stop(number: int) -> None:
+        stopped.append(number)
+        work.cancel()
+
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+        loop.add_signal_handler(number, stop, number)
+    return await work

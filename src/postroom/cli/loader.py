@@ -15,35 +15,35 @@ from postroom.settings import suggestion
 
 Consumers = Annotated[
     list[str] | None,
-    typer.Argument(metavar="[MODULE:CONSUMER]...", help="Consumers to look at as well."),
+    typer.Argument(metavar="[MODULE:CONSUMER]...", help="Also inspect these consumers."),
 ]
 
 
-def consumers_at(paths: Iterable[str] | None) -> Sequence[Consumer]:
+def load_consumers(paths: Iterable[str] | None) -> Sequence[Consumer]:
     """Return the consumers that these paths name, each once."""
-    return [consumer_at(path) for path in dict.fromkeys(paths or ())]
+    return [load_consumer(path) for path in dict.fromkeys(paths or ())]
 
 
-def consumer_at(path: str) -> Consumer:
+def load_consumer(path: str) -> Consumer:
     """Import the module, also searching the working directory, and return its consumer."""
     module_name, colon, names = path.partition(":")
     named = all(part.isidentifier() for part in module_name.split("."))
     if not named or (colon and not names):
-        raise _refused(f"{path!r} is not MODULE:CONSUMER, such as shop.shipping:consumer")
-    module = _imported(module_name)
+        raise _usage_error(f"{path!r} is not MODULE:CONSUMER, such as shop.shipping:consumer")
+    module = _import(module_name)
     if not colon:
-        raise _refused(f"{path!r} does not say which consumer of the module", module)
+        raise _usage_error(f"{path!r} names a module but no consumer", module)
     found: object = module
     for name in names.split("."):
         if not hasattr(found, name):
-            raise _refused(f"module {module_name!r} has no {names!r}", module, names)
+            raise _usage_error(f"module {module_name!r} has no {names!r}", module, names)
         found = getattr(found, name)
     if not isinstance(found, Consumer):
-        raise _refused(f"{path} is a {type(found).__name__}, not a Consumer", module)
+        raise _usage_error(f"{path} is a {type(found).__name__}, not a Consumer", module)
     return found
 
 
-def _imported(name: str) -> ModuleType:
+def _import(name: str) -> ModuleType:
     here = str(Path.cwd())
     if here not in sys.path:
         sys.path.insert(0, here)
@@ -51,31 +51,31 @@ def _imported(name: str) -> ModuleType:
         return import_module(name)
     except ModuleNotFoundError as error:
         if error.name is None or not (name == error.name or name.startswith(f"{error.name}.")):
-            raise _broken(name, error) from error
-        raise _refused(f"there is no module {error.name!r} in {here} or on the path") from error
+            raise _import_failed(name, error) from error
+        raise _usage_error(f"there is no module {error.name!r} in {here} or on the path") from error
     except CommandFailed:
         raise
     except Exception as error:
-        raise _broken(name, error) from error
+        raise _import_failed(name, error) from error
 
 
-def _broken(name: str, error: Exception) -> CommandFailed:
+def _import_failed(name: str, error: Exception) -> CommandFailed:
     return CommandFailed(
         Exit.USAGE,
         f"importing {name!r} failed: {type(error).__name__}: {error}",
-        cure="the same command with --debug shows where",
+        fix="the same command with --debug shows the traceback",
     )
 
 
-def _refused(reason: str, module: ModuleType | None = None, wanted: str = "") -> CommandFailed:
+def _usage_error(reason: str, module: ModuleType | None = None, wanted: str = "") -> CommandFailed:
     if module is None:
-        cure = "give MODULE:CONSUMER as in an import: shop.shipping:consumer for shop/shipping.py"
+        fix = "give MODULE:CONSUMER as in an import: shop.shipping:consumer for shop/shipping.py"
     else:
         consumers = [name for name, value in vars(module).items() if isinstance(value, Consumer)]
-        cure = "the module has no consumer; make one: consumer = Consumer(...)"
+        fix = "the module has no consumer; define one: consumer = Consumer(...)"
         if consumers:
             names = [f"{module.__name__}:{name}" for name in consumers]
-            cure = f"it has {', '.join(names)}"
+            fix = f"it has {', '.join(names)}"
             if wanted:
-                cure = suggestion(f"{module.__name__}:{wanted}", names)
-    return CommandFailed(Exit.USAGE, reason, cure=cure)
+                fix = suggestion(f"{module.__name__}:{wanted}", names)
+    return CommandFailed(Exit.USAGE, reason, fix=fix)

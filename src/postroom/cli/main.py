@@ -1,7 +1,5 @@
 """The `postroom` command."""
 
-import os
-import signal
 from importlib.metadata import version
 from pathlib import Path
 from typing import Annotated
@@ -13,6 +11,7 @@ from postroom.cli import (
     dead,
     doctor,
     held,
+    lab,
     prune,
     replay,
     setup,
@@ -21,9 +20,9 @@ from postroom.cli import (
     waiting,
     workers,
 )
-from postroom.cli.exit_codes import MEANINGS, CommandFailed, Exit
-from postroom.cli.group import Commands
-from postroom.cli.runtime import EPILOG_BREAK, Common, examples
+from postroom.cli.exit_codes import MEANINGS
+from postroom.cli.group import RootGroup
+from postroom.cli.runtime import EPILOG_BREAK, GlobalOptions, examples
 
 _EPILOG = EPILOG_BREAK.join(
     [
@@ -39,33 +38,18 @@ _EPILOG = EPILOG_BREAK.join(
 )
 
 app = typer.Typer(
-    cls=Commands,
+    cls=RootGroup,
     no_args_is_help=True,
     rich_markup_mode="rich",
     pretty_exceptions_enable=False,
     epilog=_EPILOG,
-    help="What you commit gets sent; what arrives takes effect once.",
+    help="A transactional outbox and inbox: committed messages are sent and take effect once.",
 )
-lab = typer.Typer()
-if hasattr(os, "fork") and hasattr(signal, "SIGKILL"):
-    from postroom.cli.lab import EPILOG, lab_command
-
-    lab.command("lab", epilog=EPILOG)(lab_command)
-else:
-
-    @lab.command("lab", context_settings={"ignore_unknown_options": True, "allow_extra_args": True})
-    def lab_unavailable() -> None:
-        """Not available on this platform."""
-        raise CommandFailed(
-            Exit.USAGE, "the lab needs fork and POSIX signals", cure="run it on Linux, or in WSL"
-        )
-
-
 for part in (setup.app, topology.app, workers.app, status.app, doctor.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")
-for part in (replay.app, waiting.app, prune.app, audit.app, lab):
+for part in (replay.app, waiting.app, prune.app, audit.app, lab.app):
     app.add_typer(part)
 
 
@@ -82,7 +66,9 @@ def options(
     config: Annotated[
         Path | None,
         typer.Option(
-            "--config", metavar="FILE", help="Settings; else POSTROOM_CONFIG or ./postroom.toml."
+            "--config",
+            metavar="FILE",
+            help="Settings file; default: POSTROOM_CONFIG or ./postroom.toml.",
         ),
     ] = None,
     debug: Annotated[bool, typer.Option("--debug", help="Show the traceback of an error.")] = False,
@@ -92,4 +78,4 @@ def options(
     ] = False,
 ) -> None:
     """Take the options of all commands, before or after the command's name."""
-    context.obj = Common(config=config, debug=debug)
+    context.obj = GlobalOptions(config=config, debug=debug)

@@ -7,20 +7,19 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-import typer
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from postroom._clock import span
-from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.payloads import MAX_INDENTED, Payload
 from postroom.message import Entry, Message
+from postroom.operations import Notice
 from postroom.store import consumer_of
 
-_ENDLESS = 100_000
+_UNLIMITED_WIDTH = 100_000
 """The width when the output is not a terminal, so that piped lines are not wrapped."""
-_COPIED = ("id", "head")
+_UNWRAPPED = ("id", "head")
 """Columns that never wrap, because users copy their values into the next command."""
 _MAX_CELL = 5_000
 """The maximum length of a cell. Rows are padded to the widest, and a Kafka key can be huge."""
@@ -36,7 +35,7 @@ def err() -> Console:
     return _console(stderr=True)
 
 
-class _Heard(Console):
+class _StderrConsole(Console):
     """A console for standard error that does not end the command on a broken pipe."""
 
     def on_broken_pipe(self) -> None:
@@ -46,17 +45,17 @@ class _Heard(Console):
 
 def _console(*, stderr: bool) -> Console:
     stream = sys.stderr if stderr else sys.stdout
-    width = None if stream.isatty() else _ENDLESS
-    kind = _Heard if stderr else Console
+    width = None if stream.isatty() else _UNLIMITED_WIDTH
+    kind = _StderrConsole if stderr else Console
     return kind(stderr=stderr, width=width, highlight=False, soft_wrap=False)
 
 
-def document(value: object) -> None:
+def print_json(value: object) -> None:
     """Write the one JSON document of a command to standard output."""
     payloads: list[Payload] = []
     expanded = _expand_payloads(value, payloads)
     indent = 2 if sum(len(one.data) for one in payloads) <= MAX_INDENTED else None
-    sys.stdout.write(json.dumps(expanded, indent=indent, default=_plain) + "\n")
+    sys.stdout.write(json.dumps(expanded, indent=indent, default=_json_default) + "\n")
     sys.stdout.flush()
 
 
@@ -76,37 +75,44 @@ def _expand_payloads(value: object, found: list[Payload]) -> object:
     return expanded
 
 
-def say(text: str, style: str = "") -> None:
+def eprint(text: str, style: str = "") -> None:
     """Write one line to standard error, ignoring I/O errors such as a full disk."""
     with suppress(OSError):
         err().print(Text(printable(text), style=style))
 
 
-def show(text: str, style: str = "") -> None:
+def print_notices(notices: Iterable[Notice], hints: Mapping[str, str] | None = None) -> None:
+    """Write warnings and notes to standard error, each with the hint for its code."""
+    for one in notices:
+        hint = (hints or {}).get(one.code)
+        eprint(f"{one.level}: {one.message}" + (f"; {hint}" if hint else ""))
+
+
+def echo(text: str, style: str = "") -> None:
     """Write one line of a result to standard output."""
     out().print(Text(printable(text), style=style), soft_wrap=True)
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+def print_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     """Write a table to standard output."""
-    out().print(made_table(columns, rows))
+    out().print(build_table(columns, rows))
 
 
-def made_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Table:
+def build_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Table:
     """Return a borderless table, with numbers right-aligned."""
     lines = [tuple(row) for row in rows]
-    made = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
+    table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     for number, name in enumerate(columns):
         right = bool(lines) and all(isinstance(row[number], int) for row in lines)
-        made.add_column(
+        table.add_column(
             name,
             justify="right" if right else "left",
             overflow="fold",
-            no_wrap=name in _COPIED,
+            no_wrap=name in _UNWRAPPED,
         )
     for row in lines:
-        made.add_row(*(Text(_cell(cell)) for cell in row))
-    return made
+        table.add_row(*(Text(_cell(cell)) for cell in row))
+    return table
 
 
 def _cell(value: object) -> str:
@@ -115,18 +121,13 @@ def _cell(value: object) -> str:
     return printable(text[:_MAX_CELL], kept="") + ("..." if len(text) > _MAX_CELL else "")
 
 
-def show_entry(entry: Entry) -> None:
-    """Write everything about one row of the outbox to standard output."""
-    show_fields(entry_document(entry))
-
-
-def show_fields(fields: Mapping[str, Any]) -> None:
+def print_fields(fields: Mapping[str, Any]) -> None:
     """Write the fields one per line, with the payload last."""
     plain = {key: value for key, value in fields.items() if not key.startswith("payload")}
     width = max(map(len, plain))
     for key, value in plain.items():
         if value not in (None, "", {}):
-            shown = local(value) if isinstance(value, datetime) else value
+            shown = format_time(value) if isinstance(value, datetime) else value
             shown = pretty(shown) if isinstance(shown, dict) else shown
             _write(f"{key:<{width}}  {shown}".replace("\n", "\n" + " " * (width + 2)))
     _write("\n" + fields["payload"].readable())
@@ -149,34 +150,11 @@ def printable(text: str, kept: str = "\n\t") -> str:
     return text.translate(escapes) if escapes else text
 
 
-def confirm(question: str, *, yes: bool) -> None:
-    """Ask for confirmation unless `--yes` was given; raises CommandFailed without it."""
-    if yes:
-        return
-    if not sys.stdin.isatty():
-        raise CommandFailed(
-            Exit.NOT_CONFIRMED,
-            f'nothing was changed: without a terminal nobody can be asked "{question}"',
-            cure="pass --yes to do it, or --dry-run to see what it would do",
-        )
-    try:
-        agreed = typer.confirm(question, err=True)
-    except typer.Abort:
-        agreed = False
-    if not agreed:
-        raise CommandFailed(Exit.NOT_CONFIRMED, "nothing was changed")
-
-
 def age(moment: datetime | None, now: datetime | None = None) -> str:
     """Return how long ago something was, in two units at most."""
     if moment is None:
         return ""
     return span((now or datetime.now(UTC)) - moment)
-
-
-def first_line(text: str | None) -> str:
-    """Return the first line of an error, without the traceback that a consumer appends."""
-    return (text or "").partition("\n")[0]
 
 
 def place_of(route: str) -> str:
@@ -185,12 +163,7 @@ def place_of(route: str) -> str:
     return f"route {route}" if consumer is None else f"consumer {consumer}"
 
 
-def counted(number: int, what: str) -> str:
-    """Return `1 message`, or `2 messages`."""
-    return f"{number} {what}{'s' if number != 1 else ''}"
-
-
-def local(moment: datetime | None) -> str:
+def format_time(moment: datetime | None) -> str:
     """Format a time for display: UTC, to the second."""
     return "" if moment is None else f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%SZ}"
 
@@ -213,7 +186,7 @@ def entry_document(entry: Entry) -> dict[str, Any]:
 
 
 def message_document(message: Message) -> dict[str, Any]:
-    """Return a message as input for `document` or `show_fields`."""
+    """Return a message as input for `print_json` or `print_fields`."""
     return {
         "id": message.id,
         "type": message.type,
@@ -230,10 +203,10 @@ def message_document(message: Message) -> dict[str, Any]:
 
 def pretty(value: object) -> str:
     """Return a value as indented JSON."""
-    return json.dumps(value, indent=2, ensure_ascii=False, default=_plain)
+    return json.dumps(value, indent=2, ensure_ascii=False, default=_json_default)
 
 
-def _plain(value: object) -> object:
+def _json_default(value: object) -> object:
     match value:
         case Payload():
             return value.parsed()

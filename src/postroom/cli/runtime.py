@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import getpass
 import logging
 import re
 import signal
@@ -21,8 +20,9 @@ import typer
 
 from postroom import _signals
 from postroom.app import Postroom
-from postroom.cli.exit_codes import CommandFailed, Exit, code_of
-from postroom.cli.output import confirm, say
+from postroom.cli.confirmation import confirm
+from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
+from postroom.cli.output import eprint
 from postroom.doctor import file_of
 from postroom.drivers import MEMORY, scheme_of
 from postroom.errors import SchemaMismatch
@@ -33,24 +33,26 @@ from postroom.settings import Settings
 
 T = TypeVar("T")
 
-Json = Annotated[bool, typer.Option("--json", help="One JSON document on standard output.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Count exactly, change nothing.")]
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")]
+Json = Annotated[bool, typer.Option("--json", help="Print one JSON document.")]
+DryRun = Annotated[
+    bool, typer.Option("--dry-run", help="Print the exact count and change nothing.")
+]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 
 _TICK = 1.0
-_ENDING = [kind for kind in signal.Signals if kind.name in {"SIGTERM", "SIGHUP"}]
-_REPEAT = 1.0
+_TERMINATING = [kind for kind in signal.Signals if kind.name in {"SIGTERM", "SIGHUP"}]
+_DUPLICATE_WINDOW = 1.0
 """Seconds in which a second signal is ignored: `timeout` signals the process and its group."""
 _SERVICES = frozenset({"relay", "consume"})
 """Commands that are not cancelled by a signal: they stop through `stopped_by_signals`."""
 _NEW_BROKER = (
-    "warning: nothing names a broker, so a new and empty one is used, {}: if another is meant, "
-    "write its address as `broker` in postroom.toml, or in POSTROOM_BROKER"
+    "warning: no broker is configured, so a new and empty one is used, {}: if another is meant, "
+    "set its URL as `broker` in postroom.toml, or in POSTROOM_BROKER"
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Common:
+class GlobalOptions:
     """The global options."""
 
     config: Path | None = None
@@ -71,10 +73,10 @@ def examples(*lines: str) -> str:
     return EPILOG_BREAK.join(["Examples:", *(f"  $ {line}" for line in lines)])
 
 
-def common(context: typer.Context) -> Common:
+def global_options(context: typer.Context) -> GlobalOptions:
     """Return the global options of this run."""
-    found = context.find_object(Common)
-    return found or Common()
+    found = context.find_object(GlobalOptions)
+    return found or GlobalOptions()
 
 
 @asynccontextmanager
@@ -85,27 +87,29 @@ async def opened(
     patient: bool = False,
     health: str | None = None,
 ) -> AsyncIterator[Postroom]:
-    """Open the configured store and brokers, with the current user as the audit actor.
+    """Open the configured store and brokers.
 
     If `health` is an address, probes are served from the start, even while waiting for the
     database.
     """
     if context.command.name in _SERVICES:
         _Interruption.uninstall()
-    settings = common(context).settings()
+    settings = global_options(context).settings()
     brokers = {"broker": settings.broker, **settings.brokers}
     for what, url in {"store": settings.store, **brokers}.items():
         if scheme_of(url) == MEMORY:
-            say(f"warning: the {what} is {MEMORY}:, which is empty at the start of every command")
+            eprint(
+                f"warning: the {what} is {MEMORY}:, which is empty at the start of every command"
+            )
     try:
-        made = Postroom(settings, observers=observers, actor=_actor(), patient=patient)
-        async with answering_probes(made, health), made as postroom:
+        application = Postroom(settings, observers=observers, patient=patient)
+        async with serving_probes(application, health), application as postroom:
             yield postroom
     except SchemaMismatch as error:
         if "store" in settings.origins:
             raise
-        here = f"nothing names a database in {Path.cwd()}: is it the folder of your postroom.toml?"
-        raise CommandFailed(code_of(error), error.reason, cure=here) from error
+        hint = f"no database is configured in {Path.cwd()}: is it the folder of your postroom.toml?"
+        raise CommandFailed(exit_code_for(error), error.reason, fix=hint) from error
 
 
 def warn_of_new_broker(postroom: Postroom, used: Container[str | None]) -> None:
@@ -117,22 +121,25 @@ def warn_of_new_broker(postroom: Postroom, used: Container[str | None]) -> None:
     path = file_of(postroom.broker)
     named = DEFAULT_BROKER not in used or "broker" in postroom.settings.origins
     if not named and path is not None and not path.exists():
-        say(_NEW_BROKER.format(path))
+        eprint(_NEW_BROKER.format(path))
 
 
 @contextmanager
 def logging_to_stderr(settings: Settings) -> Iterator[LogObserver]:
     """Send the `postroom` log to standard error during the block, as the settings specify."""
-    logger, written = logging.getLogger("postroom"), handler(sys.stderr, style=settings.log.format)
+    logger, log_handler = (
+        logging.getLogger("postroom"),
+        handler(sys.stderr, style=settings.log.format),
+    )
     before = logger.level
     logger.setLevel(settings.log.level.upper())
-    logger.addHandler(written)
+    logger.addHandler(log_handler)
     observer = LogObserver(logger)
     try:
         yield observer
     finally:
         observer.flush()
-        logger.removeHandler(written)
+        logger.removeHandler(log_handler)
         logger.setLevel(before)
 
 
@@ -143,28 +150,28 @@ def stopped_by_signals(stop: asyncio.Event, postroom: Postroom | None = None) ->
     The observers and the health status of `postroom` are notified before `stop` is set.
     """
 
-    def tell(kind: signal.Signals) -> None:
-        say(f"{kind.name}: stopping")
+    def notify(kind: signal.Signals) -> None:
+        eprint(f"{kind.name}: stopping")
         if postroom is not None:
             postroom.stopping()
 
-    with _signals.stopped_by_signals(stop, tell, at_once=True):
+    with _signals.stopped_by_signals(stop, notify, kill_on_repeat=True):
         yield
 
 
 @asynccontextmanager
-async def answering_probes(postroom: Postroom, address: str | None) -> AsyncIterator[None]:
+async def serving_probes(postroom: Postroom, address: str | None) -> AsyncIterator[None]:
     """Serve health probes at the address, if one is given."""
     if address is None:
         yield
         return
     async with postroom.health.served(address) as url:
-        say(f"health: {url}/ready and {url}/live")
+        eprint(f"health: {url}/ready and {url}/live")
         yield
 
 
 @asynccontextmanager
-async def ticking(observer: LogObserver) -> AsyncIterator[None]:
+async def logging_summaries(observer: LogObserver) -> AsyncIterator[None]:
     """Log periodic summaries on time, even when no events arrive."""
 
     async def tick() -> None:
@@ -172,7 +179,7 @@ async def ticking(observer: LogObserver) -> AsyncIterator[None]:
             await asyncio.sleep(_TICK)
             observer.tick()
 
-    task = asyncio.create_task(tick(), name="log sums")
+    task = asyncio.create_task(tick(), name="log summaries")
     try:
         yield
     finally:
@@ -209,7 +216,7 @@ class _Interruption:
         """Await the work with the handler installed, where Python allows one."""
         self._task = asyncio.current_task()
         if threading.current_thread() is threading.main_thread():
-            for kind in _ENDING:
+            for kind in _TERMINATING:
                 if signal.getsignal(kind) is signal.SIG_DFL:  # `nohup` ignores SIGHUP
                     signal.signal(kind, self)
         try:
@@ -221,7 +228,7 @@ class _Interruption:
     def uninstall(cls) -> None:
         """Restore the default actions, except where another handler has taken over."""
         if threading.current_thread() is threading.main_thread():
-            for kind in _ENDING:
+            for kind in _TERMINATING:
                 if isinstance(signal.getsignal(kind), cls):
                     signal.signal(kind, signal.SIG_DFL)
 
@@ -232,7 +239,7 @@ class _Interruption:
                 raise asyncio.CancelledError  # the prompt blocks the loop
             self._task.cancel()
             self._task.get_loop().call_soon_threadsafe(lambda: None)  # wakes the selector
-        elif time.monotonic() - self._at > _REPEAT:
+        elif time.monotonic() - self._at > _DUPLICATE_WINDOW:
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
 
@@ -240,11 +247,4 @@ class _Interruption:
 def fail_if(problem: object) -> None:
     """Exit with code 1 if there is a problem; call this after printing the result."""
     if problem:
-        raise typer.Exit(int(Exit.WRONG))
-
-
-def _actor() -> str:
-    try:
-        return f"cli:{getpass.getuser()}"
-    except (KeyError, OSError, ImportError):  # Windows has no pwd module
-        return "cli"
+        raise typer.Exit(int(Exit.PROBLEM))

@@ -9,20 +9,21 @@ import typer
 
 from postroom._redact import redacted
 from postroom.app import Postroom
-from postroom.cli.exit_codes import CommandFailed, Exit, cure_of
-from postroom.cli.output import document, say, show
-from postroom.cli.runtime import Json, common, examples, opened, run
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.output import echo, eprint, print_json
+from postroom.cli.runtime import Json, examples, global_options, opened, run
 from postroom.cli.template import SECRETS_OMITTED, template
 from postroom.drivers import broker_of, store_of
 from postroom.errors import TopologyMissing
+from postroom.operations.checks import fix_for
 from postroom.route import DEFAULT_BROKER
-from postroom.settings import FILE, PREFIX, Settings, anchored
+from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
 
 app = typer.Typer()
 
-_YOURS = (
-    "The store has to be the database of your application, and nobody has named it: if that is not "
-    "{store}, write its address as `store` in {config}, and run this again."
+_STORE_NOT_NAMED = (
+    "The store has to be the database of your application, and none was named: if that is not "
+    "{store}, set its URL as `store` in {config}, and run this again."
 )
 
 
@@ -37,19 +38,19 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
     """Write postroom.toml, create the tables, and check the broker.
 
     The store has to be the database of your application: name it in POSTROOM_STORE the first time,
-    or in postroom.toml. Does only what is missing, so it can run before every start of a program.
+    or in postroom.toml. It is idempotent, so it can run before every start of a program.
     Exchanges, queues and streams are created by `postroom topology --apply`, before or after this.
     """
-    config = common(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
+    config = global_options(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
     written = _write_config(config)
 
     # Report each step as it finishes, so that a broker failure still shows that the store is ready.
-    tell = (lambda _: None) if as_json else show
-    tell(f"{config}: {'written' if written else 'was there, left as it is'}")
+    report = (lambda _: None) if as_json else echo
+    report(f"{config}: {'written' if written else 'exists, not changed'}")
 
     async def work() -> dict[str, object]:
         async with opened(context) as postroom:
-            return await _prepare(postroom, tell)
+            return await _prepare(postroom, report)
 
     try:
         done = run(work())
@@ -57,22 +58,22 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
         if written:
             # The file contains the URL that failed, and a rerun would not overwrite it.
             config.unlink(missing_ok=True)
-            tell(f"{config}: removed again")
+            report(f"{config}: removed again")
         raise
     if written and not os.environ.get(f"{PREFIX}STORE", "").strip():
-        tell(_YOURS.format(store=done["store"], config=config))
+        report(_STORE_NOT_NAMED.format(store=done["store"], config=config))
     if written and SECRETS_OMITTED in config.read_text(encoding="utf-8"):
-        tell(f"{config} has no passwords: keep the full URLs in {PREFIX}STORE and {PREFIX}BROKER")
+        report(f"{config} has no passwords: keep the full URLs in {PREFIX}STORE and {PREFIX}BROKER")
     if as_json:
-        document({"config": {"path": str(config), "written": written}, **done})
+        print_json({"config": {"path": str(config), "written": written}, **done})
 
 
 @app.command(epilog=examples("postroom schema > schema.sql", "postroom schema --json"))
 def schema(context: typer.Context, *, as_json: Json = False) -> None:
     """Print the SQL that `init` would run on an empty database; changes nothing."""
-    store = store_of(common(context).settings())
+    store = store_of(global_options(context).settings())
     if as_json:
-        document({"store": store.name, "sql": store.schema()})
+        print_json({"store": store.name, "sql": store.schema()})
     else:
         typer.echo(store.schema(), nl=False)
 
@@ -80,7 +81,7 @@ def schema(context: typer.Context, *, as_json: Json = False) -> None:
 def _write_config(path: Path) -> bool:
     if path.exists():
         return False
-    text = template(*_addresses(path))
+    text = template(*_urls(path))
     try:
         with path.open("x", encoding="utf-8") as file:
             file.write(text)
@@ -91,7 +92,7 @@ def _write_config(path: Path) -> bool:
     return True
 
 
-def _addresses(file: Path) -> tuple[str, str]:
+def _urls(file: Path) -> tuple[str, str]:
     """Return the store and broker URLs from the environment or the defaults; reject invalid ones.
 
     An invalid URL would stay in the file after the variable is corrected.
@@ -101,7 +102,7 @@ def _addresses(file: Path) -> tuple[str, str]:
     found = {name: text for name, text in given.items() if text}
     if file.parent.resolve() != Path.cwd():
         # In the file, a relative path would resolve to another database.
-        found = {name: anchored(text, Path.cwd()) for name, text in found.items()}
+        found = {name: resolve_sqlite_url(text, Path.cwd()) for name, text in found.items()}
     defaults = Settings(origins={name: names[name] for name in found})
     settings = replace(
         defaults,
@@ -113,26 +114,26 @@ def _addresses(file: Path) -> tuple[str, str]:
     return settings.store, settings.broker
 
 
-async def _prepare(postroom: Postroom, tell: Callable[[str], None]) -> dict[str, object]:
+async def _prepare(postroom: Postroom, report: Callable[[str], None]) -> dict[str, object]:
     store = redacted(postroom.settings.store)
     migrations = list(await postroom.store.migrate())
-    news = f"applied {', '.join(migrations)}" if migrations else "up to date"
-    tell(f"{store}: {news}")
-    addresses = {name: redacted(url) for name, url in postroom.settings.by_broker.items()}
+    outcome = f"applied {', '.join(migrations)}" if migrations else "up to date"
+    report(f"{store}: {outcome}")
+    urls = {name: redacted(url) for name, url in postroom.settings.by_broker.items()}
     missing = []
     for name, broker in postroom.brokers.items():
         try:
             await broker.ping()
         except TopologyMissing as error:
             missing.append(name)
-            say(f"warning: {addresses[name]} is reachable, but {error.reason}", "yellow")
-            say(cure_of(error, broker="the settings"))
+            eprint(f"warning: {urls[name]} is reachable, but {error.reason}", "yellow")
+            eprint(fix_for(error, broker="the settings"))
         else:
-            tell(f"{addresses[name]}: ready")
+            report(f"{urls[name]}: ready")
     return {
         "store": store,
         "migrations": migrations,
-        "broker": addresses.pop(DEFAULT_BROKER),
-        "brokers": addresses,
+        "broker": urls.pop(DEFAULT_BROKER),
+        "brokers": urls,
         "topology_missing": missing,
     }

@@ -26,63 +26,63 @@ def _line(name: str, url: str) -> str:
     safe = url[:at] + redacted(f"//{url[at:]}").removeprefix("//")
     if safe == url:
         return f"{name} = {json.dumps(url, ensure_ascii=False)}\n"
-    address, _, query = safe.partition("?")
-    address = address.replace(":***@", "@").replace("***@", "")
+    base, _, query = safe.partition("?")
+    base = base.replace(":***@", "@").replace("***@", "")
     kept = "&".join(option for option in query.split("&") if option and "***" not in option)
-    bare = f"{address}?{kept}" if kept else address
+    bare = f"{base}?{kept}" if kept else base
     return (
-        f"# {SECRETS_OMITTED}: POSTROOM_{name.upper()} has the whole address.\n"
+        f"# {SECRETS_OMITTED}: POSTROOM_{name.upper()} has the full URL.\n"
         f"{name} = {json.dumps(bare, ensure_ascii=False)}\n"
     )
 
 
 _HEAD = """\
-# Settings of Postroom. Everything here can be left out: what is commented out is the default.
+# Postroom's settings. All are optional, and the commented-out values are the defaults.
 # Durations are written "500ms", "15s", "1h30m" or "7d", sizes 1048576 or "1MiB".
-# An environment variable comes before this file: POSTROOM_STORE, POSTROOM_RELAY__LEASE, ...
+# Environment variables override this file: POSTROOM_STORE, POSTROOM_RELAY__LEASE, ...
 
-# Where the outbox is: the database of your own data. Three slashes before a relative path, four
-# before an absolute one.
+# The database with the outbox, which must be your application's. For SQLite, write three slashes
+# before a relative path and four before an absolute one.
 """
 _BROKER = """
-# Where messages go.
+# The broker that messages are published to.
 """
 _NO_BROKER = "# Until you name a broker, messages go to this local file and Postroom warns.\n"
 _REST = """\
-# Further brokers stand in a table [brokers], each on a line such as audit = "kafka://host"; routes
-# and consumers name them.
+# Additional brokers go in a table [brokers], each on a line such as audit = "kafka://host"; routes
+# and consumers refer to them by name.
 
 # How long running handlers may continue after SIGTERM before they are cancelled and rolled back.
 # Keep it below your platform's limit (30s on Kubernetes). Without it, there is no limit.
 grace = "25s"
 
 [relay]
-# After so long without a sign of life other relays take over. `renewal` is how often a relay
-# gives that sign: less than half of the lease.
+# Other relays take over after this long without a heartbeat. `renewal` is the heartbeat interval,
+# and must be less than half of the lease.
 # lease = "15s"
 # renewal = "5s"
 
-# How often it looks whether lanes are to be shared anew.
+# How often lanes are rebalanced between relays.
 # share = "1s"
 
-# Messages, and bytes of payload, that are sent together.
+# The maximum number of messages, and of payload bytes, in one batch.
 # batch = 500
 # max_batch_bytes = "8MiB"
 
-# Batches of a route under way at the same time: while one waits for the broker, one is read.
+# Batches in flight per route: while one waits for the broker, the next is read.
 # overlap = 2
 
 # How long the broker may take to confirm: at most lease minus renewal.
 # publish_timeout = "5s"
 
-# The longest time between two looks at the outbox, and between two sweeps for what is due.
+# The longest time between two polls of the outbox, and between two sweeps for due messages.
 # poll = "1s"
 # sweep = "1s"
 
-# After so many unknown outcomes in a row a message is sent alone.
+# After this many unknown outcomes in a row, a message is published alone.
 # suspect_after = 2
 
-# How often a broker or database that cannot be reached is tried.
+# The backoff for reconnecting to an unreachable broker or database.
 [relay.probe]
 # initial = "200ms"
 # maximum = "10s"
@@ -90,17 +90,17 @@ grace = "25s"
 # jitter = 0.2
 
 [retention]
-# Keep sent messages, for people to look at and to replay, or delete them when they are sent.
+# Keep sent messages for inspection and replay; with false, they are deleted when sent.
 # keep_sent = true
-# What `postroom prune` deletes: sent messages, and ids of handled messages. A copy that comes
+# The ages at which `postroom prune` deletes sent messages and inbox ids. A duplicate that arrives
 # later than `inbox` takes effect again, so it must not be shorter than `sent`.
 # sent = "7d"
 # inbox = "30d"
-# Let relays do it by themselves, once an hour.
+# Let relays prune once an hour.
 # automatic = false
 
 [limits]
-# What a put may write; more is refused.
+# A put that exceeds these limits is refused.
 # max_payload_bytes = "1MiB"
 # max_headers_bytes = "32KiB"
 # max_batch_bytes = "16MiB"
@@ -111,7 +111,7 @@ grace = "25s"
 # format = "logfmt"
 # level = "info"
 
-# Routes: the first whose `types` match takes a message. Producers and consumers need the same ones.
+# Routes: a message uses the first whose `types` match. Producers and consumers need the same ones.
 # Brokers such as Kafka keep the order of a key only within a topic, so give all types of one
 # aggregate the same topic. Adapt this route to your types, and add one for each aggregate.
 # A consumer that handles only some types of a topic needs errors={UnknownType: "ignore"}.
@@ -125,21 +125,21 @@ topic = "shop.orders"
 # [[routes]]
 # name = "default"
 # types = ["*"]
-# A topic named like the type, unless one is given:
+# The topic; by default, the message's type:
 # topic = "everything"
 # The broker above, or one of [brokers]:
 # broker = "default"
-# What a dead message does to the later ones of its key: "continue", or "park" them for a person.
+# After a dead message, the later ones of its key "continue", or "park" until an operator acts:
 # on_dead = "continue"
 # Count a message as sent when the broker drops it because its topic has no subscriber:
 # allow_no_subscribers = false
-# Faster, but gives up the order of a key when a part of a batch is refused:
+# Faster, but loses the order of a key when part of a batch is refused:
 # pipelined_keys = false
-# Delete first and send second, for what may be lost but must not come twice:
+# Delete before publishing, for messages that may be lost but must never be duplicated:
 # at_most_once = false
-# To consumers with their inbox in this database, by the put itself, and to no broker:
+# Let the put write directly to these consumers' inboxes in this database, without a broker:
 # consumers = ["billing"]
-# Also as CloudEvents, of this source:
+# Publish in the CloudEvents format too, with this source:
 # cloudevents = "https://example.com/shop"
 # [routes.retry]
 # max_attempts = 10

@@ -9,29 +9,29 @@ import typer
 from postroom._redact import redacted
 from postroom.broker import Broker, Builder, TopologyPart
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.cli.loader import consumer_at
-from postroom.cli.output import document, say, show, table
-from postroom.cli.queues import title_of
-from postroom.cli.runtime import Json, common, examples, run
+from postroom.cli.loader import load_consumer
+from postroom.cli.output import echo, eprint, print_json, print_table
+from postroom.cli.runtime import Json, examples, global_options, run
 from postroom.drivers import broker_of
+from postroom.operations.notices import broker_title
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, require_broker
 
 app = typer.Typer()
 
-_NOBODY = (
-    "note: no consumer of the {} was named, so nothing here takes messages: "
-    "`postroom topology MODULE:CONSUMER --apply` makes its queue"
+_NO_CONSUMER = (
+    "note: no consumer of the {} was named, so no queue receives messages: "
+    "`postroom topology MODULE:CONSUMER --apply` creates its queue"
 )
 Groups = Mapping[str, Sequence[str]]
 
 
 @dataclass(frozen=True, slots=True)
-class _Site:
+class _BrokerTopology:
     """A broker, and the topology that these groups need in it."""
 
     name: str
-    address: str
+    url: str
     broker: Broker
     groups: Groups
     parts: Sequence[TopologyPart]
@@ -49,41 +49,42 @@ def topology(
     *,
     consumers: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[MODULE:CONSUMER]...", help="Consumers whose queues are wanted."),
+        typer.Argument(metavar="[MODULE:CONSUMER]...", help="The consumers that need queues."),
     ] = None,
     group: Annotated[
         list[str] | None,
         typer.Option(
             "--group",
             metavar="NAME=TOPIC,...",
-            help="A group whose consumer cannot be imported here; may be given several times.",
+            help="A group whose consumer cannot be imported here; repeatable.",
         ),
     ] = None,
     broker: Annotated[
-        str, typer.Option("--broker", metavar="NAME", help="Where the groups of --group are.")
+        str, typer.Option("--broker", metavar="NAME", help="The broker of the --group groups.")
     ] = DEFAULT_BROKER,
     apply: Annotated[
-        bool, typer.Option("--apply", help="Make what is missing; change nothing that is there.")
+        bool,
+        typer.Option("--apply", help="Create missing resources; existing ones are not changed."),
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Show what has to exist in the brokers: exchanges, queues, bindings, streams, consumers.
+    """Show or create broker resources: exchanges, queues, bindings, streams and consumers.
 
     A consumer adds missing topics to its existing group if it is permitted to. Nothing else is
     created automatically, unless the broker's URL has declare=true.
     """
-    settings = common(context).settings()
+    settings = global_options(context).settings()
     require_broker(broker, settings.by_broker, "--broker names")
-    sites = _sites(settings, _groups(settings, consumers or (), group or (), broker))
+    topologies = _topologies(settings, _groups(settings, consumers or (), group or (), broker))
     if apply:
-        run(_made(sites))
-    _tell(sites, applied=apply, as_json=as_json)
+        run(_apply(topologies))
+    _print_topologies(topologies, applied=apply, as_json=as_json)
 
 
-def _sites(settings: Settings, wanted: Mapping[str, Groups]) -> Sequence[_Site]:
+def _topologies(settings: Settings, wanted: Mapping[str, Groups]) -> Sequence[_BrokerTopology]:
     """Return the brokers that need a topology, each with its parts."""
-    sites = []
-    for name, address in settings.by_broker.items():
+    topologies = []
+    for name, url in settings.by_broker.items():
         broker = broker_of(settings, name)
         if isinstance(broker, Builder):
             groups = wanted.get(name, {})
@@ -91,18 +92,18 @@ def _sites(settings: Settings, wanted: Mapping[str, Groups]) -> Sequence[_Site]:
                 parts = broker.topology(groups)
             except ValueError as error:
                 raise CommandFailed(Exit.USAGE, str(error)) from error
-            sites.append(_Site(name, redacted(address), broker, groups, parts))
-    return sites
+            topologies.append(_BrokerTopology(name, redacted(url), broker, groups, parts))
+    return topologies
 
 
-async def _made(sites: Sequence[_Site]) -> None:
-    for site in sites:
-        await site.broker.open()
+async def _apply(topologies: Sequence[_BrokerTopology]) -> None:
+    for needed in topologies:
+        await needed.broker.open()
         try:
-            if isinstance(site.broker, Builder):
-                await site.broker.apply_topology(site.groups)
+            if isinstance(needed.broker, Builder):
+                await needed.broker.apply_topology(needed.groups)
         finally:
-            await site.broker.close()
+            await needed.broker.close()
 
 
 def _groups(
@@ -111,12 +112,12 @@ def _groups(
     """Return the groups by broker, each with its topics."""
     found: dict[str, dict[str, tuple[str, ...]]] = {}
 
-    def add(place: str, name: str, topics: Sequence[str]) -> None:
-        groups = found.setdefault(place, {})
+    def add(broker_name: str, name: str, topics: Sequence[str]) -> None:
+        groups = found.setdefault(broker_name, {})
         groups[name] = tuple(dict.fromkeys([*groups.get(name, ()), *topics]))
 
     for path in paths:
-        consumer = consumer_at(path).within(Routes(settings.routes))
+        consumer = load_consumer(path).within(Routes(settings.routes))
         if consumer.broker is None:
             continue
         require_broker(consumer.broker, settings.by_broker, f"{path} consumes from")
@@ -128,31 +129,33 @@ def _groups(
             raise CommandFailed(
                 Exit.USAGE,
                 f"{text!r} is not NAME=TOPIC,...",
-                cure="for example --group billing=shop.order-placed,shop.order-paid",
+                fix="for example --group billing=shop.order-placed,shop.order-paid",
             )
         add(broker, name, wanted)
     return found
 
 
-def _tell(sites: Sequence[_Site], *, applied: bool, as_json: bool) -> None:
+def _print_topologies(
+    topologies: Sequence[_BrokerTopology], *, applied: bool, as_json: bool
+) -> None:
     if as_json:
         listed = [
-            {"broker": site.name, "kind": one.kind, "name": one.name, "detail": one.detail}
-            for site in sites
-            for one in site.parts
+            {"broker": needed.name, "kind": one.kind, "name": one.name, "detail": one.detail}
+            for needed in topologies
+            for one in needed.parts
         ]
-        addresses = {site.name: site.address for site in sites}
-        document({"brokers": addresses, "applied": applied, "parts": listed})
+        urls = {needed.name: needed.url for needed in topologies}
+        print_json({"brokers": urls, "applied": applied, "parts": listed})
         return
-    if not sites:
-        show("nothing has to be made beforehand in this broker; `postroom init` gets it ready")
-    for site in sites:
-        own = [one for one in site.parts if not one.common]
-        table(("kind", "name", "how"), [(one.kind, one.name, one.detail) for one in own])
-        if common := len(site.parts) - len(own):
-            show(f"and {common} parts for the delays of retries, which --json lists")
-        show("")
-        end = "all of it is there" if applied else "nothing was changed; --apply makes it"
-        show(f"{site.address}: {end}")
-        if not site.groups:
-            say(_NOBODY.format(title_of(site.name)), "yellow")
+    if not topologies:
+        echo("this broker needs no topology; `postroom init` prepares it")
+    for needed in topologies:
+        own = [one for one in needed.parts if not one.common]
+        print_table(("kind", "name", "settings"), [(one.kind, one.name, one.detail) for one in own])
+        if common := len(needed.parts) - len(own):
+            echo(f"and {common} resources for retry delays, which --json lists")
+        echo("")
+        end = "all resources exist" if applied else "nothing was changed; --apply creates them"
+        echo(f"{needed.url}: {end}")
+        if not needed.groups:
+            eprint(_NO_CONSUMER.format(broker_title(needed.name)), "yellow")

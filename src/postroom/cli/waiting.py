@@ -1,28 +1,27 @@
 """The `retry` and `discard` commands: retry waiting messages now, or delete them."""
 
-from functools import partial
+from collections.abc import Callable
 from typing import Annotated
 
 import typer
 
-from postroom.cli.confirmation import ALL, Change
-from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.cli.filters import Ids, Key, RouteName, Selection, Type, UpTo, route_of, selected
-from postroom.cli.inboxes import require_inbox
-from postroom.cli.output import counted, say
+from postroom.cli.confirmation import Dialog
+from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
+from postroom.cli.filters import ChangeLimit, Ids, Key, RouteName, Type, parse_selection
 from postroom.cli.runtime import DryRun, Json, Yes, examples, opened, run
-from postroom.message import State
+from postroom.errors import MessageNotFound
+from postroom.operations import Change, Operations
 
 app = typer.Typer()
 
 Stored = Annotated[
-    str | None, typer.Option("--from", metavar="GROUP", help="What this consumer has stored.")
+    str | None, typer.Option("--from", metavar="GROUP", help="This consumer's stored messages.")
 ]
 
 
 @app.command(
     epilog=examples(
-        "postroom retry --from billing  # what it needs is back",
+        "postroom retry --from billing  # a dependency has recovered",
         "postroom retry --route mail --dry-run",
     )
 )
@@ -34,32 +33,32 @@ def retry(  # noqa: PLR0913 - its parameters are its options
     type_name: Type = None,
     key: Key = None,
     route: RouteName = None,
-    limit: UpTo = None,
+    limit: ChangeLimit = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
 ) -> None:
-    """Try now what waits for another try, with new attempts; each key keeps its order.
+    """Retry waiting messages now, with reset attempts; each key keeps its order.
 
-    For dead messages there is `dead replay`.
+    For dead messages, use `dead replay`.
     """
-    wanted = selected(ids, type_name=type_name, key=key, route=route_of(route, consumer))
-    change = Change(
+    selection = parse_selection(ids, consumer=consumer, type_name=type_name, key=key, route=route)
+    dialog = Dialog(
         action="retry",
-        what=("message that waits", "messages that wait"),
-        question="Try {what} now?",
-        told="made ready to be tried now",
-        limit=limit,
+        noun="waiting message",
+        question="Retry {what} now?",
+        outcome="made ready for a retry",
+        hints={"dead_skipped": "use `postroom dead replay`"},
         dry_run=dry_run,
         yes=yes,
         as_json=as_json,
     )
-    _make(context, wanted, consumer, change, State.WAITING)
+    _change(context, dialog, lambda operations: operations.retry_waiting(selection, limit=limit))
 
 
 @app.command(
     epilog=examples(
-        "postroom discard --from billing  # a consumer that is gone for good",
+        "postroom discard --from billing  # a consumer that was removed",
         "postroom discard --from billing --type shop.refunded --dry-run",
         "postroom discard 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
     )
@@ -72,62 +71,36 @@ def discard(  # noqa: PLR0913 - its parameters are its options
     type_name: Type = None,
     key: Key = None,
     route: RouteName = None,
-    limit: UpTo = None,
+    limit: ChangeLimit = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     as_json: Json = False,
 ) -> None:
-    """Delete messages that wait: scheduled, for another try, or behind another one of their key.
+    """Delete messages that are scheduled, waiting for a retry, or held.
 
-    With --from also those that the consumer could handle now, for it may be gone. For dead
-    messages there is `dead discard`.
+    With --from, also that consumer's ready messages. For dead messages, use `dead discard`.
     """
-    wanted = selected(ids, type_name=type_name, key=key, route=route_of(route, consumer))
-    if not (wanted.ids or wanted.type or wanted.key or wanted.route):
+    selection = parse_selection(ids, consumer=consumer, type_name=type_name, key=key, route=route)
+    if not (ids or type_name or key or route or consumer is not None):
         raise CommandFailed(
-            Exit.USAGE, "say what is meant: ids, --from, --type, --key or --route", cure="--help"
+            Exit.USAGE, "no messages are selected", fix="give ids, --from, --type, --key or --route"
         )
-    change = Change(
+    dialog = Dialog(
         action="discard",
-        what=("message that waits", "messages that wait"),
-        question="Delete {what} for good? Nobody will get them.",
-        told="deleted",
-        limit=limit,
+        noun="waiting message",
+        question="Delete {what} permanently? They will never be delivered.",
+        outcome="deleted",
         dry_run=dry_run,
         yes=yes,
         as_json=as_json,
     )
-    ready = () if consumer is None else (State.READY,)
-    states = (State.WAITING, State.HELD, State.SCHEDULED, *ready)
-    _make(context, wanted, consumer, change, *states)
+    _change(context, dialog, lambda operations: operations.discard_waiting(selection, limit=limit))
 
 
-def _make(
-    context: typer.Context,
-    wanted: Selection,
-    consumer: str | None,
-    change: Change,
-    *states: State,
-) -> None:
-    """Fail on an unknown consumer or id; otherwise count, confirm and apply the change."""
-
+def _change(context: typer.Context, dialog: Dialog, change: Callable[[Operations], Change]) -> None:
     async def work() -> None:
         async with opened(context) as postroom:
-            if consumer is not None:
-                await require_inbox(postroom, consumer)
-            exact = wanted
-            if wanted.ids:
-                found = await postroom.desk.find(wanted.widened().query(*states), limit=ALL)
-                there = {one.message.id for one in found}
-                exact = wanted.require(
-                    there, "not among those that wait", cure="`postroom show ID`"
-                )
-            act = postroom.desk.discard if change.action == "discard" else postroom.desk.replay
-            await change.make(partial(act, exact.query(*states)))
-            if change.action != "retry":
-                return
-            if dead := await postroom.desk.find(exact.query(State.DEAD), limit=ALL):
-                those = counted(len(dead), "dead message")
-                say(f"note: for {those} there is `postroom dead replay`")
+            await dialog.run(change(Operations(postroom)))
 
-    run(work())
+    with suggesting({MessageNotFound: "`postroom show ID` shows the state of a message"}):
+        run(work())

@@ -1,0 +1,168 @@
+"""Render a `Status` as JSON or text."""
+
+from collections.abc import Sequence
+from dataclasses import asdict
+from datetime import datetime
+from typing import Any
+
+from rich.console import Group, RenderableType
+from rich.text import Text
+
+from postroom.broker import QueueStatus
+from postroom.cli.output import age, build_table, printable
+from postroom.lane import LANES
+from postroom.message import State
+from postroom.operations import BrokerStatus, Status
+from postroom.route import DEFAULT_BROKER
+
+
+def status_document(status: Status) -> dict[str, Any]:
+    """Return the status as a JSON document."""
+    return {
+        "at": status.at,
+        "store": {"address": status.store, "schema_version": status.schema_version},
+        "outbox": {
+            "unsent": status.unsent,
+            "dead": status.dead,
+            "blocked_keys": status.blocked_keys,
+            "routes": {
+                route.name: {
+                    **{state.value: count for state, count in route.counts.items()},
+                    "oldest_unsent_at": route.oldest_at,
+                    "oldest_unsent_seconds": _seconds(route.oldest_at, status.at),
+                }
+                for route in status.routes
+            },
+        },
+        "relays": [
+            {
+                "name": relay.name,
+                "alive": relay.alive,
+                "lanes": relay.lanes,
+                "seen_at": relay.seen_at,
+                "routes": list(relay.routes),
+                "paused_routes": list(relay.paused_routes),
+            }
+            for relay in status.relays
+        ],
+        "consumers": {
+            consumer.name: {
+                **{state.value: count for state, count in consumer.counts.items()},
+                "oldest_at": consumer.oldest_at,
+                "oldest_seconds": _seconds(consumer.oldest_at, status.at),
+                "running": consumer.running,
+                "handled_ids": consumer.handled_ids,
+            }
+            for consumer in status.consumers
+        },
+        "broker": _broker_document(status.brokers[0]),
+        "brokers": {broker.name: _broker_document(broker) for broker in status.brokers[1:]},
+        "problems": list(status.problems),
+        "warnings": _notices(status, "warning"),
+        "notes": _notices(status, "note"),
+    }
+
+
+def status_screen(status: Status) -> RenderableType:
+    """Render the status for the terminal."""
+    parts: list[RenderableType] = [
+        Text(f"store   {status.store}, schema version {status.schema_version}"),
+        *map(_broker_line, status.brokers),
+        Text(),
+        _outbox_table(status) if status.routes else Text("the outbox is empty"),
+        Text(),
+    ]
+    if status.relays:
+        parts += [_relay_table(status), Text()]
+    if status.consumers:
+        parts += [_consumer_table(status), Text()]
+    if queues := [queue for broker in status.brokers for queue in broker.queues or ()]:
+        parts += [_queue_table(queues), Text()]
+    problems = [*status.problems, *(f"warning: {each}" for each in _notices(status, "warning"))]
+    parts += [Text(printable(f"! {problem}", kept=""), style="yellow") for problem in problems]
+    notes = _notices(status, "note")
+    if not problems:
+        scope = " in what can be inspected" if notes else ""
+        parts.append(Text(f"no problems found{scope}", style="green"))
+    parts += [Text(printable(f"note: {each}", kept="")) for each in notes]
+    return Group(*parts)
+
+
+def _notices(status: Status, level: str) -> list[str]:
+    return [one.message for one in status.warnings if one.level == level]
+
+
+def _seconds(since: datetime | None, now: datetime) -> float | None:
+    return None if since is None else (now - since).total_seconds()
+
+
+def _broker_document(broker: BrokerStatus) -> dict[str, Any]:
+    return {
+        "address": broker.url,
+        "reachable": broker.reachable,
+        "error": broker.error,
+        "queues": None if broker.queues is None else [asdict(queue) for queue in broker.queues],
+        "dead_letters": broker.dead_letters,
+    }
+
+
+def _broker_line(broker: BrokerStatus) -> Text:
+    name = "" if broker.name == DEFAULT_BROKER else f" ({broker.name})"
+    state = "" if broker.error is None else ": not ready" if broker.reachable else ": unreachable"
+    return Text(f"broker  {broker.url}{name}{state}")
+
+
+def _outbox_table(status: Status) -> RenderableType:
+    rows = [
+        (one.name, *one.counts.values(), age(one.oldest_at, status.at)) for one in status.routes
+    ]
+    return build_table(("route", *(state.value for state in State), "oldest unsent"), rows)
+
+
+def _relay_table(status: Status) -> RenderableType:
+    rows = [
+        (
+            relay.name,
+            "alive" if relay.alive else "gone",
+            relay.lanes,
+            f"{age(relay.seen_at, status.at)} ago",
+            ", ".join(relay.routes),
+            ", ".join(relay.paused_routes),
+        )
+        for relay in status.relays
+    ]
+    columns = ("relay", "state", f"lanes ({LANES} per route)", "heartbeat", "routes", "paused")
+    return build_table(columns, rows)
+
+
+def _consumer_table(status: Status) -> RenderableType:
+    states = (State.READY, State.WAITING, State.HELD, State.DEAD)
+    rows = [
+        (
+            one.name,
+            *(one.counts[state] for state in states),
+            age(one.oldest_at, status.at),
+            one.running,
+            one.handled_ids,
+        )
+        for one in status.consumers
+    ]
+    return build_table(("consumer", *states, "oldest", "running", "handled ids"), rows)
+
+
+def _queue_table(queues: Sequence[QueueStatus]) -> RenderableType:
+    rows = [
+        (
+            queue.group or "(none)",
+            queue.topic,
+            queue.ready,
+            queue.out,
+            queue.delayed,
+            queue.dead,
+            age(queue.oldest_at),
+            "?" if queue.consumers is None else queue.consumers,
+        )
+        for queue in queues
+    ]
+    columns = ("group", "topic", "ready", "in flight", "delayed", "dead", "oldest", "consumers")
+    return build_table(columns, rows)

@@ -1,0 +1,34 @@
+"""Operator queries and guarded changes, for the command line, consoles and scripts.
+
+Start with `Operations(postroom)`.
+"""
+
+from postroom.doctor import Finding
+from postroom.operations.api import Operations
+from postroom.operations.changes import Change, ChangeResult
+from postroom.operations.checks import CheckReport
+from postroom.operations.dead_letters import DeadMessage, DeadMessages
+from postroom.operations.held import BlockedKey
+from postroom.operations.notices import Notice
+from postroom.operations.retention import Prune, PruneResult
+from postroom.operations.selection import Selection
+from postroom.operations.status import BrokerStatus, ConsumerStatus, RouteStatus, Status
+
+__all__ = [
+    "BlockedKey",
+    "BrokerStatus",
+    "Change",
+    "ChangeResult",
+    "CheckReport",
+    "ConsumerStatus",
+    "DeadMessage",
+    "DeadMessages",
+    "Finding",
+    "Notice",
+    "Operations",
+    "Prune",
+    "PruneResult",
+    "RouteStatus",
+    "Selection",
+    "Status",
+]

@@ -1,0 +1,190 @@
+"""`Operations`: the entry point to all operator queries and changes."""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from functools import partial
+
+from postroom import doctor
+from postroom._arguments import check_arguments
+from postroom.app import Postroom
+from postroom.consumer import Consumer
+from postroom.errors import InvalidOperation
+from postroom.message import Entry
+from postroom.operations import dead_letters, held, replay
+from postroom.operations.changes import Change, checked_limit
+from postroom.operations.checks import CheckReport, run_checks
+from postroom.operations.dead_letters import DeadMessages
+from postroom.operations.held import BlockedKey
+from postroom.operations.retention import Prune
+from postroom.operations.selection import Selection, find_message
+from postroom.operations.status import Status, collect_status
+from postroom.store import AuditRecord
+
+
+class Operations:
+    """Operator queries and guarded changes on an open `Postroom`.
+
+    The async methods are queries, which change nothing and take no write lock. The others return a
+    change to `preview` and `apply`; its `limit` takes the oldest matches, and None takes all.
+
+        async with Postroom.from_settings() as postroom:
+            change = Operations(postroom).replay_dead(Selection(consumer="billing"))
+            print((await change.preview()).count)
+            await change.apply(actor="web:alice")
+    """
+
+    def __init__(self, postroom: Postroom) -> None:
+        """Use the store, brokers, settings and observers of `postroom`."""
+        check_arguments(Operations.__init__, InvalidOperation, postroom=postroom)
+        self._postroom = postroom
+        self._probed: list[Consumer] = []
+        """The consumers whose `begin` is known to use the database of their store."""
+
+    # Queries
+
+    async def status(
+        self, *consumers: Consumer, max_age: timedelta | None = None, probe: bool = False
+    ) -> Status:
+        """Return the backlogs, processes and problems; an unreachable broker is one of those.
+
+        `consumers` are also inspected in their own stores, which `Postroom.prepare` opens. A
+        message that has waited longer than `max_age` is a problem; by default 5 minutes in the
+        outbox, and 15 in a queue or inbox.
+
+        With `probe`, it also tests that the embedded broker is writable, and that each consumer's
+        `begin` uses the database of its store. On SQLite, that briefly takes the write lock.
+        """
+        check_arguments(Operations.status, InvalidOperation, max_age=max_age, probe=probe)
+        prepared = [await self._postroom.prepare(one) for one in consumers]
+        findings = []
+        for given, consumer in zip(consumers, prepared, strict=True):
+            if probe and all(given is not one for one in self._probed):
+                if found := await doctor.database_mismatch(consumer):
+                    findings.append(found)
+                else:
+                    self._probed.append(given)
+        return await collect_status(
+            self._postroom, prepared, findings=findings, max_age=max_age, probe=probe
+        )
+
+    async def checks(self, *consumers: Consumer, probe: bool = False) -> CheckReport:
+        """Find misconfigurations and the problems of `status`, whose arguments these are."""
+        return await run_checks(self._postroom, consumers, probe=probe)
+
+    async def message(self, message_id: str, *, route: str | None = None) -> Sequence[Entry]:
+        """Return the rows with this id: that of the outbox first, then those of the inboxes.
+
+        Raises MessageNotFound if there is none.
+        """
+        check_arguments(Operations.message, InvalidOperation, message_id=message_id, route=route)
+        return await find_message(self._postroom.store, message_id, route)
+
+    async def dead_letters(
+        self, selection: Selection | None = None, *, broker: str | None = None, limit: int = 100
+    ) -> DeadMessages:
+        """Return the dead messages in the database and, for a selected consumer, in the brokers.
+
+        With `broker`, only the consumer's dead letters in that broker. Raises MessageNotFound if a
+        selected id is not dead, and ConsumerNotFound.
+        """
+        selection = Selection() if selection is None else _checked(selection)
+        return await dead_letters.find_dead(self._postroom, selection, broker, checked_limit(limit))
+
+    async def blocked_keys(
+        self, selection: Selection | None = None, *, limit: int = 100
+    ) -> Sequence[BlockedKey]:
+        """Return the blocked keys whose head matches, oldest first; raises ConsumerNotFound."""
+        selection = Selection() if selection is None else _checked(selection)
+        return await held.find_blocked(self._postroom, selection, checked_limit(limit))
+
+    async def audit(self, *, limit: int = 100) -> Sequence[AuditRecord]:
+        """Return the audit log, newest first."""
+        return await self._postroom.store.audit(limit=checked_limit(limit))
+
+    # Changes
+
+    def replay_dead(
+        self,
+        selection: Selection,
+        *,
+        broker: str | None = None,
+        limit: int | None = None,
+        allow_duplicates: bool = False,
+    ) -> Change:
+        """Queue what `dead_letters` lists again, with the same ids and reset attempts.
+
+        Refused with DuplicateRisk if a message is older than `retention.inbox` and may have been
+        handled, unless `allow_duplicates` is true.
+        """
+        plan = partial(dead_letters.plan_replay, self._postroom, _checked(selection), broker, limit)
+        return Change(self._postroom, plan, limit=limit, allow_duplicates=allow_duplicates)
+
+    def discard_dead(
+        self, selection: Selection, *, broker: str | None = None, limit: int | None = None
+    ) -> Change:
+        """Delete what `dead_letters` lists, permanently."""
+        plan = partial(dead_letters.plan_discard, self._postroom, _checked(selection), broker)
+        return Change(self._postroom, plan, limit=limit)
+
+    def release(self, selection: Selection, *, limit: int | None = None) -> Change:
+        """Unblock the parked keys whose head matches; the heads stay dead."""
+        plan = partial(held.plan_release, self._postroom, _checked(selection))
+        return Change(self._postroom, plan, limit=limit)
+
+    def retry_waiting(self, selection: Selection, *, limit: int | None = None) -> Change:
+        """Retry waiting messages now, with reset attempts; each key keeps its order."""
+        plan = partial(held.plan_retry, self._postroom, _checked(selection))
+        return Change(self._postroom, plan, limit=limit)
+
+    def discard_waiting(self, selection: Selection, *, limit: int | None = None) -> Change:
+        """Delete waiting, held and scheduled messages, and a selected consumer's ready ones.
+
+        The selection needs `ids`, `consumer`, `type`, `key` or `route`.
+        """
+        plan = partial(held.plan_discard, self._postroom, _checked(selection))
+        return Change(self._postroom, plan, limit=limit)
+
+    def replay_sent(
+        self, selection: Selection, *, limit: int | None = None, allow_duplicates: bool = False
+    ) -> Change:
+        """Publish sent messages again; consumers drop those that they have already handled.
+
+        The selection needs `ids` or `since`, and no `consumer`. Refused with DuplicateRisk if a
+        message was sent longer ago than `retention.inbox`, unless `allow_duplicates` is true.
+        """
+        plan = partial(replay.plan_replay, self._postroom, _checked(selection))
+        return Change(self._postroom, plan, limit=limit, allow_duplicates=allow_duplicates)
+
+    def reprocess(self, selection: Selection, *, limit: int | None = None) -> Change:
+        """Let a consumer handle messages again, so that **every effect happens a second time**.
+
+        The selection needs `consumer`, and `ids` or `since`. The consumer must have kept the
+        messages (`keep_handled=True`).
+        """
+        plan = partial(replay.plan_reprocess, self._postroom, _checked(selection))
+        return Change(self._postroom, plan, limit=limit)
+
+    def prune(
+        self,
+        *,
+        sent_older_than: timedelta | None = None,
+        inbox_older_than: timedelta | None = None,
+        allow_duplicates: bool = False,
+    ) -> Prune:
+        """Delete old sent messages and inbox ids, and never unsent messages.
+
+        Without an age, both follow `retention`, and idle consumers keep their ids. With one age,
+        only that kind is pruned, by wall-clock time. Refused with DuplicateRisk if inbox ids would
+        be pruned sooner than sent messages, unless `allow_duplicates` is true.
+        """
+        return Prune(
+            self._postroom,
+            sent_older_than=sent_older_than,
+            inbox_older_than=inbox_older_than,
+            allow_duplicates=allow_duplicates,
+        )
+
+
+def _checked(selection: Selection) -> Selection:
+    check_arguments(_checked, InvalidOperation, selection=selection)
+    return selection

@@ -1,0 +1,158 @@
+"""The flow that all changes of messages share: plan, guard, count, and apply in batches."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from postroom._arguments import check_arguments
+from postroom.app import Postroom
+from postroom.desk import Desk
+from postroom.errors import DuplicateRisk, InvalidOperation
+from postroom.operations.notices import Notice
+from postroom.operations.selection import ALL
+from postroom.store import Query
+
+_BATCH = 1000
+"""Rows per transaction, which keeps locks short."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeResult:
+    """What a change did or, from `preview`, would do."""
+
+    count: int
+    """The number of messages; for a release, of keys."""
+    warnings: Sequence[Notice] = ()
+    incomplete: bool = False
+    """Whether a broker was unreachable, so that its dead letters were left out."""
+
+
+class Step(Protocol):
+    """The part of a change that applies to one query or one broker."""
+
+    async def __call__(self, desk: Desk, /, *, limit: int, dry_run: bool) -> int:
+        """Change or, in a dry run, count at most `limit` messages; return how many."""
+        ...
+
+
+def row_step(method: Callable[..., Awaitable[int]], query: Query) -> Step:
+    """Return the step that calls a method of `Desk` with this query."""
+
+    async def step(desk: Desk, /, *, limit: int, dry_run: bool) -> int:
+        return await method(desk, query, limit=limit, dry_run=dry_run)
+
+    return step
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Plan:
+    """A change whose consumer and ids have been looked up."""
+
+    steps: Sequence[Step]
+    """They run in order and share the limit."""
+    guard: Callable[[], Awaitable[str | None]] | None = None
+    """Returns why the change could repeat an effect, if it could."""
+    warnings: Sequence[Notice] = ()
+    if_empty: Sequence[Notice] = ()
+    """Added to the warnings if nothing matches."""
+    incomplete: bool = False
+    batched: bool = True
+    """False if the store must receive all messages in one call."""
+
+    async def run(self, desk: Desk, *, limit: int, dry_run: bool) -> int:
+        """Run the steps; return how many messages they affected."""
+        done = 0
+        for step in self.steps:
+            if done < limit:
+                done += await step(desk, limit=limit - done, dry_run=dry_run)
+        return done
+
+    def result(self, count: int, risks: Sequence[Notice]) -> ChangeResult:
+        """Return the result for this count."""
+        warnings = (*self.warnings, *risks, *(() if count else self.if_empty))
+        return ChangeResult(count=count, warnings=warnings, incomplete=self.incomplete)
+
+
+class Change:
+    """A change of messages, made by a method of `Operations`; nothing happens before `apply`.
+
+    `preview` and `apply` run the same checks. Before they change anything, they raise
+    MessageNotFound, ConsumerNotFound, InvalidOperation or DuplicateRisk.
+    """
+
+    def __init__(
+        self,
+        postroom: Postroom,
+        plan: Callable[[], Awaitable[Plan]],
+        *,
+        limit: int | None,
+        allow_duplicates: bool = False,
+    ) -> None:
+        """Not for direct use: call a method of `Operations`."""
+        check_arguments(Change.__init__, InvalidOperation, allow_duplicates=allow_duplicates)
+        self._postroom = postroom
+        self._plan = plan
+        self._limit = ALL if limit is None else checked_limit(limit, minimum=0)
+        self._allow_duplicates = allow_duplicates
+        self._previewed: tuple[Plan, int] | None = None
+
+    async def preview(self) -> ChangeResult:
+        """Count exactly what `apply` would change now; changes nothing and takes no write lock."""
+        self._previewed = None
+        plan = await self._plan()
+        risks = await self._guard(plan)
+        count = await self._count(plan)
+        self._previewed = plan, count
+        return plan.result(count, risks)
+
+    async def apply(self, *, actor: str) -> ChangeResult:
+        """Make the change, and record database changes in the audit log under `actor`.
+
+        After a `preview`, it changes at most as many messages as that counted. It commits in
+        batches, so a StoreError or BrokerError can leave it partly applied.
+        """
+        desk = desk_for(self._postroom, actor)
+        previewed, self._previewed = self._previewed, None
+        plan = previewed[0] if previewed else await self._plan()
+        risks = await self._guard(plan)
+        # The count ends the loop even if changed rows match again.
+        count = previewed[1] if previewed else await self._count(plan)
+        batch, done = _BATCH if plan.batched else count, 0
+        while done < count:
+            changed = await plan.run(desk, limit=min(batch, count - done), dry_run=False)
+            if not changed:
+                break
+            done += changed
+        return plan.result(done, risks)
+
+    async def _guard(self, plan: Plan) -> list[Notice]:
+        risk = await plan.guard() if plan.guard else None
+        return enforce_guard(risk, allow_duplicates=self._allow_duplicates)
+
+    async def _count(self, plan: Plan) -> int:
+        return await plan.run(self._postroom.desk, limit=self._limit, dry_run=True)
+
+
+def enforce_guard(risk: str | None, *, allow_duplicates: bool) -> list[Notice]:
+    """Raise DuplicateRisk for a risk or, if it is allowed, return it as a warning."""
+    if risk is None:
+        return []
+    if not allow_duplicates:
+        raise DuplicateRisk(risk, fix="pass allow_duplicates=True to accept that")
+    return [Notice(code="duplicate_risk", message=risk)]
+
+
+def desk_for(postroom: Postroom, actor: str) -> Desk:
+    """Return a desk that records changes under this actor, who must be named."""
+    check_arguments(desk_for, InvalidOperation, actor=actor)
+    if not actor.strip():
+        raise InvalidOperation("actor is empty", fix='name who makes the change, as in "web:alice"')
+    return Desk(postroom.store, actor=actor, observers=postroom.observers)
+
+
+def checked_limit(limit: int, *, minimum: int = 1) -> int:
+    """Return the limit; rejects a negative one, which SQLite would read as unlimited."""
+    check_arguments(checked_limit, InvalidOperation, limit=limit)
+    if limit < minimum:
+        raise InvalidOperation(f"limit must be at least {minimum}, not {limit}")
+    return min(limit, ALL)

@@ -1,0 +1,32 @@
+"""Warnings that accompany a result, and the phrases that all operations share."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from postroom.route import DEFAULT_BROKER
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Notice:
+    """Something that an operator should know about a result."""
+
+    code: str
+    """A stable identifier, such as `out_of_order`; later releases may add others."""
+    message: str
+    level: Literal["note", "warning"] = "warning"
+    """A note explains the result; a warning reports a risk or missing data."""
+
+
+def counted(number: int, noun: str) -> str:
+    """Return `1 message`, or `2 messages`."""
+    return f"{number} {noun}{'s' if number != 1 else ''}"
+
+
+def first_line(text: str | None) -> str:
+    """Return the first line of an error, without the traceback that a consumer appends."""
+    return (text or "").partition("\n")[0]
+
+
+def broker_title(name: str) -> str:
+    """Return `broker` for the default broker, and `broker NAME` for any other."""
+    return "broker" if name == DEFAULT_BROKER else f"broker {name}"

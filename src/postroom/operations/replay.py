@@ -1,0 +1,96 @@
+"""Publish sent messages again, or let a consumer reprocess handled ones."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+
+from postroom._clock import span
+from postroom.app import Postroom
+from postroom.desk import Desk
+from postroom.errors import InvalidOperation
+from postroom.message import State
+from postroom.operations.changes import Plan, row_step
+from postroom.operations.notices import Notice
+from postroom.operations.selection import (
+    ALL,
+    Selection,
+    query_of,
+    require_consumer,
+    with_spellings,
+    with_stored_ids,
+)
+from postroom.store import Query, consumer_of
+
+KEEP_HANDLED = (
+    "a consumer keeps the messages that it has stored and handled only with `keep_handled=True`, "
+    "and stores all messages only with `mode='store-first'`"
+)
+
+
+async def plan_replay(postroom: Postroom, selection: Selection) -> Plan:
+    """Plan to publish sent messages again."""
+    if selection.consumer is not None:
+        raise InvalidOperation(
+            "a sent message goes to all its consumers, so the selection cannot name one",
+            fix="omit consumer, or call reprocess() to repeat that consumer's effects",
+        )
+    _require_bounds(selection)
+    # Handled inbox rows are in the same state, so name each outbox route.
+    routes = [selection.route] if selection.route else (await postroom.store.stats()).counts
+    sent = query_of(selection, State.SENT)
+    queries = [replace(sent, route=route) for route in routes if consumer_of(route) is None]
+    queries = await _with_stored_ids(postroom, selection, queries)
+    return Plan(
+        steps=[row_step(Desk.replay, query) for query in queries],
+        guard=partial(_duplicate_risk, postroom, queries),
+    )
+
+
+async def plan_reprocess(postroom: Postroom, selection: Selection) -> Plan:
+    """Plan to let a consumer handle its kept messages again."""
+    if selection.consumer is None:
+        raise InvalidOperation("reprocess() needs a selection with a consumer")
+    _require_bounds(selection)
+    await require_consumer(postroom, selection.consumer)
+    queries = await _with_stored_ids(postroom, selection, [query_of(selection, State.SENT)])
+    return Plan(
+        steps=[row_step(Desk.replay, query) for query in queries],
+        if_empty=[Notice(code="not_kept", message=KEEP_HANDLED, level="note")],
+        # A key's version is rewound only if its newest message is replayed in the same call.
+        batched=False,
+    )
+
+
+def _require_bounds(selection: Selection) -> None:
+    if not selection.ids and selection.since is None:
+        raise InvalidOperation("the selection covers the whole history", fix="set ids or since")
+
+
+async def _duplicate_risk(postroom: Postroom, queries: Sequence[Query]) -> str | None:
+    """Guard against replaying messages whose ids consumers may already have pruned."""
+    retention = postroom.settings.retention.inbox
+    cutoff = datetime.now(UTC) - retention
+    for query in queries:
+        old = replace(query, settled_before=min(cutoff, query.settled_before or cutoff))
+        if await postroom.desk.replay(old, limit=1, dry_run=True):
+            return (
+                f"some messages were sent more than {span(retention)} ago: consumers may have "
+                "pruned their ids, and would repeat the effects"
+            )
+    return None
+
+
+async def _with_stored_ids(
+    postroom: Postroom, selection: Selection, queries: Sequence[Query]
+) -> list[Query]:
+    """Return the queries with the ids as they are stored; raises MessageNotFound."""
+    if not (spellings := with_spellings(selection).ids):
+        return list(queries)
+    stored = {
+        entry.message.id
+        for query in queries
+        for entry in await postroom.store.find(replace(query, ids=spellings), limit=ALL)
+    }
+    exact = with_stored_ids(selection, stored, "not among the sent or handled messages")
+    return [replace(query, ids=exact.ids or spellings) for query in queries]

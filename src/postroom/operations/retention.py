@@ -1,0 +1,98 @@
+"""Prune old sent messages and inbox ids."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+from postroom._arguments import check_arguments
+from postroom._clock import LONGEST, span
+from postroom.app import Postroom
+from postroom.desk import Desk
+from postroom.errors import InvalidOperation
+from postroom.operations.changes import desk_for, enforce_guard
+from postroom.operations.notices import Notice
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PruneResult:
+    """What a prune deleted or, from `preview`, would delete."""
+
+    sent: int
+    """The number of sent messages."""
+    inbox: int
+    """The number of inbox ids."""
+    warnings: Sequence[Notice] = ()
+
+
+class Prune:
+    """A deletion of old rows, made by `Operations.prune`; nothing happens before `apply`.
+
+    `preview` and `apply` both raise DuplicateRisk before they change anything.
+    """
+
+    def __init__(
+        self,
+        postroom: Postroom,
+        *,
+        sent_older_than: timedelta | None,
+        inbox_older_than: timedelta | None,
+        allow_duplicates: bool,
+    ) -> None:
+        """Not for direct use: call `Operations.prune`."""
+        ages = {"sent_older_than": sent_older_than, "inbox_older_than": inbox_older_than}
+        check_arguments(Prune.__init__, InvalidOperation, **ages, allow_duplicates=allow_duplicates)
+        for name, age in ages.items():
+            if age is not None and not timedelta(0) <= age <= LONGEST:
+                raise InvalidOperation(f"{name} must be between 0 and {LONGEST.days} days")
+        self._postroom = postroom
+        self._sent = sent_older_than
+        self._inbox = inbox_older_than
+        self._allow_duplicates = allow_duplicates
+
+    async def preview(self) -> PruneResult:
+        """Count exactly what `apply` would delete now; changes nothing and takes no write lock."""
+        return await self._run(self._postroom.desk, dry_run=True)
+
+    async def apply(self, *, actor: str) -> PruneResult:
+        """Delete the rows in short transactions, and record it in the audit log under `actor`."""
+        return await self._run(desk_for(self._postroom, actor), dry_run=False)
+
+    async def _run(self, desk: Desk, *, dry_run: bool) -> PruneResult:
+        warnings = enforce_guard(self._duplicate_risk(), allow_duplicates=self._allow_duplicates)
+        if self._sent is None and self._inbox is None:
+            kept = self._postroom.settings.retention
+            sent, inbox = await desk.prune_old(sent=kept.sent, inbox=kept.inbox, dry_run=dry_run)
+            warnings += await _idle_consumers(desk, kept.inbox)
+        else:
+            now = datetime.now(UTC)
+            sent, inbox = await desk.prune(
+                sent_before=None if self._sent is None else now - self._sent,
+                inbox_before=None if self._inbox is None else now - self._inbox,
+                dry_run=dry_run,
+            )
+        return PruneResult(sent=sent, inbox=inbox, warnings=tuple(warnings))
+
+    def _duplicate_risk(self) -> str | None:
+        """Guard against pruning the ids of messages that can still be replayed."""
+        kept = self._sent or self._postroom.settings.retention.sent
+        if self._inbox is None or self._inbox >= kept:
+            return None
+        return (
+            f"inbox ids would be pruned after {span(self._inbox)}, but sent messages are kept for "
+            f"{span(kept)}: replayed, they would take effect twice"
+        )
+
+
+async def _idle_consumers(desk: Desk, retention: timedelta) -> list[Notice]:
+    """Name the idle consumers whose old ids are kept."""
+    now = datetime.now(UTC)
+    return [
+        Notice(
+            code="consumer_idle",
+            message=f"{one.consumer} has handled nothing for {span(now - one.last_at)}, so its ids "
+            "are kept",
+            level="note",
+        )
+        for one in await desk.inboxes(window=retention)
+        if one.last_at < now - retention
+    ]

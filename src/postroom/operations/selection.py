@@ -1,0 +1,140 @@
+"""Select messages by id, consumer and filters, and look up what a selection names."""
+
+import re
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from uuid import UUID
+
+from postroom._arguments import check_fields
+from postroom._redact import redacted
+from postroom.app import Postroom
+from postroom.errors import ConsumerNotFound, InvalidOperation, MessageNotFound
+from postroom.message import Entry, State
+from postroom.operations.notices import Notice
+from postroom.settings import suggestion
+from postroom.store import Query, Stats, Store, consumer_of, inbox_route
+
+ALL = 1_000_000_000
+"""A limit that no database reaches."""
+_UUID = re.compile(r"(?:urn:uuid:|\{)?([0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12})\}?")
+_OTHER_DATABASE = "if the consumer has its own database, set POSTROOM_STORE to that"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Selection:
+    """The messages that an operation applies to; all given fields must match.
+
+    `Selection()` selects everything. Raises InvalidOperation for an invalid field.
+    """
+
+    ids: Collection[str] | None = None
+    """Message ids, or positions of a broker's dead letters; must not be empty. Surrounding spaces
+    and quotes and the case of a UUID are ignored, but an exact match wins."""
+    consumer: str | None = None
+    """Only the messages of this consumer; cannot be combined with `route`."""
+    route: str | None = None
+    type: str | None = None
+    key: str | None = None
+    since: datetime | None = None
+    """When the message was sent, handled or dead-lettered; inclusive. Others never match."""
+    until: datetime | None = None
+    """Exclusive."""
+
+    def __post_init__(self) -> None:
+        """Reject fields that cannot match, or that would select more than was intended."""
+        if isinstance(self.ids, Iterable) and not isinstance(self.ids, str | bytes):
+            object.__setattr__(self, "ids", tuple(self.ids))
+        check_fields(self, InvalidOperation)
+        if self.ids is not None and not self.ids:
+            raise InvalidOperation("ids is empty", fix="omit it to select by the other fields")
+        if self.consumer is not None and self.route is not None:
+            raise InvalidOperation("route cannot be combined with consumer")
+        if any(time and time.utcoffset() is None for time in (self.since, self.until)):
+            raise InvalidOperation("since and until need a time zone")
+        if self.since and self.until and self.since > self.until:
+            raise InvalidOperation("since is later than until, so nothing can match")
+
+
+def query_of(selection: Selection, *states: State, after_seq: int = 0) -> Query:
+    """Return the query for the selected rows in these states."""
+    consumer = selection.consumer
+    return Query(
+        states=states,
+        ids=selection.ids or (),
+        type=selection.type,
+        key=selection.key,
+        route=selection.route if consumer is None else inbox_route(consumer),
+        settled_from=selection.since,
+        settled_before=selection.until,
+        after_seq=after_seq,
+    )
+
+
+async def count_rows(store: Store, query: Query) -> int:
+    """Count dead, waiting, held or scheduled rows; a dry-run discard reads no payloads."""
+    return await store.discard(query, limit=ALL, actor="", dry_run=True)
+
+
+def _spellings(given: str) -> tuple[str, ...]:
+    """Return the ids that a pasted one may stand for; the exact one comes first and wins."""
+    found = [given, given.strip().strip("\"',")]
+    if match := _UUID.fullmatch(found[-1].lower()):
+        canonical = str(UUID(match[1]))
+        found += [match[1], canonical, canonical.upper()]
+    return tuple(dict.fromkeys(found))
+
+
+def with_spellings(selection: Selection) -> Selection:
+    """Return the selection with every spelling of its ids, to look up which ones exist."""
+    ids = [one for given in selection.ids or () for one in _spellings(given)]
+    return replace(selection, ids=ids or None)
+
+
+def with_stored_ids(selection: Selection, stored: Collection[str], problem: str) -> Selection:
+    """Return the selection with its ids spelled as in `stored`; raises MessageNotFound."""
+    matches = {
+        given: [one for one in _spellings(given) if one in stored] for given in selection.ids or ()
+    }
+    if missing := sorted(given for given, found in matches.items() if not found):
+        raise MessageNotFound(f"{problem}: {', '.join(missing)}", ids=missing)
+    return replace(selection, ids=[found[0] for found in matches.values()] or None)
+
+
+async def find_message(store: Store, message_id: str, route: str | None) -> Sequence[Entry]:
+    """Return the rows with this id, the outbox row first; raises MessageNotFound."""
+    for spelling in _spellings(message_id):
+        if found := await store.find(Query(ids=(spelling,), route=route), limit=ALL):
+            return sorted(found, key=lambda one: consumer_of(one.route) is not None)
+    raise MessageNotFound(f"no message {message_id} in the outbox", ids=[message_id])
+
+
+def known_consumers(stats: Stats) -> Sequence[str]:
+    """Return the consumers that have inbox ids, stored messages or a heartbeat in a database."""
+    routes = {*stats.counts, *(route for relay in stats.relays for route in relay.routes)}
+    stored = {name for name in map(consumer_of, routes) if name is not None}
+    return sorted({*stats.inbox, *stored})
+
+
+async def require_consumer(
+    postroom: Postroom, consumer: str | None, groups: Collection[str] | None = None
+) -> list[Notice]:
+    """Raise ConsumerNotFound if it is neither in the database nor among the brokers' `groups`.
+
+    If only a broker has it, return a note that its inbox is in another database.
+    """
+    if consumer is None or await postroom.store.find(Query(route=inbox_route(consumer)), limit=1):
+        return []
+    known = known_consumers(await postroom.store.stats())
+    if consumer in known:
+        return []
+    store = redacted(postroom.settings.store)
+    if consumer in (groups or ()):
+        message = f"{store} has no inbox of {consumer}; {_OTHER_DATABASE}"
+        return [Notice(code="inbox_not_found", message=message, level="note")]
+    names = {*known, *(groups or ())}
+    searched = f"{store} has no" if groups is None else f"neither {store} nor a broker has a"
+    raise ConsumerNotFound(
+        f"{searched} consumer {consumer!r}",
+        fix=f"{_OTHER_DATABASE}; {suggestion(consumer, names)}" if names else _OTHER_DATABASE,
+    )
