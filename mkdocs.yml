@@ -75,6 +75,7 @@ nav:
   - Reference:
       - reference/api.md
       - reference/python.md
+      - reference/operations.md
       - reference/cli.md
       - reference/settings.md
       - reference/events.md
