@@ -12,7 +12,7 @@ from bench.postgresql.ground import Ground
 from bench.postgresql.running import relayed
 from bench.postgresql.scale import Scale
 from bench.report import Result, compared
-from postroom._garbage import collected_seldom
+from postroom.cli.gc_tuning import raised_gc_threshold
 from postroom.lane import lane_of
 from postroom.relay.options import RelayOptions
 from postroom.route import Route
@@ -33,7 +33,7 @@ def measure(course: Course, url: str, ground: Ground, scale: Scale) -> Iterator[
 
     All in a process like the one of `postroom relay`.
     """
-    with collected_seldom():
+    with raised_gc_threshold():
         rounds = asyncio.run(_rounds(course, url, replace(ground, payload=PAYLOAD), scale))
     for name, base, goal in (
         (_KEYS, course.base, course.goal),

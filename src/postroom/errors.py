@@ -20,8 +20,16 @@ PostroomError
 │   ├── RefusedForNow           the broker refused this message temporarily
 │   └── RefusedForGood          the broker refused this message permanently
 ├── DeliveryLost                the broker reassigned the delivery to another consumer
+├── OperationError              an operator's query or change was refused
+│   ├── InvalidOperation        an argument is invalid, or the selection does not fit
+│   │   └── AmbiguousPosition   several brokers may have a dead letter at this position
+│   ├── MessageNotFound         a selected id is unknown or in another state
+│   ├── ConsumerNotFound        neither the database nor a broker has this consumer
+│   └── DuplicateRisk           the change could make a message take effect twice
 └── SettingsError               a setting is unknown, missing or invalid
 """
+
+from collections.abc import Sequence
 
 
 class PostroomError(Exception):
@@ -152,6 +160,50 @@ class RefusedForGood(BrokerError):
 
 class DeliveryLost(PostroomError):
     """The delivery's lease expired, and the broker reassigned it to another consumer."""
+
+
+class OperationError(PostroomError):
+    """An operator's query or change was refused, and nothing was changed.
+
+    `problem` is the cause alone, for interfaces that suggest a fix in their own terms. `fix` is the
+    fix for a Python caller, and may be empty.
+    """
+
+    def __init__(self, problem: str, *, fix: str = "") -> None:
+        """Join the problem and the fix into the message."""
+        super().__init__(f"{problem}; {fix}" if fix else problem)
+        self.problem = problem
+        self.fix = fix
+
+
+class InvalidOperation(OperationError, ValueError):
+    """An argument is invalid, or the selection does not fit the operation."""
+
+
+class AmbiguousPosition(InvalidOperation):
+    """A dead letter was selected by position, and its consumer has a group in several `brokers`."""
+
+    def __init__(self, problem: str, *, brokers: Sequence[str] = ()) -> None:
+        """Record the brokers' names."""
+        super().__init__(problem, fix=f"pass {' or '.join(f'broker={one!r}' for one in brokers)}")
+        self.brokers = tuple(brokers)
+
+
+class MessageNotFound(OperationError):
+    """The selected `ids` are unknown, or not in a state that the operation applies to."""
+
+    def __init__(self, problem: str, *, ids: Sequence[str] = ()) -> None:
+        """Record the missing ids."""
+        super().__init__(problem)
+        self.ids = tuple(ids)
+
+
+class ConsumerNotFound(OperationError):
+    """Neither the database nor a broker has the selected consumer."""
+
+
+class DuplicateRisk(OperationError):
+    """The change could make a message take effect twice; `allow_duplicates=True` accepts that."""
 
 
 class SettingsError(PostroomError):

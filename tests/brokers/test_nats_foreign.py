@@ -3,8 +3,8 @@
 import pytest
 
 from postroom.brokers.nats import NatsBroker
-from postroom.cli.piles import DeadLetters
-from postroom.cli.selection import selected
+from postroom.operations import Selection
+from postroom.operations.dead_letters import BrokerSource
 from tests.brokers.stream import broker, client, message, outcome, receive, topic
 from tests.nats import Ground
 
@@ -132,9 +132,9 @@ async def test_a_letter_too_large_to_replay_is_named_and_hides_no_other(
     async with broker.subscribe([topic], group="billing", prefetch=1) as box:
         for _ in range(2):
             await (await receive(box)).reject("never")
-    pile = DeadLetters(broker, "default", "billing")
+    source = BrokerSource(broker, "default", "billing")
 
-    assert await pile.replay(selected(), limit=chunk, dry_run=False) == 1
+    assert await source.replay(Selection(), limit=chunk, dry_run=False) == 1
 
     assert [one.message.id for one in await broker.dead_letters("billing")] == ["large"]
     assert "'large' of billing stays dead: dead letter 1 " in caplog.text

@@ -8,9 +8,9 @@ from pamqp import commands
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel
 from postroom.brokers.rabbitmq.frames import number_value, short, text_value
-from postroom.cli.piles import DeadLetters
-from postroom.cli.selection import selected
 from postroom.errors import BrokerUnavailable
+from postroom.operations import Selection
+from postroom.operations.dead_letters import BrokerSource
 from tests.brokers.rabbit import (
     SOON,
     TOPIC,
@@ -74,11 +74,11 @@ async def test_a_delivery_limit_deletes_nothing_that_is_read(dead, broker, rabbi
 @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
 async def test_replay_is_oldest_first_after_a_preview(broker):
     ids = await bury(broker, 250)
-    pile = DeadLetters(broker, "default", "billing")
+    source = BrokerSource(broker, "default", "billing")
 
-    assert await pile.replay(selected(), limit=1000, dry_run=True) == 250
+    assert await source.replay(Selection(), limit=1000, dry_run=True) == 250
     for _ in range(2):
-        assert await pile.replay(selected(), limit=125, dry_run=False) == 125
+        assert await source.replay(Selection(), limit=125, dry_run=False) == 125
 
     async with broker.subscribe([TOPIC], group="billing", prefetch=250) as box:
         assert [(await receive(box)).message.id for _ in ids] == ids
@@ -273,8 +273,8 @@ async def test_a_letter_too_large_to_replay_is_named(broker, rabbit, exchange, c
     fields, headers = {frames.MESSAGE_ID: short("a")}, {b"filler": text_value("x" * 131_015)}
     await put(rabbit.url, "", dead, b"{}", fields=fields, headers=headers)
     await put(rabbit.url, "", dead, b"{}", fields={frames.MESSAGE_ID: short("b")})
-    pile = DeadLetters(broker, "default", "billing")
+    source = BrokerSource(broker, "default", "billing")
 
-    assert await pile.replay(selected(), limit=1, dry_run=False) == 1
+    assert await source.replay(Selection(), limit=1, dry_run=False) == 1
 
     assert "'a' of billing stays dead" in caplog.text

@@ -192,7 +192,7 @@ def test_the_queue_of_a_consumer_is_seen_by_its_name(
     dead = shop.cli("dead", "list", "--from", "billing", "--json", **environ)
     unknown = shop.cli("dead", "list", "--from", "bilding", **environ)
 
-    assert "nothing to worry about in what is seen here" in blind.out
+    assert "no problems found in what can be inspected" in blind.out
     assert "postroom status MODULE:CONSUMER" in blind.out
     assert (seen.code, seen.json["notes"]) == (1, [])
     assert seen.json["problems"] == [
@@ -301,7 +301,7 @@ def test_a_broker_that_needs_nothing_is_no_failure(shop: Shop) -> None:
     done = shop.cli("topology", "--apply", POSTROOM_BROKER="sqlite:///broker.db")
 
     assert done.code == 0
-    assert "nothing has to be made" in done.out
+    assert "this broker needs no topology" in done.out
 
 
 @pytest.mark.parametrize(

@@ -259,7 +259,7 @@ def test_third_parties_are_among_the_suggestions() -> None:
 
 @pytest.mark.parametrize("option", ["retention", "unclaimed_retention", "lease", "busy_timeout"])
 def test_absurd_times_in_an_address_are_refused(option: str) -> None:
-    with pytest.raises(SettingsError, match=f"'{option}'.*1000000d is too long a time"):
+    with pytest.raises(SettingsError, match=f"'{option}'.*1000000d is too long"):
         open_broker(f"sqlite:///broker.db?{option}=1000000d")
 
 
