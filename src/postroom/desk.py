@@ -4,11 +4,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 
 from postroom._arguments import check_arguments
-from postroom.errors import SettingsError
+from postroom.errors import SettingsError, StoreError
 from postroom.events import DeskActed, Observer
 from postroom.message import Entry
 from postroom.observers import Observers
-from postroom.store import AuditRecord, InboxStatus, Query, Stats, Store
+from postroom.store import AuditRecord, AuditWriter, InboxStatus, Query, Stats, Store
 
 
 class Desk:
@@ -102,6 +102,17 @@ class Desk:
     async def audit(self, *, limit: int = 100) -> Sequence[AuditRecord]:
         """Return the audit log, newest first."""
         return await self._store.audit(limit=limit)
+
+    async def record(self, action: str, *, detail: str, count: int) -> None:
+        """Audit a change that was made outside the store, such as to a broker's dead letters.
+
+        Raises StoreError if the store is not an `AuditWriter`.
+        """
+        if not self._done(action, count, dry_run=False):
+            return
+        if not isinstance(self._store, AuditWriter):
+            raise StoreError(f"the {self._store.name} store cannot add to its audit log")
+        await self._store.record(action, actor=self._actor, detail=detail, count=count)
 
     def _done(self, action: str, count: int, *, dry_run: bool) -> int:
         if count and not dry_run:

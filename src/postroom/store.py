@@ -17,6 +17,7 @@ __all__ = [
     "NO_KEYS",
     "Addressed",
     "AuditRecord",
+    "AuditWriter",
     "InboxStatus",
     "Kept",
     "Query",
@@ -368,7 +369,9 @@ class Store(Writer, Protocol):
         """Make matching dead rows ready, and sent or waiting ones if the query names that state.
 
         Returns the count. A blocking dead row and a waiting row keep their seq; every other row
-        gets a new one. Attempts are reset to 0, and the id is unchanged.
+        gets a new one. Attempts are reset to 0, and the id is unchanged. A stored message that was
+        handled loses its inbox row, so that it takes effect again. A large replay may use several
+        transactions.
         """
         ...
 
@@ -412,4 +415,13 @@ class Store(Writer, Protocol):
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
         """Return the audit log, newest first."""
+        ...
+
+
+@runtime_checkable
+class AuditWriter(Protocol):
+    """Optional: a store whose audit log also takes changes to a broker's dead letters."""
+
+    async def record(self, action: str, *, actor: str, detail: str, count: int) -> None:
+        """Add a record to the audit log, at the store's current time."""
         ...

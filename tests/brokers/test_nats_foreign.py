@@ -3,8 +3,10 @@
 import pytest
 
 from postroom.brokers.nats import NatsBroker
+from postroom.desk import Desk
 from postroom.operations import Selection
 from postroom.operations.dead_letters import BrokerSource
+from postroom.stores.memory import MemoryStore
 from tests.brokers.stream import broker, client, message, outcome, receive, topic
 from tests.nats import Ground
 
@@ -134,7 +136,7 @@ async def test_a_letter_too_large_to_replay_is_named_and_hides_no_other(
             await (await receive(box)).reject("never")
     source = BrokerSource(broker, "default", "billing")
 
-    assert await source.replay(Selection(), limit=chunk, dry_run=False) == 1
+    assert await source.replay(Selection(), Desk(MemoryStore()), limit=chunk, dry_run=False) == 1
 
     assert [one.message.id for one in await broker.dead_letters("billing")] == ["large"]
     assert "'large' of billing stays dead: dead letter 1 " in caplog.text

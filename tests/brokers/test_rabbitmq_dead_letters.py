@@ -8,9 +8,11 @@ from pamqp import commands
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel
 from postroom.brokers.rabbitmq.frames import number_value, short, text_value
+from postroom.desk import Desk
 from postroom.errors import BrokerUnavailable
 from postroom.operations import Selection
 from postroom.operations.dead_letters import BrokerSource
+from postroom.stores.memory import MemoryStore
 from tests.brokers.rabbit import (
     SOON,
     TOPIC,
@@ -76,9 +78,11 @@ async def test_replay_is_oldest_first_after_a_preview(broker):
     ids = await bury(broker, 250)
     source = BrokerSource(broker, "default", "billing")
 
-    assert await source.replay(Selection(), limit=1000, dry_run=True) == 250
+    assert await source.replay(Selection(), Desk(MemoryStore()), limit=1000, dry_run=True) == 250
     for _ in range(2):
-        assert await source.replay(Selection(), limit=125, dry_run=False) == 125
+        assert (
+            await source.replay(Selection(), Desk(MemoryStore()), limit=125, dry_run=False) == 125
+        )
 
     async with broker.subscribe([TOPIC], group="billing", prefetch=250) as box:
         assert [(await receive(box)).message.id for _ in ids] == ids
@@ -275,6 +279,6 @@ async def test_a_letter_too_large_to_replay_is_named(broker, rabbit, exchange, c
     await put(rabbit.url, "", dead, b"{}", fields={frames.MESSAGE_ID: short("b")})
     source = BrokerSource(broker, "default", "billing")
 
-    assert await source.replay(Selection(), limit=1, dry_run=False) == 1
+    assert await source.replay(Selection(), Desk(MemoryStore()), limit=1, dry_run=False) == 1
 
     assert "'a' of billing stays dead" in caplog.text

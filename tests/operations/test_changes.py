@@ -7,6 +7,8 @@ import pytest
 from postroom.errors import AmbiguousPosition, ConsumerNotFound, InvalidOperation, MessageNotFound
 from postroom.events import DeskActed
 from postroom.operations import Selection, changes
+from postroom.outcome import Retry
+from postroom.store import Query
 from tests.operations.system import ACTOR, CHANGES, DAY
 
 
@@ -23,12 +25,38 @@ async def test_a_preview_is_exact_and_only_apply_changes_and_audits(system, name
     assert system.dump() == before
     result = await change.apply(actor=ACTOR)
 
-    (record,) = await system.operations.audit()
-    in_broker = name.endswith("of_consumer")
-    assert count(result) == count(preview) > 0
-    assert (record.actor, record.count) == (ACTOR, count(result) - in_broker)
-    assert record.action == name.partition("_")[0].replace("reprocess", "replay")
-    assert [one.count for one in system.events if isinstance(one, DeskActed)] == [record.count]
+    records = await system.operations.audit()
+    action = name.partition("_")[0].replace("reprocess", "replay")
+    assert count(result) == count(preview) == sum(one.count for one in records) > 0
+    assert {(one.actor, one.action) for one in records} == {(ACTOR, action)}
+    assert ('"broker": "default"' in records[0].detail) == name.endswith("of_consumer")
+    assert sum(one.count for one in system.events if isinstance(one, DeskActed)) == count(result)
+
+
+async def test_a_broker_change_that_cannot_be_audited_is_a_warning(system):
+    await system.dead_letter()
+    change = system.operations.discard_dead(Selection(consumer="billing"), broker="default")
+
+    with system.locked("shop.db"):
+        result = await change.apply(actor=ACTOR)
+
+    assert (result.count, [one.code for one in result.warnings]) == (1, ["not_audited"])
+
+
+async def test_a_retry_skips_messages_that_fail_again_between_batches(system, monkeypatch):
+    monkeypatch.setattr(changes, "_BATCH", 2)
+    monkeypatch.setattr("postroom.stores.sql.store._REPLAY_BATCH", 2)
+    for _ in range(5):
+        system.stored(Retry(delay=DAY, error="first"))
+    system.sql(
+        "create trigger fail after insert on postroom_audit begin update postroom_outbox "
+        "set state = 'waiting', due_at = 1, error = 'second' where state = 'ready'; end"
+    )
+
+    result = await system.operations.retry_waiting(Selection()).apply(actor=ACTOR)
+
+    rows = await system.postroom.desk.find(Query())
+    assert (result.count, [row.error for row in rows]) == (5, ["second"] * 5)
 
 
 @pytest.mark.parametrize("name", CHANGES)
@@ -52,11 +80,13 @@ async def test_apply_changes_no_more_than_was_previewed(system):
 
 
 @pytest.mark.parametrize(("limit", "batches"), [(None, [1, 2, 2]), (3, [1, 2]), (0, [])])
-async def test_a_change_is_limited_and_batched(system, monkeypatch, limit, batches):
+@pytest.mark.parametrize("method", ["replay_dead", "discard_dead"])
+async def test_a_change_is_limited_and_batched(system, monkeypatch, method, limit, batches):
     monkeypatch.setattr(changes, "_BATCH", 2)
+    monkeypatch.setattr("postroom.stores.sql.store._REPLAY_BATCH", 2)
     await system.dead(5)
 
-    result = await system.operations.replay_dead(Selection(), limit=limit).apply(actor=ACTOR)
+    result = await getattr(system.operations, method)(Selection(), limit=limit).apply(actor=ACTOR)
 
     assert result.count == sum(batches)
     assert [one.count for one in await system.operations.audit()] == batches

@@ -111,8 +111,9 @@ async def test_a_consumers_own_dead_rows_may_have_any_age(system):
     assert (result.count, result.warnings) == (1, ())
 
 
-async def test_ids_may_be_pruned_together_with_their_messages(system):
-    change = system.operations.prune(sent_older_than=DAY, inbox_older_than=DAY)
+@pytest.mark.parametrize("sent", [DAY, 0 * DAY])
+async def test_ids_may_be_pruned_together_with_their_messages(system, sent):
+    change = system.operations.prune(sent_older_than=sent, inbox_older_than=DAY)
 
     assert (await change.apply(actor=ACTOR)).warnings == ()
 

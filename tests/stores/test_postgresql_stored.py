@@ -11,7 +11,6 @@ from postroom.message import State
 from postroom.outcome import Retry
 from postroom.statement import Statement
 from postroom.store import Kept, Query, inbox_route
-from postroom.stores.postgresql.dialect import PostgresqlDialect
 from tests.stores.explaining import buffers
 from tests.stores.postgresql import SECOND, Ground, message, put, run
 
@@ -125,7 +124,7 @@ async def test_a_replay_in_several_transactions_sets_back_the_versions_of_all(
     ground: Ground, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first ones alone are old, and would be passed over."""
-    monkeypatch.setattr(PostgresqlDialect, "replay_batch", 2)
+    monkeypatch.setattr("postroom.stores.sql.store._REPLAY_BATCH", 2)
     store, versions = ground.stores[0], range(1, 6)
     advances = [store.advance("shipping", "k", n, gapless_from=1) for n in versions]
     async with ground.connected() as connection:

@@ -55,9 +55,12 @@ class Plan:
     warnings: Sequence[Notice] = ()
     if_empty: Sequence[Notice] = ()
     """Added to the warnings if nothing matches."""
+    from_steps: Sequence[Notice] = ()
+    """A list to which the steps add warnings while they run."""
     incomplete: bool = False
     batched: bool = True
-    """False if the store must receive all messages in one call."""
+    """False for replays, which the store batches: it must see all of a key's versions at once,
+    and skip rows that fail again meanwhile."""
 
     async def run(self, desk: Desk, *, limit: int, dry_run: bool) -> int:
         """Run the steps; return how many messages they affected."""
@@ -69,7 +72,7 @@ class Plan:
 
     def result(self, count: int, risks: Sequence[Notice]) -> ChangeResult:
         """Return the result for this count."""
-        warnings = (*self.warnings, *risks, *(() if count else self.if_empty))
+        warnings = (*self.warnings, *risks, *self.from_steps, *(() if count else self.if_empty))
         return ChangeResult(count=count, warnings=warnings, incomplete=self.incomplete)
 
 
@@ -106,7 +109,7 @@ class Change:
         return plan.result(count, risks)
 
     async def apply(self, *, actor: str) -> ChangeResult:
-        """Make the change, and record database changes in the audit log under `actor`.
+        """Make the change, and record it in the audit log under `actor`.
 
         After a `preview`, it changes at most as many messages as that counted. It commits in
         batches, so a StoreError or BrokerError can leave it partly applied.

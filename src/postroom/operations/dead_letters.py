@@ -1,7 +1,8 @@
 """List, replay and discard dead messages, whether they are rows or a broker's dead letters."""
 
+import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Protocol
@@ -16,6 +17,7 @@ from postroom.errors import (
     ConsumerNotFound,
     InvalidOperation,
     MessageNotFound,
+    StoreError,
 )
 from postroom.message import Entry, Message, State, made_at
 from postroom.operations.changes import Plan
@@ -32,6 +34,7 @@ from postroom.operations.selection import (
 from postroom.settings import suggestion
 from postroom.store import Store, consumer_of
 
+_BROKER_BATCH = 1000
 _CHECKED_FOR_ORDER = 1000
 """How many messages of a replay are read to warn about their order."""
 
@@ -153,6 +156,8 @@ class BrokerSource:
     name: str
     """The broker's name in the settings."""
     group: str
+    unaudited: list[Notice] = field(default_factory=list)
+    """Gets a warning for each change that the audit log could not record."""
     _letters: Sequence[DeadLetter] | None = field(default=None, init=False)
     """Read once: it is costly, and a change should apply to what was previewed."""
 
@@ -181,27 +186,41 @@ class BrokerSource:
         return sum((made_at(one.message.id) or one.died_at) < cutoff for one in letters)
 
     async def replay(
-        self, selection: Selection, _desk: Desk | None = None, /, *, limit: int, dry_run: bool
+        self, selection: Selection, desk: Desk, /, *, limit: int, dry_run: bool
     ) -> int:
         """Put the dead letters at the end of the group's queue."""
         if dry_run:
             return len(await self._matching(selection, limit))
         done = 0
-        # A broker skips letters that it cannot replay, and the caller treats 0 as the end.
-        while done < limit and (letters := await self._matching(selection, limit - done)):
-            done += await self.broker.replay_dead(
-                self.group, self._pop(letters), limit=limit - done
+        # A broker skips letters that it cannot replay, so a batch may count 0.
+        while letters := await self._matching(selection, min(limit - done, _BROKER_BATCH)):
+            count = await self.broker.replay_dead(
+                self.group, self._pop(letters), limit=len(letters)
             )
+            await self._audit(desk, "replay", selection, count)
+            done += count
         return done
 
     async def discard(
-        self, selection: Selection, _desk: Desk | None = None, /, *, limit: int, dry_run: bool
+        self, selection: Selection, desk: Desk, /, *, limit: int, dry_run: bool
     ) -> int:
         """Delete the dead letters."""
         letters = await self._matching(selection, limit)
         if dry_run or not letters:
             return len(letters)
-        return await self.broker.discard_dead(self.group, self._pop(letters), limit=limit)
+        count = await self.broker.discard_dead(self.group, self._pop(letters), limit=limit)
+        await self._audit(desk, "discard", selection, count)
+        return count
+
+    async def _audit(self, desk: Desk, action: str, selection: Selection, count: int) -> None:
+        """Record a change. It cannot be undone, so a failure to record it is only a warning."""
+        given = {name: value for name, value in asdict(selection).items() if value is not None}
+        detail = json.dumps({"broker": self.name, **given}, default=str, ensure_ascii=False)
+        try:
+            await desk.record(action, detail=detail, count=count)
+        except StoreError as error:
+            message = f"the {action} of {counted(count, 'dead letter')} was not audited: {error}"
+            self.unaudited.append(Notice(code="not_audited", message=message))
 
     async def _matching(self, selection: Selection, limit: int) -> list[DeadLetter]:
         if self._letters is None:
@@ -233,6 +252,7 @@ class _Search:
     selection: Selection
     sources: Sequence[DeadLetterSource]
     warnings: Sequence[Notice] = ()
+    unaudited: Sequence[Notice] = ()
 
     @property
     def incomplete(self) -> bool:
@@ -287,6 +307,8 @@ async def plan_replay(
         steps=[partial(source.replay, search.selection) for source in search.sources],
         guard=partial(search.duplicate_risk, postroom.settings.retention.inbox),
         warnings=[*search.warnings, *_out_of_order(first)],
+        from_steps=search.unaudited,
+        batched=False,
         incomplete=search.incomplete,
     )
 
@@ -297,6 +319,7 @@ async def plan_discard(postroom: Postroom, selection: Selection, broker: str | N
     return Plan(
         steps=[partial(source.discard, search.selection) for source in search.sources],
         warnings=search.warnings,
+        from_steps=search.unaudited,
         incomplete=search.incomplete,
     )
 
@@ -366,7 +389,9 @@ async def _search_consumer(
             brokers=[one.name for one in own],
         )
     rows = [StoreSource(postroom.store)] if broker is None else []
-    return _Search(selection, [*rows, *own], warnings)
+    unaudited: list[Notice] = []
+    own = [replace(one, unaudited=unaudited) for one in own]
+    return _Search(selection, [*rows, *own], warnings, unaudited)
 
 
 async def _groups(brokers: Mapping[str, Broker]) -> tuple[list[BrokerSource], list[Notice]]:

@@ -44,6 +44,7 @@ async def plan_replay(postroom: Postroom, selection: Selection) -> Plan:
     return Plan(
         steps=[row_step(Desk.replay, query) for query in queries],
         guard=partial(_duplicate_risk, postroom, queries),
+        batched=False,
     )
 
 
@@ -57,7 +58,6 @@ async def plan_reprocess(postroom: Postroom, selection: Selection) -> Plan:
     return Plan(
         steps=[row_step(Desk.replay, query) for query in queries],
         if_empty=[Notice(code="not_kept", message=KEEP_HANDLED, level="note")],
-        # A key's version is rewound only if its newest message is replayed in the same call.
         batched=False,
     )
 

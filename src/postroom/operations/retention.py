@@ -74,7 +74,7 @@ class Prune:
 
     def _duplicate_risk(self) -> str | None:
         """Guard against pruning the ids of messages that can still be replayed."""
-        kept = self._sent or self._postroom.settings.retention.sent
+        kept = self._postroom.settings.retention.sent if self._sent is None else self._sent
         if self._inbox is None or self._inbox >= kept:
             return None
         return (

@@ -319,6 +319,11 @@ class MemoryStore(MemoryWriter):
         with self._mutex:
             return self._tables.audit[::-1][:limit]
 
+    async def record(self, action: str, *, actor: str, detail: str, count: int) -> None:
+        """Add a change that was made elsewhere to the audit log."""
+        with self._mutex:
+            self._acted(action, actor, detail, count, dry_run=False)
+
     def _ready(self, lane_ids: set[LaneId], per_lane: int, skip: Collection[int]) -> list[Entry]:
         """Return ready rows: the first of each lane, then the second of each, and so on."""
         taken: dict[LaneId, int] = {}

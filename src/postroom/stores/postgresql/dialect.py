@@ -17,8 +17,6 @@ T = TypeVar("T")
 class PostgresqlDialect:
     """The `Dialect` of a PostgreSQL database."""
 
-    replay_batch = 1_000
-
     def __init__(self, database: Database, names: Names) -> None:
         self._database = database
         self._names = names

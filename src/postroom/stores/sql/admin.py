@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -66,16 +67,24 @@ async def matching(tx: Transaction, action: Action, query: Query, limit: int) ->
 
 
 async def apply(
-    tx: Transaction, dialect: Dialect, action: Action, query: Query, *, limit: int, actor: str
+    tx: Transaction,
+    dialect: Dialect,
+    action: Action,
+    query: Query,
+    *,
+    limit: int,
+    actor: str,
+    first: int | None = None,
 ) -> int:
-    """Apply the action to matching rows and audit it; return how many changed."""
-    matches = await matching(tx, action, query, limit)
+    """Apply the action to matching rows from seq `first` on, and audit it; return the count."""
+    page = query if first is None else replace(query, after_seq=first - 1)
+    matches = await matching(tx, action, page, limit)
     if matches and not tx.single_writer:
         # Every writer locks lanes before rows, which prevents deadlocks. The rows may have
         # changed before the lock was granted, so select them again.
         locked = {(one.route, one.lane) for one in matches}
         await tx.change_many("lock-lanes", _lane_rows(matches))
-        matches = await matching(tx, action, query, limit)
+        matches = await matching(tx, action, page, limit)
         matches = [one for one in matches if (one.route, one.lane) in locked]
     if not matches:
         return 0
@@ -97,14 +106,14 @@ async def apply(
 
 async def prepare_replay(
     tx: Transaction, dialect: Dialect, action: Action, query: Query, limit: int
-) -> int:
-    """Reset key versions for a replay of several transactions; return how many rows match.
+) -> list[int]:
+    """Reset key versions for a replay of several transactions; return the matching seqs.
 
     A single batch may not include a key's newest version, and could not reset it.
     """
-    matches = await matching(tx, action, query, limit)
-    await dialect.reset_versions(tx, [one.seq for one in matches])
-    return len(matches)
+    seqs = [one.seq for one in await matching(tx, action, query, limit)]
+    await dialect.reset_versions(tx, seqs)
+    return seqs
 
 
 async def record(tx: Transaction, action: str, actor: str, detail: str, count: int) -> int:

@@ -80,11 +80,6 @@ class Dialect(Protocol):
         """The database's URL or path for error messages, without a password."""
         ...
 
-    @property
-    def replay_batch(self) -> int | None:
-        """The most rows that a replay changes in one transaction; None for no limit."""
-        ...
-
     async def read(
         self, procedure: Procedure[T], *, admin: bool = False, checked: bool = True
     ) -> T:

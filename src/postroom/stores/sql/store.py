@@ -13,6 +13,9 @@ from postroom.stores.sql.dialect import Dialect, Procedure
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.statements import SqlWriter
 
+_REPLAY_BATCH = 1_000
+"""The most rows that a replay changes in one transaction."""
+
 
 class SqlStore(SqlWriter):
     """Leases, operator actions, retention and migrations over a `Dialect`.
@@ -85,20 +88,20 @@ class SqlStore(SqlWriter):
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Make matching dead rows ready, and sent or waiting ones if named; return how many.
 
-        On a database server, a large replay uses several transactions, to hold locks briefly.
+        A large replay uses several transactions, so that locks are held only briefly.
         """
-        action, batch = replay_of(query), self._dialect.replay_batch
-        if dry_run or batch is None or limit <= batch:
+        action, dialect = replay_of(query), self._dialect
+        if dry_run or limit <= _REPLAY_BATCH:
             return await self._apply(action, query, limit=limit, actor=actor, dry_run=dry_run)
-        count = await self._dialect.write(
-            lambda tx: admin.prepare_replay(tx, self._dialect, action, query, limit), admin=True
+        seqs = await dialect.write(
+            lambda tx: admin.prepare_replay(tx, dialect, action, query, limit), admin=True
         )
-        # A row that matches again after its replay has a later seq than all rows counted here.
-        done, changed = 0, 1
-        while changed and done < count:
-            room = min(batch, count - done)
-            changed = await self._apply(action, query, limit=room, actor=actor, dry_run=False)
-            done += changed
+        apply = partial(admin.apply, dialect=dialect, action=action, query=query, actor=actor)
+        done = 0
+        # Page by seq: a row that keeps its seq may have failed again before the next batch.
+        for start in range(0, len(seqs), _REPLAY_BATCH):
+            room = min(_REPLAY_BATCH, len(seqs) - start)
+            done += await dialect.write(partial(apply, limit=room, first=seqs[start]), admin=True)
         return done
 
     async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
@@ -136,6 +139,12 @@ class SqlStore(SqlWriter):
         while not progress.done:
             progress = await dialect.write(partial(step, previous=progress), admin=True)
         return progress.sent, progress.inbox
+
+    async def record(self, action: str, *, actor: str, detail: str, count: int) -> None:
+        """Add a change that was made elsewhere to the audit log."""
+        await self._dialect.write(
+            lambda tx: admin.record(tx, action, actor, detail, count), admin=True
+        )
 
     async def _apply(
         self, action: Action, query: Query, *, limit: int, actor: str, dry_run: bool

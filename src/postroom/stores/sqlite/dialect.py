@@ -69,8 +69,6 @@ class SqliteTransaction:
 class SqliteDialect:
     """The `Dialect` of an SQLite file."""
 
-    replay_batch = None
-
     def __init__(self, file: File, location: str) -> None:
         self._file = file
         self.location = location
