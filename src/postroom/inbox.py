@@ -19,14 +19,13 @@ from postroom.connections import (
     persistently_async,
 )
 from postroom.connections.at_once import AtOnce, Awaited, at_once
-from postroom.connections.control import discard_if_read_only
-from postroom.connections.joined import Joined, joined, joined_async
-from postroom.connections.standing import Standing, marked, watched
-from postroom.connections.unawaited import must_await
+from postroom.connections.await_check import must_await
+from postroom.connections.commit_guard import Standing, marked, watched
+from postroom.connections.interrupts import discard_if_read_only
+from postroom.connections.transaction import Joined, joined, joined_async
 from postroom.message import Message
 from postroom.statement import Statement
-from postroom.store import Kept, Writer
-from postroom.whereabouts import driver_of
+from postroom.store import Kept, Writer, driver_of
 
 S = TypeVar("S", bound=SyncConnection)
 A = TypeVar("A", bound=AsyncConnection)

@@ -18,15 +18,14 @@ from postroom.connections import (
     run,
     run_async,
 )
+from postroom.connections.await_check import must_await
 from postroom.connections.clients import async_client, sync_client, unwrapped
-from postroom.connections.unawaited import must_await
 from postroom.errors import InvalidMessage, PutRefused, SettingsError
 from postroom.limits import Limits
 from postroom.message import Message
 from postroom.route import Routes
 from postroom.statement import Statement
-from postroom.store import Addressed, Writer
-from postroom.whereabouts import Local, driver_of
+from postroom.store import Addressed, Local, Writer, driver_of
 
 _log = logging.getLogger(__name__)
 _ELSEWHERE = (

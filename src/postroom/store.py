@@ -11,7 +11,6 @@ from postroom.lane import Lane
 from postroom.message import Entry, Message, State
 from postroom.outcome import Dead, Retry, Settled
 from postroom.statement import Statement
-from postroom.status import AuditRecord, InboxStatus, RelayStatus, Stats
 
 __all__ = [
     "NO_KEYS",
@@ -19,6 +18,8 @@ __all__ = [
     "AuditRecord",
     "InboxStatus",
     "Kept",
+    "Local",
+    "Located",
     "Query",
     "RelayStatus",
     "Stats",
@@ -121,6 +122,62 @@ class Swept:
     """Held rows with no blocking row before them."""
     next_due: datetime | None = None
     """When the next retry or scheduled message of these lanes is due."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RelayStatus:
+    """The status of a relay, as recorded in the database."""
+
+    name: str
+    seen_at: datetime
+    alive: bool
+    lanes: int
+    routes: tuple[str, ...]
+    """Routes that it serves."""
+    paused_routes: tuple[str, ...]
+    """Routes whose broker it cannot reach."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Stats:
+    """The state of the outbox, readable without any relay running."""
+
+    counts: Mapping[str, Mapping[State, int]]
+    """Rows by route and state; states without rows may be missing."""
+    oldest_unsent_at: Mapping[str, datetime]
+    """By route: the creation time of the oldest row that is ready, waiting or held."""
+    blocked_keys: int
+    """Keys with a row that blocks later ones (waiting or parked)."""
+    relays: Sequence[RelayStatus]
+    inbox: Mapping[str, int]
+    """Inbox rows by consumer."""
+    schema_version: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InboxStatus:
+    """The status of one consumer's inbox."""
+
+    consumer: str
+    first_at: datetime
+    """When the oldest message in the inbox was handled."""
+    last_at: datetime
+    """When the newest message in the inbox was handled."""
+    old_before: datetime | None
+    """Rows handled before this time are old enough to prune; None if there are none."""
+    alive: bool
+    """Whether a live process is serving the consumer's stored messages."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditRecord:
+    """One change made by an operator; dry runs are not recorded."""
+
+    at: datetime
+    actor: str
+    action: str
+    detail: str
+    count: int
 
 
 @runtime_checkable
@@ -412,4 +469,36 @@ class Store(Writer, Protocol):
 
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
         """Return the audit log, newest first."""
+        ...
+
+
+def driver_of(store: object) -> str:
+    """Return the name of the store's driver, which identifies the kind of database.
+
+    Empty for a `Writer` that has no name.
+    """
+    name: str = getattr(store, "name", "")
+    return name
+
+
+@runtime_checkable
+class Local(Protocol):
+    """A store that can identify its database without querying it."""
+
+    @property
+    def path(self) -> object:
+        """The database's location, for display."""
+        ...
+
+    def here(self) -> Statement:
+        """Return the statement that affects 1 row in its database, 0 in others; changes nothing."""
+        ...
+
+
+@runtime_checkable
+class Located(Protocol):
+    """An open store that identifies its database by querying it."""
+
+    async def located(self) -> Statement:
+        """Return the statement that affects 1 row in its database, 0 in others; changes nothing."""
         ...

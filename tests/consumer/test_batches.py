@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from postroom import events
 from postroom.connections import aiosqlite_transactions, run, run_async, sqlite3_transactions
 from postroom.consumer import AsyncBatchContext, BatchContext, Consumer
-from postroom.consumer.applying.calls import Call, turns
-from postroom.consumer.many import ForMany
+from postroom.consumer.deduplication import Call, turns
+from postroom.consumer.handlers import ForMany
 from postroom.message import Message
 from postroom.retry import Backoff, RetryPolicy
 from postroom.statement import Statement

@@ -9,12 +9,11 @@ from typing import Any
 import pytest
 
 from postroom import events
-from postroom.consumer import stored
-from postroom.consumer.active import ActiveTasks
-from postroom.consumer.applying import Applying
-from postroom.consumer.shelving import Shelving
-from postroom.consumer.telling import Telling
-from postroom.consumer.trouble import Trouble
+from postroom.consumer import backlog
+from postroom.consumer.ack import Telling, Trouble
+from postroom.consumer.deduplication import Applying
+from postroom.consumer.delivery import Shelving
+from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.versions import Versions
 from postroom.errors import StoreUnavailable
 from postroom.message import Entry, State
@@ -209,19 +208,19 @@ async def test_a_handler_may_take_longer_than_a_relay_waits(
     """It runs once, its key waits for it, and others of the same batch do not."""
     calls: list[int] = []
     simple.invoke = failing(1, "ann", 0)
-    monkeypatch.setattr(stored, "_PATIENCE", 0.05)
+    monkeypatch.setattr(backlog, "_PATIENCE", 0.05)
     again = simple.invoke
     waiting: list[Any] = []
-    carry = stored.Workbench.carry
+    carry = backlog.Workbench.carry
 
-    async def noted(workbench: stored.Workbench, *given: Any, **more: Any) -> Any:
+    async def noted(workbench: backlog.Workbench, *given: Any, **more: Any) -> Any:
         waiting.append(given)
         try:
             return await carry(workbench, *given, **more)
         finally:
             waiting.remove(given)
 
-    monkeypatch.setattr(stored.Workbench, "carry", noted)
+    monkeypatch.setattr(backlog.Workbench, "carry", noted)
 
     def linger(order: OrderPlaced, context: Any) -> None:
         again(order, context)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from postroom import events
-from postroom.consumer import Mode, excuses, failing
+from postroom.consumer import Mode, failures
 from postroom.message import State
 from postroom.store import Query
 from postroom.testing.clock import ManualClock
@@ -122,8 +122,8 @@ async def test_it_never_stops_the_others(
     assert simple.count(events.HandlerFailed) == 0
     assert {entry.attempts for entry in await rows(simple)} <= {0}
 
-    monkeypatch.setattr(excuses, "_LONG", 0.0)
-    monkeypatch.setattr(failing, "AGAIN", QUICK["poll"])
+    monkeypatch.setattr(failures, "_LONG", 0.0)
+    monkeypatch.setattr(failures, "AGAIN", QUICK["poll"])
     waiting = Query(states=(State.WAITING,), route="inbox:billing")
     await simple.store.replay(waiting, limit=1, actor="somebody", dry_run=False)
     await simple.consume(consumer, until=lambda: len(simple.effects()) == 4)

@@ -14,12 +14,11 @@ from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, Refu
 from postroom.lane import Lane
 from postroom.message import Entry, State
 from postroom.outcome import Sent, Settled
-from postroom.relay.dispatch import Dispatch
-from postroom.relay.flight import Answered, Flight
-from postroom.relay.hands import Batch, Hands
-from postroom.relay.step import Step
-from postroom.relay.tenure import Tenure
-from postroom.relay.verdict import Judge
+from postroom.relay.dispatcher import Dispatch
+from postroom.relay.in_flight import Batch, Hands
+from postroom.relay.leases import Tenure
+from postroom.relay.publisher import Answered, Flight
+from postroom.relay.results import Judge, Step
 from postroom.stores.memory import lanes as memory_lanes
 from postroom.stores.memory import store as memory_store
 from postroom.stores.memory.tables import Tables, applied

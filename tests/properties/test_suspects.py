@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from postroom.errors import OutcomeUnknown
-from postroom.relay.suspects import Suspects
+from postroom.relay.results import Suspects
 
 LOST = OutcomeUnknown("connection lost")
 HUNG = OutcomeUnknown("no answer", timed_out=True)

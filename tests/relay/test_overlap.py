@@ -13,7 +13,7 @@ from postroom import events
 from postroom.errors import BrokerError, BrokerUnavailable, StoreUnavailable
 from postroom.message import Message, State
 from postroom.relay import Relay
-from postroom.relay.carrier import carrier_of
+from postroom.relay.publisher import carrier_of
 from postroom.testing.scripted import ScriptedBroker
 from tests.relay.conftest import Stage, notes
 from tests.waiting import until

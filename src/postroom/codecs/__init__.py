@@ -3,7 +3,7 @@
 from postroom.codecs.decoding import JSON, decode
 from postroom.codecs.encoding import PutOptions, encode, encode_to
 from postroom.codecs.envelope import ENVELOPE, flaw, received
-from postroom.codecs.fields import (
+from postroom.codecs.validation import (
     MAX_CONTENT_TYPE_BYTES,
     MAX_KEY_BYTES,
     MAX_TOPIC_BYTES,

@@ -12,7 +12,7 @@ from postroom.codecs.foreign import (
     without_rounding,
 )
 from postroom.codecs.revisions import known_revision, revision_of, upcasted
-from postroom.codecs.text import UNFIT, reader
+from postroom.codecs.serializers import UNFIT, reader
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import Message
 

@@ -9,9 +9,9 @@ from typing import Any, TypedDict, Unpack, cast
 from uuid import UUID
 
 from postroom._drafts import draft_of
-from postroom.codecs.fields import check_fields
-from postroom.codecs.payload import payload_of
 from postroom.codecs.revisions import REVISION
+from postroom.codecs.roundtrip import payload_of
+from postroom.codecs.validation import check_fields
 from postroom.errors import InvalidMessage
 from postroom.message import NO_HEADERS, Message, MessageType, message_type, new_id_text
 

@@ -16,7 +16,7 @@ from postroom.codecs.foreign import (
     media_type,
     plain_json,
 )
-from postroom.codecs.text import UNFIT
+from postroom.codecs.serializers import UNFIT
 from postroom.message import Message
 
 ENVELOPE = "application/cloudevents+json"

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-from postroom.codecs.text import UNFIT
+from postroom.codecs.serializers import UNFIT
 from postroom.limits import Limits
 from postroom.message import Message
 

@@ -3,7 +3,7 @@
 import re
 from typing import Any
 
-from postroom.codecs.text import reader, written
+from postroom.codecs.serializers import reader, written
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import Message, Upcaster, message_type, upcasters
 

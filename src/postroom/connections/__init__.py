@@ -3,7 +3,7 @@
 from collections.abc import Awaitable
 from typing import Protocol
 
-from postroom.connections.asyncio import AsyncSqliteConnection, aiosqlite_transactions
+from postroom.connections.aiosqlite import AsyncSqliteConnection, aiosqlite_transactions
 from postroom.connections.asyncpg import AsyncpgConnection, asyncpg_transactions
 from postroom.connections.clients import (
     OwnTransaction,

@@ -146,9 +146,9 @@ def async_client(cls: type) -> AsyncClient:
     """Return the client of a connection's class; raises PutRefused if there is none."""
     match client_name(cls):
         case "aiosqlite":
-            from postroom.connections import asyncio
+            from postroom.connections import aiosqlite
 
-            return AsyncClient(asyncio.run, asyncio.require, database=_sqlite)
+            return AsyncClient(aiosqlite.run, aiosqlite.require, database=_sqlite)
         case "sqlalchemy.ext.asyncio":
             from postroom.connections import sqlalchemy
 

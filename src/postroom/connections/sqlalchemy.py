@@ -11,7 +11,8 @@ from sqlalchemy.exc import InvalidRequestError, UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
 
-from postroom.connections import psycopg, psycopg2, sessions
+from postroom.connections import psycopg, psycopg2
+from postroom.connections import sqlalchemy_sessions as sessions
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION

@@ -1,19 +1,86 @@
-"""The registry that maps message types to handlers."""
+"""The registry that maps message types to handlers, and the contexts that handlers receive."""
 
+import hashlib
 import inspect
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import Any, NamedTuple
+from functools import update_wrapper
+from typing import Any, Generic, NamedTuple, TypeVar, Unpack
 
 from postroom._arguments import check_arguments, check_run
 from postroom._clock import check_span
-from postroom.codecs import decode
+from postroom.chain import caused_by
+from postroom.codecs import PutOptions, decode
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
+from postroom.connections import AsyncConnection, SyncConnection
+from postroom.connections.await_check import must_await
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message_type
+from postroom.outbox import Outbox, SyncOutbox
 from postroom.route import Routes
+
+A = TypeVar("A", bound=AsyncConnection)
+S = TypeVar("S", bound=SyncConnection)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Facts:
+    consumer: str
+    """The consumer that handles the message."""
+    message: Message
+    """The received message."""
+    attempt: int | None
+    """1 for the first attempt; None if the broker does not count attempts."""
+
+    def idempotency_key(self, step: str) -> str:
+        """Return an idempotency key for an external call, which the inbox cannot deduplicate.
+
+        The key depends only on the consumer, the message id and `step`, so it is stable across
+        crashes, redeliveries and replays, and differs between steps.
+        """
+        parts = (self.consumer, self.message.id, step)
+        sized = b"".join(len(part.encode()).to_bytes(4) + part.encode() for part in parts)
+        return hashlib.sha256(sized).hexdigest()[:32]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Context(_Facts, Generic[S]):
+    """The open transaction and the message, for a handler that is a plain function."""
+
+    connection: S
+    """The connection whose transaction commits the effect together with the inbox row."""
+    outbox: SyncOutbox
+
+    def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Put follow-up messages into the handler's transaction.
+
+        They carry the handled message's id as `causation-id`, and its correlation id and trace
+        context.
+        """
+        with caused_by(self.message):
+            return self.outbox.put(self.connection, *events, **options)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AsyncContext(_Facts, Generic[A]):
+    """The open transaction and the message, for a handler that is a coroutine function."""
+
+    connection: A
+    """The connection whose transaction commits the effect together with the inbox row."""
+    outbox: Outbox
+
+    @must_await
+    async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Put follow-up messages into the handler's transaction.
+
+        They carry the handled message's id as `causation-id`, and its correlation id and trace
+        context.
+        """
+        with caused_by(self.message):
+            return await self.outbox.put(self.connection, *events, **options)
+
 
 Handler = Callable[[Any, Any], Any]
 SHORTEST_TIMEOUT = timedelta(milliseconds=1)
@@ -200,3 +267,42 @@ def is_async(handler: Handler) -> bool:
     return inspect.iscoroutinefunction(call) or inspect.iscoroutinefunction(
         getattr(call, "__call__", None)  # noqa: B004 - the method itself is inspected
     )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BatchContext(Generic[S]):
+    """The open transaction and the messages, for a sync batch handler."""
+
+    connection: S
+    """The connection whose transaction commits all effects together with the inbox rows."""
+    each: Sequence[Context[S]]
+    """One context per event, in the same order, with its message, `idempotency_key` and `put`."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AsyncBatchContext(Generic[A]):
+    """The open transaction and the messages, for an async batch handler."""
+
+    connection: A
+    """The connection whose transaction commits all effects together with the inbox rows."""
+    each: Sequence[AsyncContext[A]]
+    """One context per event, in the same order, with its message, `idempotency_key` and `put`."""
+
+
+class ForMany:
+    """Wraps a batch handler so that it can also be called with a single event."""
+
+    def __init__(self, handler: Callable[[Any, Any], Any]) -> None:
+        """Wrap a sync or async handler, and copy its metadata."""
+        require_context(handler)
+        update_wrapper(self, handler)
+        self._handler = handler
+
+    def __call__(self, event: object, context: Any) -> Any:
+        """Handle one event, as a batch of one."""
+        return self.together([event], [context])
+
+    def together(self, events: Sequence[object], contexts: Sequence[Any]) -> Any:
+        """Handle a batch of events."""
+        kind = BatchContext if isinstance(contexts[0], Context) else AsyncBatchContext
+        return self._handler(events, kind(connection=contexts[0].connection, each=contexts))

@@ -6,8 +6,8 @@ from datetime import datetime, timedelta
 
 from postroom._arguments import check_fields
 from postroom._clock import check_span
-from postroom.connections.joined import Joined
-from postroom.consumer.remembered import Remembered
+from postroom.connections.transaction import Joined
+from postroom.consumer.cache import Remembered
 from postroom.errors import printable
 from postroom.message import Message
 from postroom.outcome import Retry

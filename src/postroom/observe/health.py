@@ -10,7 +10,7 @@ from typing import Any
 
 from postroom import events
 from postroom._redact import redacted
-from postroom.observe.pages import Page, served
+from postroom.observe.probe_server import Page, served
 
 _LOST = 3
 """A loop that takes this many times its expected interval counts as permanently hung."""

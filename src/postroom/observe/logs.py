@@ -13,7 +13,7 @@ from typing import Literal, TextIO
 
 from postroom import events
 from postroom._redact import redacted
-from postroom.connections.discretion import discreet
+from postroom.connections.redaction import discreet
 from postroom.lane import Lane
 from postroom.message import Entry, Message
 

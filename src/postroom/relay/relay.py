@@ -16,13 +16,12 @@ from postroom._tasks import task_group
 from postroom.errors import PostroomError, SettingsError, StoreError, printable
 from postroom.events import Observer
 from postroom.observers import Observers
-from postroom.relay.absence import Absence
-from postroom.relay.carrier import Carrier, RelayBroker
-from postroom.relay.dispatch import Dispatch
+from postroom.relay.dispatcher import Dispatch
+from postroom.relay.leases import Tenure
 from postroom.relay.options import RelayOptions
-from postroom.relay.outage import Outage
-from postroom.relay.step import Step
-from postroom.relay.tenure import Tenure
+from postroom.relay.outages import Absence, Outage
+from postroom.relay.publisher import Carrier, RelayBroker
+from postroom.relay.results import Step
 from postroom.route import DEFAULT_BROKER, Route, Routes
 from postroom.store import Store
 

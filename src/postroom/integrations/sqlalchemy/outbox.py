@@ -9,16 +9,15 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
-from postroom.connections.sessions import UNBOUND, join, write_bind
+from postroom.connections.sqlalchemy_sessions import UNBOUND, join, write_bind
 from postroom.errors import NoTransaction, PutRefused
-from postroom.integrations.sqlalchemy.ledger import Kept, Ledger, boundary, current
-from postroom.integrations.sqlalchemy.targets import AnySession, Sessions, sync_session, target_of
+from postroom.integrations.sqlalchemy.pending import Kept, Ledger, boundary, current
+from postroom.integrations.sqlalchemy.sessions import AnySession, Sessions, sync_session, target_of
 from postroom.limits import Limits
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
 from postroom.route import Routes
-from postroom.store import Writer
-from postroom.whereabouts import driver_of
+from postroom.store import Writer, driver_of
 
 Bound = TypeVar("Bound", bound=Sessions)
 T = TypeVar("T")

@@ -1,0 +1,62 @@
+"""Encode and decode pydantic models and dataclasses with pydantic itself.
+
+Imported only when such a class is used, so that pydantic stays optional.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cache
+from typing import Any
+
+from pydantic import TypeAdapter, ValidationError
+
+from postroom.codecs.pydantic_decimals import Places, places_in, quoted
+
+_SAID = 3
+"""The maximum number of validation errors to report; a wrong class fails on every field."""
+
+
+def write(event: object) -> bytes:
+    """Return the model as JSON that it can read back: with aliases, without computed fields."""
+    cls: Any = type(event)
+    return _adapter(cls).dump_json(event, by_alias=True, round_trip=True, warnings="error")
+
+
+def reader(cls: type) -> Callable[[bytes], object]:
+    """Return a JSON decoder for the model; it raises ValueError with the failing path."""
+    validate = _adapter(cls).validate_json
+
+    def read(payload: bytes) -> object:
+        places = _decimals(cls)
+        if places is not None and (exact := quoted(payload, places)) != payload:
+            # A constraint such as decimal_places may accept only the rounded number.
+            with suppress(ValidationError):
+                return validate(exact)
+        try:
+            return validate(payload)
+        except ValidationError as error:
+            # No chaining: the traceback would show payload values.
+            raise ValueError("; ".join(_faults(error))) from None
+
+    return read
+
+
+@cache
+def _adapter(cls: type) -> TypeAdapter[Any]:
+    return TypeAdapter(cls)
+
+
+@cache
+def _decimals(cls: type) -> Places | None:
+    """Find the Decimals on first read; forward references may be unresolved before that."""
+    return places_in(_adapter(cls).core_schema)
+
+
+def _faults(error: ValidationError) -> Iterator[str]:
+    """Yield each error with its path, in msgspec's format."""
+    found = error.errors(include_url=False, include_context=False, include_input=False)
+    for fault in found[:_SAID]:
+        steps = (f"[{step}]" if isinstance(step, int) else f".{step}" for step in fault["loc"])
+        yield f"{fault['msg']} - at `${''.join(steps)}`"
+    if len(found) > _SAID:
+        yield f"and {len(found) - _SAID} more"

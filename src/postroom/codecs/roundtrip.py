@@ -1,0 +1,189 @@
+"""Encode an event as JSON, verify that it round-trips, and explain which part does not."""
+
+import math
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from datetime import UTC, datetime
+from decimal import Decimal
+from functools import cache
+from typing import Any, NamedTuple
+from uuid import UUID
+
+import msgspec
+
+from postroom.codecs.serializers import UNFIT, plain, reader, writer, written
+from postroom.errors import InvalidMessage
+
+
+class _Form(NamedTuple):
+    """The cached encoder and decoder for the events of one class."""
+
+    write: Callable[[object], bytes]
+    read: Callable[[bytes], object]
+    comparable: bool
+    """Whether two events with the same content are equal."""
+
+
+def payload_of(event: object, cls: Any) -> bytes:
+    """Return the event as JSON. Raises `InvalidMessage` unless it decodes to an equal value."""
+    made: Any = type(event)
+    try:
+        write, read, comparable = _form(made, cls)
+        payload = write(event)
+        back = read(payload)
+    except UNFIT as error:
+        raise InvalidMessage(cause(event, error)) from error
+    try:
+        same = event == back if comparable else plain(event) == plain(back)
+    except (ArithmeticError, TypeError, ValueError):  # a signaling NaN cannot even be compared
+        same = False
+    if not same:
+        raise InvalidMessage(cause(event, None))
+    if cls is not Any:
+        _refuse_naive(event, cls)
+    return payload
+
+
+@cache
+def _form(made: Any, cls: Any) -> _Form:
+    config = getattr(made, "__struct_config__", None)
+    comparable = made.__eq__ is not object.__eq__ and (config is None or config.eq)
+    return _Form(writer(made), reader(cls), comparable)
+
+
+def _refuse_naive(event: object, cls: Any) -> None:
+    fields = timed_fields(cls)
+    if fields is None or type(event) is not cls:
+        _refuse_naive_in(event, "")
+        return
+    for name in fields:
+        value = getattr(event, name)
+        if type(value) is not datetime or value.tzinfo is not UTC:
+            _refuse_naive_in(value, f".{name}")
+
+
+def _refuse_naive_in(whole: object, path: str) -> None:
+    for place, value in walk(whole, path):
+        if isinstance(value, datetime) and value.utcoffset() is None:
+            raise InvalidMessage(f"{place} {NAIVE}")
+
+
+@cache
+def timed_fields(cls: Any) -> Collection[str] | None:
+    """Return the fields of the class that can contain a value that decodes as a datetime.
+
+    Returns None if the class is not a dataclass or struct but may contain datetimes.
+    """
+    whole = msgspec.inspect.type_info(cls)
+    if isinstance(whole, msgspec.inspect.DataclassType | msgspec.inspect.StructType):
+        return [field.name for field in whole.fields if _has_times(field.type)]
+    return None if _has_times(whole) else ()
+
+
+def _has_times(kind: msgspec.inspect.Type) -> bool:
+    # A custom type is a pydantic model, which may contain anything.
+    timed = msgspec.inspect.DateTimeType | msgspec.inspect.CustomType
+    return any(isinstance(part, timed) for part in _kinds(kind))
+
+
+def _kinds(kind: msgspec.inspect.Type) -> Iterator[msgspec.inspect.Type]:
+    """Yield this type and all its nested types, each once."""
+    waiting: list[object] = [kind]
+    seen: set[int] = set()
+    while waiting:
+        item = waiting.pop()
+        if id(item) in seen:
+            continue
+        seen.add(id(item))
+        if isinstance(item, tuple | list):
+            waiting.extend(item)
+        elif isinstance(item, msgspec.inspect.Type):
+            yield item
+            waiting.extend(getattr(item, name) for name in item.__struct_fields__)
+        elif isinstance(item, msgspec.inspect.Field):
+            waiting.append(item.type)
+
+
+NAIVE = "is a time without a zone; use datetime.now(UTC)"
+
+
+def cause(event: object, error: Exception | None) -> str:
+    """Return an error message that names the field that does not round-trip, and the fix."""
+    name, private = type(event).__qualname__, ""
+    try:
+        for path, value in walk(event, ""):
+            if said := _wrong(value):
+                return f"{name}{path} {said}"
+            if path.rpartition(".")[2].startswith("_"):
+                private = private or path
+    except RecursionError:
+        return f"{name} contains itself, or too many levels; refer to what is in it by an id"
+    hint = f"; {private} begins with _, and such fields do not travel" if private else ""
+    if error is not None:
+        return f"{name} would not come back unchanged: {error}{hint}"
+    return (
+        f"{name} would come back different from what was put{hint}; annotate its fields with the "
+        "types that they hold (sets, tuples, UUIDs and times need it), and let it compare by value"
+    )
+
+
+def _wrong(value: object) -> str | None:
+    lost = isinstance(value, float) and not math.isfinite(value)
+    if lost or (isinstance(value, Decimal) and not value.is_finite()):
+        return f"is {value}, which does not come back unchanged; use None or text"
+    if isinstance(value, str):
+        try:
+            value.encode()
+        except UnicodeEncodeError as error:
+            return surrogate(error)
+    if isinstance(value, datetime) and value.utcoffset() is None:
+        return NAIVE
+    if not list(_parts(value)):
+        try:
+            written(value)
+        except UNFIT as error:
+            return f"is a {type(value).__qualname__}, which JSON cannot hold ({error})"
+    return None
+
+
+def surrogate(error: UnicodeEncodeError) -> str:
+    """Return an error message that locates the lone surrogate in a string."""
+    return (
+        f"contains the lone surrogate U+{ord(error.object[error.start]):04X} at position "
+        f"{error.start}, which is no character; decode the text with errors='replace'"
+    )
+
+
+def walk(value: object, path: str) -> Iterator[tuple[str, object]]:
+    """Yield a value and all its nested values, each with its path."""
+    yield path, value
+    if type(value) not in _LEAVES:
+        for step, part in _parts(value):
+            yield from walk(part, path + step)
+
+
+_LEAVES = frozenset({str, int, float, bool, bytes, type(None), Decimal, UUID, datetime})
+"""Common types without nested values; a fast path, because `_parts` is slow to find none."""
+
+
+def _parts(value: object) -> Iterator[tuple[str, object]]:
+    """Yield the direct children of a value: fields, items and keys."""
+    if isinstance(value, Mapping):
+        for key, item in value.items():
+            yield f" key {key!r:.40}", key
+            yield f"[{key!r:.40}]", item
+    elif isinstance(value, list | tuple | set | frozenset):
+        for index, item in enumerate(value):
+            yield f"[{index}]", item
+    else:
+        for name in _fields(type(value)):
+            if hasattr(value, name):
+                yield f".{name}", getattr(value, name)
+
+
+def _fields(cls: type) -> Iterable[str]:
+    """Return the names of the fields of a struct, dataclass, pydantic model or attrs class."""
+    for listed in ("__struct_fields__", "__dataclass_fields__", "__pydantic_fields__"):
+        if hasattr(cls, listed):
+            names: Iterable[str] = getattr(cls, listed)
+            return names
+    return [each.name for each in getattr(cls, "__attrs_attrs__", ())]

@@ -1,0 +1,166 @@
+"""Detect or prevent a handler's own commit of the transaction that holds its inbox row.
+
+`Standing` detects it. The transaction gets a marker that ends with it: a local setting on
+PostgreSQL, a savepoint on SQLite. PostgreSQL 16 and newer report changes of `scram_iterations` to
+the client unasked, so that setting can be checked without a round trip. Its only effect is that a
+password which is set in the transaction gets one more iteration.
+
+`sealed` prevents it, on PostgreSQL only, which runs the query of a cursor WITH HOLD at
+commit. The guard cursor's query always fails, so until the cursor is closed, a commit raises an
+error and rolls back everything.
+"""
+
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import cache
+
+from postroom.connections.outages import FailedTransaction, code_of
+from postroom.connections.transaction import Joined
+from postroom.errors import NoTransaction
+from postroom.statement import Statement
+
+_SETTING = "scram_iterations"
+_IS_MARKED = Statement("select 1 where current_setting('postroom.marked', true) = 'on'", [{}])
+_SAVEPOINT = Statement("SAVEPOINT postroom_marked", [{}])
+_RELEASE = Statement("RELEASE SAVEPOINT postroom_marked", [{}])
+ENDED = (
+    "the handler committed or rolled back the transaction, or closed the connection; leave that "
+    "to the consumer, which commits the effect together with the inbox row (or it went on after a "
+    "statement had failed, and PostgreSQL turns the commit into a rollback: use a savepoint)"
+)
+
+
+@dataclass(slots=True)
+class Standing:
+    """A transaction that has inserted an inbox row."""
+
+    joined: Joined
+    mark: Statement
+    """The statement that inserted it."""
+    again: Callable[[], Statement]
+    """Returns the same INSERT, which affects no rows while the row exists."""
+    sign: str | None = None
+    """The value that the server reports for the setting during the transaction, if it does."""
+    marker: Statement | None = None
+    """Tests for the marker."""
+    exposed: bool = False
+    """The row may be committed without the whole effect: delete it if the transaction fails.
+
+    False once the transaction is known to be intact, because a commit that raises may still have
+    succeeded.
+    """
+
+    def __enter__(self) -> None:
+        """Wrap the call of the handler; `require` follows."""
+        self.exposed = True
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Note whether a handler that raised has left the transaction intact."""
+        if kind is not None:
+            with suppress(Exception):  # the connection may be closed or lost
+                self.exposed = not self._is_signed()
+
+    async def require(self) -> None:
+        """Raise NoTransaction unless a transaction is open and the inbox row exists."""
+        try:
+            intact = self._is_signed() or await self._has_marker()
+            gone = not intact and await self.joined.run(self.again())
+        except NoTransaction as error:
+            # With no transaction open, the handler has left no uncommitted writes behind.
+            self.exposed = isinstance(error, FailedTransaction)
+            raise NoTransaction(ENDED) from error
+        self.exposed = intact is False and not gone
+        if gone:
+            raise NoTransaction(ENDED)
+
+    def _is_signed(self) -> bool:
+        """Whether the client sees the setting; a pooler may not forward it."""
+        return self.sign is not None and _told(self.joined) == self.sign
+
+    async def _has_marker(self) -> bool | None:
+        """Return whether this is still the same transaction; None if that cannot be tested."""
+        await self.joined.require()
+        if self.marker is not _RELEASE:
+            return None if self.marker is None else await self.joined.run(self.marker) != 0
+        if getattr(self.joined.connection, "in_nested_transaction", bool)():
+            return None  # it would also release a savepoint that SQLAlchemy still tracks
+        try:
+            await self.joined.run(_RELEASE)
+        except Exception as error:
+            if "no such savepoint" in str(error):
+                return False
+            if "cannot release savepoint" in str(error):  # a cursor of the handler is still open
+                return None
+            raise
+        return True
+
+
+async def marked(
+    joined: Joined, statement: Statement, again: Callable[[], Statement], driver: str
+) -> Standing | None:
+    """Run the INSERT of one inbox row and mark the transaction; None if the row existed."""
+    if driver != "postgresql":
+        inserted = await joined.run(statement)
+        return await watched(joined, statement, again, driver) if inserted else None
+    outside = _told(joined)
+    sign = None if outside is None else str(int(outside) + 1)
+    sql = _with_settings(statement.sql, sign)
+    if not await joined.run(Statement(sql, statement.rows, statement.name, statement.place)):
+        return None
+    return Standing(joined, statement, again, sign, _IS_MARKED)
+
+
+async def watched(
+    joined: Joined, statement: Statement, again: Callable[[], Statement], driver: str
+) -> Standing:
+    """Mark a transaction that has run the statement; only SQLite needs that for batches."""
+    if driver != "sqlite":
+        return Standing(joined, statement, again)
+    await joined.run(_SAVEPOINT)
+    return Standing(joined, statement, again, marker=_RELEASE)
+
+
+def _told(joined: Joined) -> str | None:
+    return joined.client.told(joined.connection, _SETTING)
+
+
+@cache
+def _with_settings(sql: str, sign: str | None) -> str:
+    # A literal: reading the setting and adding to it would double the server's time for this.
+    reported = "" if sign is None else f", set_config('{_SETTING}', '{sign}', true)"
+    return f"{sql} returning set_config('postroom.marked', 'on', true){reported}"
+
+
+_SEAL = Statement(
+    "declare postroom_seal cursor with hold for select cast("
+    # Not a constant, which PostgreSQL would evaluate immediately.
+    "case when random() < 2 then 'leave the commit to the consumer' end as integer)",
+    [{}],
+)
+_BREAK = Statement("close postroom_seal", [{}])
+_NO_CURSOR = "34000"
+
+
+@asynccontextmanager
+async def sealed(joined: Joined) -> AsyncIterator[bool]:
+    """Make every commit within the block fail; yield False if the database does not support it.
+
+    Raises NoTransaction at the end of the block if the transaction has ended.
+    """
+    if joined.client.database(joined.connection) != "postgresql":
+        yield False
+        return
+    await joined.run(_SEAL)
+    yield True
+    try:
+        await joined.run(_BREAK)
+    except Exception as error:
+        if _is_gone(error):
+            raise NoTransaction(ENDED) from error
+        raise
+
+
+def _is_gone(error: Exception) -> bool:
+    """Return whether the guard cursor is gone; the error may instead be a session's flush."""
+    return isinstance(error, NoTransaction) or code_of(error) == _NO_CURSOR

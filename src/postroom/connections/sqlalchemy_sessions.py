@@ -1,0 +1,190 @@
+"""Choose the connection of a SQLAlchemy session, and refuse a commit that would not be atomic.
+
+A session opens one connection for each engine that it uses, and commits them one after the other.
+"""
+
+import logging
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cache
+from typing import Any
+from weakref import WeakKeyDictionary, WeakSet
+
+from sqlalchemy import Connection, Engine, event, table, update
+from sqlalchemy.exc import UnboundExecutionError
+from sqlalchemy.orm import Session, SessionTransaction
+
+from postroom.errors import PutRefused
+
+INTERNAL = "postroom_statement"
+"""The execution option that marks Postroom's own statements."""
+
+_log = logging.getLogger("postroom.connections.sessions")
+_WRITE = update(table("postroom_outbox"))
+_DML = re.compile(r"\b(insert|update|delete|merge|replace|call|copy)\b", re.IGNORECASE)
+_IDENTITY = {
+    "postgresql": "select current_database(), extract(epoch from pg_postmaster_start_time())::text",
+    "sqlite": "select file from pragma_database_list where name = 'main'",
+}
+_FIX = (
+    "Make the engine of the business data the session's default: sessionmaker(engine, binds=...), "
+    "or return it from get_bind() when `mapper` is None. A producer can also use "
+    "put(session.connection(bind_arguments={'mapper': YourModel}), ...) or "
+    "SessionOutbox(store, bind_arguments={'mapper': YourModel})"
+)
+UNBOUND = f"the session names no engine for the outbox and inbox. {_FIX}"
+
+
+@dataclass(slots=True)
+class _Usage:
+    """How the application uses a connection that has outbox or inbox rows."""
+
+    explicit: bool
+    """The application named this connection."""
+    written: bool
+    """It has business writes too."""
+
+    def note(self, *, statement: str, context: Any, **_: object) -> None:
+        if not self.written and not (context and context.execution_options.get(INTERNAL)):
+            self.written = _DML.search(statement) is not None
+
+
+_joined: WeakKeyDictionary[SessionTransaction, dict[Connection, _Usage]] = WeakKeyDictionary()
+_guarded: WeakSet[Session] = WeakSet()
+
+
+def write_bind(session: Session, arguments: Mapping[str, Any]) -> Engine | Connection:
+    """Return the session's bind for writes, which a read/write router may choose separately."""
+    if not _overrides_get_bind(session) or "bind" in arguments:
+        return arguments.get("bind") or session.get_bind(**arguments)
+    # Routers recognize a write by this flag or by the clause, as SQLAlchemy's manual shows.
+    flushing, session._flushing = session._flushing, True  # noqa: SLF001
+    try:
+        return session.get_bind(**{"clause": _WRITE, **arguments})
+    except Exception:  # noqa: BLE001 - a router may expect a mapper, or one of its own tables
+        session._flushing = flushing  # noqa: SLF001
+        try:
+            return session.get_bind(**arguments)
+        except Exception as error:
+            raise UnboundExecutionError(f"get_bind() failed: {error!r}") from error
+    finally:
+        session._flushing = flushing  # noqa: SLF001
+
+
+def join(session: Session, arguments: Mapping[str, Any]) -> Connection:
+    """Return the connection for outbox and inbox rows, and check the session when it commits."""
+    bind = write_bind(session, arguments)
+    connection = session.connection(bind_arguments={"bind": bind})
+    transaction = session.get_transaction()
+    if transaction is None or session.twophase:
+        return connection
+    joined = _joined.setdefault(transaction, {})
+    if connection not in joined:
+        if not arguments:
+            # A second connection to the same database would wait for the locks of the first.
+            for earlier in joined:
+                if _same_database(earlier, connection):
+                    return earlier
+        joined[connection] = _usage(session, connection, explicit=bool(arguments))
+    if _is_committing(session):
+        _check(session)  # too late for a listener
+    elif session not in _guarded:
+        _guarded.add(session)
+        event.listen(session, "before_commit", _check)
+    return connection
+
+
+def connections_of(session: Session) -> set[Connection]:
+    """Return the connections that the session's transaction has opened."""
+    transaction = session.get_transaction()
+    opened = () if transaction is None else tuple(transaction._connections.values())  # noqa: SLF001
+    return {entry[0] for entry in opened}
+
+
+def _usage(session: Session, connection: Connection, *, explicit: bool) -> _Usage:
+    if not _may_span(session):
+        return _Usage(explicit, written=True)  # saves the usual session a round trip
+    usage = _Usage(explicit, written=_has_written(connection) is not False)
+    if not usage.written:
+        event.listen(connection, "before_cursor_execute", usage.note, named=True)
+    return usage
+
+
+def _check(session: Session) -> None:
+    """Raise PutRefused if business writes would commit separately from Postroom's rows."""
+    transaction = session.get_transaction()
+    joined = None if transaction is None else _joined.get(transaction)
+    if not joined or not _may_span(session):
+        return
+    if not session._flushing:  # noqa: SLF001
+        session.flush()
+    for other in connections_of(session) - joined.keys():
+        written = _has_written(other)
+        if written is False:
+            continue
+        for ours, usage in joined.items():
+            if written and (
+                not usage.written or (not usage.explicit and _same_database(other, ours))
+            ):
+                raise PutRefused(
+                    f"the session wrote on a second connection (to {_database(other)}), which "
+                    f"commits separately from the outbox and inbox; nothing was committed. {_FIX}"
+                )
+            if not usage.explicit:
+                _warn_once(_database(other))
+
+
+@cache
+def _warn_once(database: str) -> None:
+    _log.warning(
+        "the session also uses %s; writes there commit separately from the outbox and inbox. %s",
+        database,
+        _FIX,
+    )
+
+
+def _has_written(connection: Connection) -> bool | None:
+    """Return whether its transaction has changed anything; None for other databases."""
+    if connection.dialect.name == "postgresql":
+        return connection.exec_driver_sql("select txid_current_if_assigned()").scalar() is not None
+    if connection.dialect.name == "sqlite":
+        driver: Any = connection.connection.driver_connection
+        # SQLite counts changes per connection, not per transaction: false positives are possible.
+        return bool(
+            driver.in_transaction and connection.exec_driver_sql("select total_changes()").scalar()
+        )
+    return None
+
+
+def _same_database(one: Connection, other: Connection) -> bool:
+    """Ask the servers if the URLs differ: a pooler or an alias may lead to the same database."""
+    if _database(one) == _database(other):
+        return True
+    query = _IDENTITY.get(one.dialect.name)
+    if query is None or other.dialect.name != one.dialect.name:
+        return False
+    first, second = (each.exec_driver_sql(query).one() for each in (one, other))
+    return first == second and all(first)  # an in-memory SQLite database has no file name
+
+
+def _database(connection: Connection) -> str:
+    url = connection.engine.url
+    port = f":{url.port}" if url.port else ""
+    return f"{url.get_backend_name()}://{url.host or ''}{port}/{url.database or ''}"
+
+
+def _may_span(session: Session) -> bool:
+    # The attribute is private before SQLAlchemy 2.1.
+    binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", None)
+    return bool(binds) or _overrides_get_bind(session) or len(connections_of(session)) > 1
+
+
+def _overrides_get_bind(session: Session) -> bool:
+    return getattr(session.get_bind, "__func__", None) is not Session.get_bind
+
+
+def _is_committing(session: Session) -> bool:
+    """Return whether this runs inside a state change, such as a `before_commit` listener."""
+    transactions = session.get_transaction(), session.get_nested_transaction()
+    return any(getattr(one, "_current_fn", None) is not None for one in transactions)

@@ -1,0 +1,246 @@
+"""Assign each delivery the id that the inbox deduplicates on, before any other processing."""
+
+from collections.abc import Hashable
+from dataclasses import replace
+from datetime import timedelta
+from hashlib import sha256
+
+from postroom.broker import Delivery
+from postroom.codecs import (
+    MAX_CONTENT_TYPE_BYTES,
+    MAX_KEY_BYTES,
+    MAX_TOPIC_BYTES,
+    MAX_TYPE_BYTES,
+    flaw,
+)
+from postroom.consumer.cache import Remembered
+from postroom.errors import Undecodable, printable
+from postroom.ids import Ids, every_delivery
+from postroom.message import Message, new_id
+
+_POSITION = "postroom-broker-position"
+_MAX_ID_BYTES = 255
+_LARGEST = 2**63
+_MISSING = (
+    "it has no id, so nobody could tell a copy from a new one; `ids` of the consumer says by what "
+    "else to know it"
+)
+
+
+class Naming:
+    """Normalizes a delivery from any producer so that the inbox and outbox tables can store it."""
+
+    def __init__(self, ids: Ids) -> None:
+        """Use `ids` to find the id of each delivery."""
+        self._ids = ids
+        self._returned = _Returned() if ids is every_delivery else None
+
+    def __call__(self, delivery: Delivery) -> Delivery:
+        """Return the delivery with an id, and with fields that fit in a row."""
+        message = delivery.message
+        found, refusal = self._id(delivery)
+        named = fitted(message, found)
+        if named is message and refusal is None and self._returned is None:
+            return delivery
+        return Named(delivery, named, refusal=refusal, returned=self._returned)
+
+    def _id(self, delivery: Delivery) -> tuple[str, str | None]:
+        """Return an id and, if it is unusable for deduplication, the reason."""
+        if self._returned is not None and delivery.redelivered:
+            given = self._returned.take(delivery.message)
+            if given is not None:
+                return given, None
+        message = delivery.message
+        try:
+            found: object = self._ids(delivery)
+        except Exception as error:
+            refusal = f"its id could not be found: {error!r}"
+        else:
+            if isinstance(found, str) and found:
+                return found, None
+            refusal = f"its id is {found!r:.80}, and not text" if found else _missing(message)
+        # The dead letter still needs an id to be stored under.
+        return delivery.native_id or str(new_id()), printable(refusal)
+
+
+class Named:
+    """A delivery whose message has been assigned its inbox id."""
+
+    def __init__(
+        self,
+        delivery: Delivery,
+        message: Message,
+        *,
+        refusal: str | None,
+        returned: "_Returned | None",
+    ) -> None:
+        """Wrap `delivery`, which still does the acknowledging."""
+        self.message = message
+        self.refusal = refusal
+        """Why the message must not be handled; None if it has a usable id."""
+        self._delivery = delivery
+        self._returned = returned
+
+    @property
+    def lasting_name(self) -> str | None:
+        """A name that is the same in every process, or None if the id already is.
+
+        Identical messages share the name.
+        """
+        if self._returned is None:
+            return None
+        message = self._delivery.message
+        known = message.id or self._delivery.native_id
+        return _fitted(known or repr(_content(message)), _MAX_ID_BYTES)
+
+    @property
+    def attempt(self) -> int | None:
+        """The attempt number that the broker reports."""
+        return self._delivery.attempt
+
+    @property
+    def redelivered(self) -> bool:
+        """Whether the broker reports a redelivery."""
+        return self._delivery.redelivered
+
+    @property
+    def native_id(self) -> str | None:
+        """The broker's own id for the message."""
+        return self._delivery.native_id
+
+    @property
+    def broker_position(self) -> str:
+        """The message's position in the broker; empty if the broker reports none."""
+        return _position(self._delivery)
+
+    async def ack(self) -> None:
+        """Acknowledge the message."""
+        await self._delivery.ack()
+
+    async def retry(self, delay: timedelta, reason: str) -> None:
+        """Request a redelivery after the delay; this counts as a failed attempt."""
+        self._remember()
+        await self._delivery.retry(delay, reason)
+
+    async def release(self) -> None:
+        """Requeue the message immediately, without counting an attempt."""
+        self._remember()
+        await self._delivery.release()
+
+    async def reject(self, reason: str) -> None:
+        """Move the message to its group's dead letters, with the reason."""
+        await self._delivery.reject(reason)
+
+    def _remember(self) -> None:
+        if self._returned is not None:
+            self._returned.put(self._delivery.message, self.message.id)
+
+
+class _Returned:
+    """The ids of requeued messages, for `every_delivery`, which gives each delivery a new id.
+
+    Reusing the id on redelivery makes it possible to count a message's failures. Identical messages
+    may swap ids, which is harmless because none of them has taken effect.
+    """
+
+    def __init__(self) -> None:
+        self._ids = Remembered[Hashable, list[str]]()
+
+    def put(self, message: Message, given: str) -> None:
+        content = _content(message)
+        self._ids[content] = [*self._ids.get(content, ()), given]
+
+    def take(self, message: Message) -> str | None:
+        if not self._ids:
+            return None
+        content = _content(message)
+        given = self._ids.get(content)
+        if given is None:
+            return None
+        if len(given) == 1:
+            del self._ids[content]
+        return given.pop()
+
+
+def _missing(message: Message) -> str:
+    """Return why a message without an id is refused."""
+    why = flaw(message)
+    return _MISSING if why is None else f"it has no id that could be read: {why}"
+
+
+def _content(message: Message) -> Hashable:
+    headers = tuple(sorted(message.headers.items()))
+    return message.topic, message.type, message.id, message.key, message.payload, headers
+
+
+class NamelessError(Undecodable):
+    """The message has no id.
+
+    A separate class, so that a rule that ignores undecodable payloads does not also ignore these.
+    """
+
+
+def refused(delivery: Delivery) -> Undecodable | None:
+    """Return the error for a delivery without a usable id, or None if it has one."""
+    if isinstance(delivery, Named) and delivery.refusal is not None:
+        return NamelessError(delivery.refusal)
+    return None
+
+
+def with_position(delivery: Delivery) -> Message:
+    """Return the message to store, with its broker position in a header if there is one."""
+    message, position = delivery.message, _position(delivery)
+    return message.with_headers({**message.headers, _POSITION: position}) if position else message
+
+
+def _position(delivery: Delivery) -> str:
+    # See `Positioned`; an isinstance check of a protocol is slow.
+    return getattr(delivery, "broker_position", "")
+
+
+def lasting_name(delivery: Delivery) -> str | None:
+    """Return a name that is stable across processes, or None if the message's id already is."""
+    return delivery.lasting_name if isinstance(delivery, Named) else None
+
+
+def fitted(message: Message, message_id: str) -> Message:
+    """Return the message with this id, and with fields that every database accepts.
+
+    NUL is escaped and overlong text is truncated; a digest of the original keeps such values
+    distinct. A version that does not fit in 64 bits becomes None. If nothing needs to change, the
+    same object is returned.
+    """
+    name = _fitted(message_id, _MAX_ID_BYTES)
+    kind = _fitted(message.type, MAX_TYPE_BYTES)
+    topic = _fitted(message.topic, MAX_TOPIC_BYTES)
+    content_type = _fitted(message.content_type, MAX_CONTENT_TYPE_BYTES)
+    key = None if message.key is None else _fitted(message.key, MAX_KEY_BYTES)
+    version = message.version
+    if version is not None and not -_LARGEST <= version < _LARGEST:
+        version = None
+    fields = (message.id, message.type, message.topic, message.content_type)
+    if (*fields, message.key, message.version) == (name, kind, topic, content_type, key, version):
+        return message
+    return replace(
+        message,
+        id=name,
+        type=kind,
+        topic=topic,
+        content_type=content_type,
+        key=key,
+        version=version,
+    )
+
+
+def _fitted(text: str, most: int) -> str:
+    # A character takes at most four bytes, so short text needs no encoding to be measured.
+    if "\0" not in text and (len(text) * 4 <= most or len(_bytes(text)) <= most):
+        return text
+    whole = _bytes(text)
+    digest = sha256(whole).hexdigest()
+    readable = whole.replace(b"\0", b"\\x00")[: most - len(digest) - 1]
+    return f"{readable.decode('utf-8', 'ignore')}~{digest}"
+
+
+def _bytes(text: str) -> bytes:
+    return text.encode("utf-8", "backslashreplace")

@@ -1,0 +1,199 @@
+"""A consumer's configuration and handler registration."""
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+from typing import Any, Literal, Self, TypeVar
+
+from postroom._arguments import check_fields
+from postroom._clock import Clock, SystemClock, check_span
+from postroom.consumer.failures import BEGIN, Action, Failures
+from postroom.consumer.handlers import SHORTEST_TIMEOUT, ForMany, Handlers, require_types
+from postroom.consumer.versions import IgnoreStale, ParkGaps
+from postroom.errors import SettingsError
+from postroom.events import Observer
+from postroom.ids import Ids, own
+from postroom.limits import Limits
+from postroom.retry import Backoff, RetryPolicy
+from postroom.route import DEFAULT_BROKER, Routes
+from postroom.store import Writer
+
+H = TypeVar("H", bound=Callable[[Any, Any], Any])
+Mode = Literal["direct", "store-first", "broker"]
+Begin = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
+
+
+@dataclass(frozen=True, eq=False, repr=False, kw_only=True)
+class Declaration:
+    """A consumer's name, options and handlers, which do not change while it runs."""
+
+    name: str = field(kw_only=False)
+    """Part of the inbox key, and the consumer group on the broker; never change it."""
+    begin: Begin
+    """Returns a context manager that yields a connection or session in an open transaction, commits
+    on exit and rolls back on an error: `engine.begin`, `sessionmaker.begin`, their async forms, or
+    `sqlite3_transactions(path)`."""
+    store: Writer
+    """The store that holds the inbox; it must be the database that `begin` opens."""
+    broker: str | None = DEFAULT_BROKER
+    """The name in the settings of the broker to consume from. None for a consumer that receives
+    only through the database, from routes that name it in `Route.consumers`."""
+    mode: Mode = "direct"
+    """With `direct`, a message is handled on arrival; if it fails, it is stored in the inbox and
+    retried from there, with the later messages of its key behind it. `store-first` stores every
+    message immediately and handles them in arrival order. With `broker`, the broker redelivers
+    failed messages and keeps the dead letters."""
+    routes: Routes | None = None
+    """Select the topics to subscribe to, and route the messages that handlers put; by default the
+    routes of the `Postroom` that runs it."""
+    limits: Limits | None = None
+    """Apply to the messages that handlers put and to decompressed payloads; by default the limits
+    of the `Postroom` that runs it."""
+    timeout: timedelta | None = None
+    """A handler that runs longer is rolled back and fails with `HandlerTimeout`."""
+    ids: Ids = own
+    """Returns the id to deduplicate on; see `postroom.ids`. The default is the message's own id,
+    and a message without one is dead-lettered."""
+    retry: RetryPolicy = field(default_factory=RetryPolicy)
+    """The number of attempts for a failing message, and the backoff between them."""
+    errors: Mapping[type[BaseException], Action] = field(default_factory=dict)
+    """The action to take for each class of exception that a handler raises."""
+    on_dead: Literal["continue", "park"] = "continue"
+    """Whether the later messages of a key continue past a dead one."""
+    versions: IgnoreStale | ParkGaps | None = None
+    """How message versions are checked; by default they are not. With `IgnoreStale`, a version must
+    be higher than its key's last one, and with `ParkGaps` it must be the next one."""
+    concurrency: int = 8
+    """The maximum number of handlers that run at once."""
+    batch: int = 1
+    """The maximum number of messages per transaction. A batch takes the messages that have arrived
+    and never waits for more."""
+    prefetch: int | None = None
+    """The number of messages fetched ahead; by default eight per handler, or two batches."""
+    starts: int = 3
+    """After the process has died this many times while handling a message, the message is
+    dead-lettered without another run."""
+    probe: Backoff = field(
+        default_factory=lambda: Backoff(
+            initial=timedelta(milliseconds=200), factor=1.5, maximum=timedelta(seconds=10)
+        )
+    )
+    """The backoff for an unreachable broker or database."""
+    keep_handled: bool = False
+    """Keep stored messages after they are handled, until pruned, so that they can be replayed."""
+    lease: timedelta = timedelta(seconds=15)
+    """The time without a heartbeat after which other processes take over the stored messages."""
+    poll: timedelta = timedelta(seconds=1)
+    """The longest interval between polls for stored messages; a wake-up triggers one earlier."""
+    observers: Sequence[Observer] = ()
+    """Functions that receive the consumer's events."""
+    clock: Clock = field(default_factory=SystemClock)
+    handlers: Handlers = field(default_factory=Handlers)
+    """Filled by `on` and `on_batch`; pass another consumer's to share its handlers."""
+
+    def __post_init__(self) -> None:
+        """Reject invalid options and combinations."""
+        if not callable(self.begin):
+            raise SettingsError(f"consumer {self.name!r} cannot begin a transaction: {BEGIN}")
+        check_fields(self, SettingsError)
+        if not self.name or "\0" in self.name:
+            raise SettingsError("a consumer needs a name, without NUL")
+        ahead = 1 if self.prefetch is None else self.prefetch
+        if min(self.concurrency, self.batch, self.starts, ahead) < 1:
+            raise SettingsError("concurrency, batch, starts and prefetch must be at least 1")
+        if self.broker is None and self.mode == "broker":
+            raise SettingsError("mode='broker' leaves failures to a broker, and there is none")
+        if isinstance(self.versions, ParkGaps) and self.mode == "broker":
+            raise SettingsError("versions=ParkGaps() stores what waits, and mode='broker' does not")
+        if self.batch > 1 and (self.broker is None or self.mode == "store-first"):
+            raise SettingsError(
+                "batch is for what a broker delivers in the mode 'direct' or 'broker', and stored "
+                "messages are handled one by one: leave it out"
+            )
+        check_span("lease", self.lease, least=timedelta(milliseconds=100))
+        check_span("poll", self.poll, least=timedelta(milliseconds=1))
+        if self.timeout is not None:
+            check_span("timeout", self.timeout, least=SHORTEST_TIMEOUT)
+
+    @property
+    def stalled_after(self) -> float:
+        """Seconds after which other work stops waiting for a handler."""
+        return self.lease.total_seconds() / 5
+
+    @property
+    def max_payload_bytes(self) -> int:
+        """How large a payload may be after decompression."""
+        return (self.limits or Limits()).max_payload_bytes
+
+    @property
+    def topics(self) -> tuple[str, ...]:
+        """The topics that it subscribes to."""
+        return self.handlers.topics(self.routes or Routes())
+
+    @property
+    def failures(self) -> Failures:
+        """Its failure handling policy."""
+        return Failures(retry=self.retry, errors=self.errors, on_dead=self.on_dead)
+
+    def on(
+        self,
+        *types: type | str,
+        into: type | None = None,
+        topic: str | None = None,
+        timeout: timedelta | None = None,
+    ) -> Callable[[H], H]:
+        """Register a handler for `@message` classes or for type names.
+
+        The handler takes the event and a `Context` (an `AsyncContext` if it is a coroutine
+        function). For a name, the event is the raw `Message`, unless `into` is a class to decode it
+        to. `topic` is the topic to subscribe to; it defaults to the class's topic, then the
+        route's, then the type name. `timeout` overrides the consumer's for this handler.
+        """
+        require_types(types)
+
+        def register(handler: H) -> H:
+            for kind in types:
+                self.handlers.add(kind, handler, into=into, topic=topic, timeout=timeout)
+            return handler
+
+        return register
+
+    def on_batch(
+        self,
+        *types: type | str,
+        into: type | None = None,
+        topic: str | None = None,
+        timeout: timedelta | None = None,
+    ) -> Callable[[H], H]:
+        """Register a handler that takes a batch of events, in arrival order.
+
+        The handler takes a list of events and a `BatchContext` (an `AsyncBatchContext` if it is a
+        coroutine function). The size of a batch depends on `batch` and on how many messages have
+        arrived. A message that was attempted before is passed alone.
+        """
+        register_one = self.on(*types, into=into, topic=topic, timeout=timeout)
+
+        def register(handler: H) -> H:
+            register_one(ForMany(handler))
+            return handler
+
+        return register
+
+    def within(
+        self,
+        routes: Routes | None = None,
+        observers: Sequence[Observer] = (),
+        limits: Limits | None = None,
+    ) -> Self:
+        """Return a copy of the consumer with these observers added.
+
+        `routes` and `limits` apply only if the consumer has none of its own.
+        """
+        others = (one for one in observers if one not in self.observers)
+        return replace(
+            self,
+            routes=self.routes or routes,
+            limits=self.limits or limits,
+            observers=(*self.observers, *others),
+        )

@@ -1,0 +1,243 @@
+"""Handle deliveries concurrently, but those of one key in arrival order."""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar, cast
+
+from postroom.broker import Delivery
+from postroom.consumer.failures import reason_of
+from postroom.errors import BrokerUnavailable, DeliveryLost
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Job:
+    """Deliveries that one task is handling."""
+
+    task: asyncio.Task[Any]
+    deliveries: Sequence[Delivery]
+    slots: set[Hashable]
+    """Other deliveries of these slots wait for it."""
+    started: float
+
+
+def slot_of(delivery: Delivery) -> Hashable:
+    """Return the value shared by deliveries that must not run concurrently: the key, or the id."""
+    message = delivery.message
+    return (message.id,) if message.key is None else message.key
+
+
+class ActiveTasks:
+    """Tracks the tasks, so that a shutdown can wait for them or cancel them."""
+
+    def __init__(self) -> None:
+        self.jobs: set[Job] = set()
+        self.stored: dict[str, asyncio.Task[Any]] = {}
+        """By id: messages that were stored in the inbox while this task was handling them."""
+        self._tasks: set[asyncio.Task[Any]] = set()
+
+    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run the work in a task."""
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    def note_stored(self, message_id: str, task: asyncio.Task[Any]) -> None:
+        """Keep the message in `stored` until the task ends."""
+        if message_id not in self.stored:
+            self.stored[message_id] = task
+            task.add_done_callback(lambda _: self.stored.pop(message_id))
+
+    def cancel(self) -> None:
+        """Cancel all tasks, which rolls their transactions back."""
+        for task in self._tasks:
+            task.cancel()
+
+    async def wait(self) -> None:
+        """Wait until all tasks have ended."""
+        while self._tasks:
+            await asyncio.wait(self._tasks)
+
+
+Together = Callable[[Sequence[Delivery]], Awaitable[int | None]]
+
+
+class KeyedWork:
+    """Handles deliveries concurrently; those of one key run one at a time, in order.
+
+    A batch takes the deliveries that have arrived when capacity is free, and never waits to fill
+    up. A failed batch is split until the delivery at fault is alone, so the others are only run
+    again, with no attempt counted.
+    """
+
+    def __init__(
+        self,
+        work: Callable[[Delivery], Awaitable[bool]],
+        *,
+        room: asyncio.Semaphore,
+        leave: Callable[[str], None],
+        batch: int = 1,
+        together: Together | None = None,
+        active: ActiveTasks | None = None,
+    ) -> None:
+        """Pass each delivery to `work`, which returns whether its key may continue.
+
+        `room` limits the concurrency. `leave` is called with the reason when the subscription must
+        end: after an error, or a release that did not reach the broker. Up to `batch` deliveries go
+        to `together` first. It returns None if they are done; otherwise nothing has taken effect,
+        and it returns the index of the delivery to take out.
+        """
+        self._work = work
+        self._room = room
+        self._leave = leave
+        self._batch = batch
+        self._together = together
+        self._arrived: deque[Delivery] = deque()
+        self._active = active or ActiveTasks()
+        self._behind: dict[Hashable, list[Delivery]] = {}
+        """For each busy slot, the deliveries that wait for it."""
+        self._offloading: dict[Hashable, asyncio.Event] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._waiting = 0
+        """The number of tasks waiting for `room`: one per batch, as other work competes for it."""
+        self._stopping = False
+        self._inherited: list[asyncio.Task[None]] = []
+        for job in self._active.jobs:
+            # Still running from an earlier subscription; the broker delivers its messages again.
+            self._behind |= {slot: [] for slot in job.slots}
+            self._inherited.append(self._active.start(self._after(job.task, set(job.slots))))
+
+    def add(self, delivery: Delivery) -> None:
+        """Accept a delivery."""
+        self._arrived.append(delivery)
+        self._go_on()
+
+    async def end(self, *, within: float | None = None) -> None:
+        """Start no new work and wait for running work; the broker redelivers the rest.
+
+        Handlers that take longer than `within` seconds keep running.
+        """
+        self._stopping = True
+        for task in self._inherited:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks, timeout=within)
+        for task in self._tasks - {job.task for job in self._active.jobs}:
+            task.cancel()  # still waiting for the semaphore
+
+    def waiting(self, slot: Hashable) -> Sequence[Delivery]:
+        """Return the deliveries that wait for the handler of this slot."""
+        return tuple(self._behind.get(slot, ()))
+
+    async def offload(
+        self, slot: Hashable, take: Callable[[Sequence[Delivery]], Awaitable[bool]]
+    ) -> bool:
+        """Offer a slot's waiting deliveries to `take`; if it accepts, drop them and return True."""
+        waiting = self.waiting(slot)
+        if self._stopping or not waiting:
+            return False
+        self._offloading[slot] = asyncio.Event()
+        try:
+            if taken := await take(waiting):
+                del self._behind.get(slot, [])[: len(waiting)]
+            return taken
+        finally:
+            self._offloading.pop(slot).set()
+
+    async def _offloaded(self, slots: Collection[Hashable]) -> None:
+        """Wait for `offload`: a later message must not run before those are stored."""
+        while busy := [done for slot, done in self._offloading.items() if slot in slots]:
+            await busy[0].wait()
+
+    async def _after(self, task: asyncio.Task[Any], slots: Collection[Hashable]) -> None:
+        await asyncio.wait((task,))
+        await self._offloaded(slots)
+        self._release(slots)
+
+    def _release(self, slots: Collection[Hashable]) -> None:
+        for slot in slots:
+            self._arrived.extendleft(reversed(self._behind.pop(slot)))
+        self._go_on()
+
+    def _go_on(self) -> None:
+        while self._waiting * self._batch < len(self._arrived) and not self._stopping:
+            self._waiting += 1
+            task = self._active.start(self._turn())
+            self._tasks.add(task)
+            task.add_done_callback(self._done)
+
+    def _done(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled():
+            # Already reported; retrieved so that asyncio does not log it.
+            task.exception()
+
+    async def _turn(self) -> None:
+        """Wait for the semaphore, then handle the next batch of deliveries."""
+        async with self._room:
+            self._waiting -= 1
+            taken = self._take()
+            keys = {slot_of(one) for one in taken}
+            task = cast("asyncio.Task[None]", asyncio.current_task())
+            job = Job(task, taken, keys, time.monotonic())
+            self._active.jobs.add(job)
+            self._behind |= {key: [] for key in keys}
+            self._go_on()
+            try:
+                await self._divided(taken, keys)
+                await self._offloaded(keys)
+            except BaseException as error:
+                # Stop, so that the redelivered messages run before later ones of their keys.
+                self._stopping = True
+                self._leave(reason_of(error))
+                raise
+            finally:
+                self._active.jobs.remove(job)
+                self._release(keys)
+
+    def _take(self) -> list[Delivery]:
+        taken: list[Delivery] = []
+        while self._arrived and len(taken) < self._batch:
+            delivery = self._arrived.popleft()
+            self._behind.get(slot_of(delivery), taken).append(delivery)
+        return taken
+
+    async def _divided(self, taken: list[Delivery], keys: set[Hashable]) -> None:
+        """Handle the batch, splitting it on failure; keys that may not continue are dropped."""
+        parts = deque([taken])
+        while parts and not self._stopping:
+            part = parts.popleft()
+            if len(part) > 1 and self._together is not None:
+                place = await self._together(part)
+                if place is not None:
+                    parts.extendleft((part[place + 1 :], [part[place]], part[:place]))
+            elif part and not await self._work(part[0]):
+                key = part[0].message.key
+                if key is not None:
+                    await self._offloaded(keys)
+                    keys.remove(key)
+                    left = [one for part in parts for one in part if one.message.key == key]
+                    parts = deque([one for one in part if one.message.key != key] for part in parts)
+                    await self._block(key, left)
+
+    async def _block(self, key: str, left: list[Delivery]) -> None:
+        """Requeue the later deliveries of a key, so that its redelivered head runs first."""
+        queue = left + self._behind.pop(key)
+        arrived, self._arrived = self._arrived, deque()
+        for delivery in arrived:
+            (queue if delivery.message.key == key else self._arrived).append(delivery)
+        for delivery in () if self._stopping else queue:
+            await self._give_back(delivery)
+
+    async def _give_back(self, delivery: Delivery) -> None:
+        try:
+            await delivery.release()
+        except DeliveryLost:
+            return  # the broker has already requeued it
+        except BrokerUnavailable as error:
+            self._leave(error.reason)

@@ -1,0 +1,150 @@
+"""Track outages of the broker and the database, and schedule probes with backoff."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import timedelta
+from typing import TypeVar
+
+from postroom._clock import Clock
+from postroom.errors import StoreError, StoreUnavailable
+from postroom.events import StoreBack, StoreLost
+from postroom.observers import Observers
+from postroom.retry import Backoff
+
+T = TypeVar("T")
+
+
+class Outage:
+    """Counts consecutive failures; the backoff grows with the count."""
+
+    def __init__(self, probe: Backoff, clock: Clock) -> None:
+        """Start with no outage."""
+        self._probe = probe
+        self._clock = clock
+        self._failures = 0
+        self._since: float | None = None
+        self._next = 0.0
+
+    @property
+    def active(self) -> bool:
+        """Whether an outage is in progress."""
+        return self._since is not None
+
+    @property
+    def next_in(self) -> float:
+        """Seconds until the next probe; 0 or less when it is due."""
+        return self._next - self._clock.elapsed()
+
+    def fail(self, *, at_once: bool) -> timedelta:
+        """Record a failure and return the backoff; with `at_once`, the first failure has none."""
+        now = self._clock.elapsed()
+        if self._since is None:
+            self._since = now
+        self._failures += 1
+        pause = self._probe.delay(self._failures)
+        if at_once and self._failures == 1:
+            pause = timedelta(0)
+        self._next = now + pause.total_seconds()
+        return pause
+
+    def answer(self) -> timedelta:
+        """End the outage after a successful probe, and return its duration."""
+        since = self._clock.elapsed() if self._since is None else self._since
+        self._since = None
+        return timedelta(seconds=self._clock.elapsed() - since)
+
+    def confirmed(self) -> None:
+        """Reset the backoff after a success, such as a confirmed message."""
+        self._failures = 0
+
+
+class Absence:
+    """Pauses all loops of a relay during a database outage.
+
+    The backoff grows with each failed probe, regardless of the number of loops.
+    """
+
+    def __init__(
+        self, relay: str, ask: Callable[[], Awaitable[None]], outage: Outage, observers: Observers
+    ) -> None:
+        """Use `ask` as the probe; it raises StoreError on failure.
+
+        The probe must write, because a locked database can still be read.
+        """
+        self._relay = relay
+        self._ask = ask
+        self._observers = observers
+        self._outage = outage
+        self._asking = asyncio.Lock()
+        self._questions = 0
+        self._failed_route: str | None = None
+        self.started = False
+        """Whether the database has worked once. Before that, most errors mean a wrong setup."""
+
+    def tolerates(self, error: StoreError) -> bool:
+        """Return whether the relay should wait out this error instead of raising it."""
+        return self.started or isinstance(error, StoreUnavailable)
+
+    async def guard(
+        self, work: Callable[[], Awaitable[T]], stop: asyncio.Event, route: str | None = None
+    ) -> T | None:
+        """Run `work` and return its result, or None if the database is unavailable.
+
+        During a known outage, skip the work and return None after the next probe. Once `stop` is
+        set, the work is tried anyway, because there is no later chance.
+
+        After a round of `route` fails, recovery is reported only when another one succeeds: the
+        lease can be renewed while the outbox table is locked or missing.
+        """
+        if self._outage.active and not stop.is_set():
+            await self._answer(stop)
+            return None
+        questions = self._questions
+        try:
+            result = await work()
+        except StoreError as error:
+            if not self.tolerates(error):
+                raise
+            # Another loop may already have recorded this outage, or even its end.
+            if not self._outage.active and self._questions == questions:
+                self._failed_route = route or self._failed_route
+                self._lose(error)
+            return None
+        current = not self._outage.active and self._questions == questions
+        if current and route is not None and route == self._failed_route:
+            self._failed_route = None
+            self._observers.emit(StoreBack(relay=self._relay))
+        return result
+
+    def passed(self) -> None:
+        """Record a successful round, so that the next outage starts with a short backoff."""
+        if self._failed_route is None:
+            self._outage.confirmed()
+
+    async def _answer(self, stop: asyncio.Event) -> None:
+        """Wait for the next probe's result; the first caller runs the probe after the backoff."""
+        questions = self._questions
+        async with self._asking:
+            if self._questions != questions or not self._outage.active:
+                return
+            with suppress(TimeoutError):
+                async with asyncio.timeout(max(self._outage.next_in, 0)):
+                    await stop.wait()
+            if stop.is_set():
+                return
+            self._questions += 1
+            try:
+                await self._ask()
+            except StoreError as error:
+                if not self.tolerates(error):
+                    raise
+                self._lose(error)
+            else:
+                self._outage.answer()
+                if self._failed_route is None:
+                    self._observers.emit(StoreBack(relay=self._relay))
+
+    def _lose(self, error: StoreError) -> None:
+        delay = self._outage.fail(at_once=False)
+        self._observers.emit(StoreLost(relay=self._relay, error=error.reason, delay=delay))

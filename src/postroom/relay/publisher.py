@@ -1,0 +1,264 @@
+"""Publish a batch so that each key stays in order even if a message is refused.
+
+The destination is a `Carrier`: a broker, or a consumer's own handlers.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import timedelta
+from typing import Protocol, runtime_checkable
+
+from postroom._clock import Clock
+from postroom.broker import BrokerFeatures, Pipelining, Publisher
+from postroom.cloudevents import event_of
+from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
+from postroom.events import Published, Publishing
+from postroom.lane import Lane
+from postroom.message import Entry, Message
+from postroom.observers import Observers
+from postroom.outcome import Dead, Retry
+from postroom.relay.leases import Tenure
+from postroom.relay.options import RelayOptions
+from postroom.route import Route
+
+Answer = BrokerError | Retry | Dead | None
+"""The result for one entry.
+
+None means success. The relay maps a BrokerError to an outcome. Retry and Dead are outcomes that the
+carrier has already decided.
+"""
+
+
+@runtime_checkable
+class Carrier(Protocol):
+    """Delivers the entries of a route to their destination."""
+
+    @property
+    def stops_key(self) -> bool:
+        """Whether the carrier skips the later entries of a key after one fails."""
+        ...
+
+    async def carry(
+        self, entries: Sequence[Entry], lanes: Mapping[int, Lane], *, timeout: timedelta
+    ) -> Sequence[Answer]:
+        """Deliver the entries in order; return one result for each, within the timeout."""
+        ...
+
+    async def ping(self) -> None:
+        """Return if the next `carry` can succeed; raise BrokerUnavailable otherwise."""
+        ...
+
+
+@runtime_checkable
+class RelayBroker(Publisher, Protocol):
+    """What a relay needs of a broker: its publishing side."""
+
+    @property
+    def features(self) -> BrokerFeatures:
+        """What this broker can do."""
+        ...
+
+
+class ToBroker:
+    """A carrier that publishes to a broker."""
+
+    def __init__(self, broker: RelayBroker, route: Route) -> None:
+        """Publish to `broker` with the settings of `route`."""
+        self._broker = broker
+        self._source = route.cloudevents
+        pipelined = route.pipelined_keys or route.at_most_once
+        self._publish = (
+            broker.publish_pipelined
+            if pipelined and isinstance(broker, Pipelining)
+            else broker.publish
+        )
+
+    @property
+    def stops_key(self) -> bool:
+        """Whether the broker itself skips the later messages of a key after a refusal."""
+        return self._broker.features.refusal_stops_key
+
+    async def carry(
+        self, entries: Sequence[Entry], lanes: Mapping[int, Lane], *, timeout: timedelta
+    ) -> Sequence[Answer]:
+        """Publish the messages."""
+        epochs = {number: str(lane.epoch) for number, lane in lanes.items()}
+        messages = [_labelled(entry, epochs[entry.lane]) for entry in entries]
+        if self._source is not None:
+            messages = [event_of(message, self._source) for message in messages]
+        return await self._publish(messages, timeout=timeout)
+
+    async def ping(self) -> None:
+        """Probe the broker."""
+        await self._broker.ping()
+
+
+def carrier_of(taker: RelayBroker | Carrier, route: Route) -> Carrier:
+    """Return `taker` if it is a carrier; otherwise wrap the broker in one."""
+    return taker if isinstance(taker, Carrier) else ToBroker(taker, route)
+
+
+def why(answer: BrokerError | Retry | Dead) -> str:
+    """Return the error text of a failed result."""
+    return answer.reason if isinstance(answer, BrokerError) else answer.error
+
+
+def _labelled(entry: Entry, epoch: str) -> Message:
+    """Add the seq and epoch headers. They are for debugging only; nothing may depend on them."""
+    message = entry.message
+    labels = {"postroom-seq": str(entry.seq), "postroom-epoch": epoch}
+    return message.with_headers({**message.headers, **labels} if message.headers else labels)
+
+
+Answered = tuple[Entry, Answer]
+"""An entry that was passed to the carrier, and its result."""
+
+
+class Flight:
+    """Publishes the batches of one route, only while the lease is known to be valid."""
+
+    def __init__(
+        self,
+        carrier: Carrier,
+        route: Route,
+        tenure: Tenure,
+        *,
+        options: RelayOptions,
+        clock: Clock,
+        observers: Observers,
+    ) -> None:
+        """Publish through `carrier` with the settings of `route`."""
+        self._carrier = carrier
+        self._route = route
+        self._tenure = tenure
+        self._options = options
+        self._clock = clock
+        self._observers = observers
+
+    async def send(self, entries: Sequence[Entry], lanes: Mapping[int, Lane]) -> list[Answered]:
+        """Publish in order; return the results of the entries that were passed to the broker.
+
+        Only one message per key is in flight at a time, because of two the first could be refused
+        and the second accepted. This limit does not apply if the broker itself stops a key at a
+        refusal, or the route has `pipelined_keys` or `at_most_once`.
+
+        An entry without a result was not sent: its key had a refusal, the broker failed, time ran
+        out, or it is in a small remainder that is left for the next round.
+        """
+        if self._route.pipelined_keys or self._route.at_most_once or self._carrier.stops_key:
+            return await self._call(entries, lanes)
+        answers: list[Answered] = []
+        until = self._clock.elapsed() + self._options.renewal.total_seconds()
+        queues = _by_key(entries)
+        while queues and self._clock.elapsed() < until:
+            heads = [queue.popleft() for queue in queues]
+            wave = await self._call(heads, lanes)
+            answers += wave
+            if any(_is_trouble(error) for _, error in wave):
+                break
+            passed = {entry.seq for entry, error in wave if error is None}
+            queues = [
+                queue
+                for queue, head in zip(queues, heads, strict=True)
+                if queue and head.seq in passed
+            ]
+            if _better_read_again(queues, len(heads)):
+                break
+        return answers
+
+    @property
+    def too_late(self) -> bool:
+        """Whether the lease has expired, so that nothing may be sent."""
+        return self._tenure.remaining <= 0
+
+    async def ping(self) -> BrokerError | None:
+        """Probe the broker; return None if a publish can succeed now, otherwise the error."""
+        try:
+            async with asyncio.timeout(self._options.publish_timeout.total_seconds()):
+                await self._carrier.ping()
+        except BrokerError as error:
+            return error
+        except TimeoutError:
+            return BrokerUnavailable("no answer to a probe came in time")
+        except Exception as error:
+            return BrokerUnavailable(f"the probe failed: {error!r}")
+        return None
+
+    async def _call(self, entries: Iterable[Entry], lanes: Mapping[int, Lane]) -> list[Answered]:
+        remaining = self._tenure.remaining
+        timeout = min(self._options.publish_timeout.total_seconds(), remaining)
+        owned = {number for number, lane in lanes.items() if self._tenure.owns(lane)}
+        ours = tuple(entry for entry in entries if entry.lane in owned)
+        if not ours or timeout <= 0:
+            return []
+        self._observers.emit(Publishing(route=self._route.name, entries=ours))
+        began = self._clock.elapsed()
+        answers = await self._carry(ours, lanes, timeout, guard=max(timeout, remaining))
+        if self._route.allow_no_subscribers:
+            answers = [None if _has_no_subscribers(answer) else answer for answer in answers]
+        self._observers.emit(
+            Published(
+                route=self._route.name,
+                confirmed=sum(answer is None for answer in answers),
+                entries=ours,
+                seconds=self._clock.elapsed() - began,
+            )
+        )
+        return list(zip(ours, answers, strict=True))
+
+    async def _carry(
+        self, entries: Sequence[Entry], lanes: Mapping[int, Lane], timeout: float, *, guard: float
+    ) -> Sequence[Answer]:
+        """Call the carrier; a breach of the driver contract gives OutcomeUnknown, never a loss."""
+        error: BrokerError
+        try:
+            async with asyncio.timeout(guard):
+                answers = await self._carrier.carry(
+                    entries, lanes, timeout=timedelta(seconds=timeout)
+                )
+            if len(answers) == len(entries):
+                return answers
+            error = OutcomeUnknown(f"{len(answers)} answers for {len(entries)} messages")
+        except BrokerError as raised:
+            error = raised
+        except TimeoutError:
+            error = OutcomeUnknown("the broker did not answer in time", timed_out=True)
+        except Exception as raised:
+            error = OutcomeUnknown(f"the driver failed: {raised!r}")
+        return [error] * len(entries)
+
+
+_LARGE = 50
+"""The number of messages from which a publish call counts as large."""
+_SHORT = 3
+"""The most messages per key to defer to later rounds; more would need too many rounds."""
+
+
+def _better_read_again(queues: Sequence[deque[Entry]], sent: int) -> bool:
+    """Return whether only a few messages remain after a large call.
+
+    A durable broker takes almost as long for a few messages as for many, and all lanes of the round
+    would wait for them.
+    """
+    left = sum(map(len, queues))
+    return sent >= _LARGE and 2 * left <= sent and max(map(len, queues), default=0) <= _SHORT
+
+
+def _has_no_subscribers(answer: Answer) -> bool:
+    return isinstance(answer, RefusedForNow) and answer.no_subscribers
+
+
+def _is_trouble(error: Answer) -> bool:
+    return isinstance(error, BrokerUnavailable | OutcomeUnknown)
+
+
+def _by_key(entries: Iterable[Entry]) -> list[deque[Entry]]:
+    queues: dict[str, deque[Entry]] = {}
+    keyless = []
+    for entry in entries:
+        if entry.message.key is None:
+            keyless.append(deque((entry,)))
+        else:
+            queues.setdefault(entry.message.key, deque()).append(entry)
+    return [*queues.values(), *keyless]

@@ -1,0 +1,228 @@
+"""Map publish results to message outcomes and route pauses, and count them."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+from postroom import events
+from postroom.errors import (
+    BrokerError,
+    NotAttempted,
+    OutcomeUnknown,
+    RefusedForGood,
+    RefusedForNow,
+)
+from postroom.message import Entry
+from postroom.observers import Observers
+from postroom.outcome import Dead, Retry, Sent, Settled, sent
+from postroom.relay.outages import Outage
+from postroom.relay.publisher import Answered
+from postroom.route import Route
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Step:
+    """The message counts of one or more rounds."""
+
+    read: int = 0
+    sent: int = 0
+    refused: int = 0
+    """Refused by the broker, temporarily or permanently."""
+    held: int = 0
+    ready: int = 0
+    """Made ready by a sweep."""
+
+    @property
+    def idle(self) -> bool:
+        """Whether the round found nothing to do."""
+        return not (self.read or self.ready)
+
+    def __add__(self, other: "Step") -> "Step":
+        """Return the sum of the counts."""
+        return Step(
+            read=self.read + other.read,
+            sent=self.sent + other.sent,
+            refused=self.refused + other.refused,
+            held=self.held + other.held,
+            ready=self.ready + other.ready,
+        )
+
+
+def counted(settled: Iterable[Settled]) -> Step:
+    """Count how many of these messages the broker confirmed and how many it refused."""
+    sent = refused = 0
+    for one in settled:
+        match one.outcome:
+            case Sent():
+                sent += 1
+            case Retry() | Dead(attempted=True):
+                refused += 1
+            case Dead():
+                pass
+    return Step(sent=sent, refused=refused)
+
+
+_STRIKES = 2
+_STRIKES_IN_COMPANY = 5
+
+
+@dataclass(slots=True)
+class _Record:
+    unknown: int = 0
+    strikes: int = 0
+    tried: int = 0
+
+
+class Suspects:
+    """Tracks unknown outcomes by seq, in memory only."""
+
+    def __init__(self, after: int) -> None:
+        """Treat a message as a suspect after `after` consecutive unknown outcomes."""
+        self._after = after
+        self._records: dict[int, _Record] = {}
+        self._failed_alone: set[int] = set()
+        self._turn = 0
+
+    @property
+    def alone(self) -> frozenset[int]:
+        """The seqs of the messages that must be published alone."""
+        return frozenset(
+            seq for seq, record in self._records.items() if record.unknown >= self._after
+        )
+
+    def __len__(self) -> int:
+        """Return the number of tracked messages."""
+        return len(self._records)
+
+    def remember(self, entries: Iterable[Entry]) -> bool:
+        """Return whether the last publish of any of these entries had an unknown outcome."""
+        return bool(self._records) and any(entry.seq in self._records for entry in entries)
+
+    def turn(self, seq: int) -> int:
+        """Return a sort key that puts the least recently tried suspect first.
+
+        The seq may be unknown: `forget` can be called while a round is in flight.
+        """
+        record = self._records.get(seq)
+        return 0 if record is None else record.tried
+
+    def note(self, seq: int) -> bool:
+        """Record an unknown outcome; return True if this makes the message a suspect."""
+        record = self._records.setdefault(seq, _Record())
+        record.unknown += 1
+        return record.unknown == self._after
+
+    def convict(self, seq: int, error: OutcomeUnknown, *, held: bool) -> bool:
+        """Return whether a suspect that was published alone and not confirmed counts as refused.
+
+        `held` means that the probes before and after succeeded. A timeout never counts against a
+        message. If another suspect also failed alone and nothing was confirmed since, the broker is
+        probably flapping, so more failures are required.
+        """
+        record = self._records.setdefault(seq, _Record())  # `forget` may have removed it
+        self._turn += 1
+        record.tried = self._turn
+        if error.error_reply is not None:
+            return True
+        if error.timed_out or not held:
+            return False
+        self._failed_alone.add(seq)
+        record.strikes += 1
+        alone = self._failed_alone == {seq}
+        return record.strikes >= (_STRIKES if alone else _STRIKES_IN_COMPANY)
+
+    def clear(self, seq: int) -> None:
+        """Stop tracking a message that is confirmed, refused or dead."""
+        self._records.pop(seq, None)
+        self._failed_alone.discard(seq)
+
+    def clear_all(self, seqs: Iterable[int]) -> None:
+        """Stop tracking these messages; `seqs` is not iterated if nothing is tracked."""
+        if self._records:
+            for seq in seqs:
+                self.clear(seq)
+
+    def confirmed(self) -> None:
+        """Record a confirm, after which earlier failures no longer indicate a flapping broker."""
+        self._failed_alone.clear()
+
+    def forget(self) -> None:
+        """Drop all records, because the lanes may have a new owner."""
+        self._records.clear()
+        self._failed_alone.clear()
+
+
+class Judge:
+    """Attributes a failure to the message or to the broker, and applies the route's policy."""
+
+    def __init__(
+        self, route: Route, suspects: Suspects, outage: Outage, observers: Observers
+    ) -> None:
+        """Record suspects in `suspects` and broker outages in `outage`."""
+        self._route = route
+        self._suspects = suspects
+        self._outage = outage
+        self._observers = observers
+
+    def judge(self, answers: Iterable[Answered]) -> list[Settled]:
+        """Map results to outcomes; rows that failed through no fault of their own stay ready."""
+        settled = []
+        trouble: BrokerError | None = None
+        at_once = True
+        for entry, error in answers:
+            match error:
+                case None:
+                    settled.append(sent(entry))
+                case Retry() | Dead():
+                    settled.append(Settled(entry=entry, outcome=error))
+                case RefusedForNow():
+                    settled.append(self.refused(entry, error.reason))
+                case RefusedForGood():
+                    dead = Dead(error=error.reason, blocks=self._route.on_dead == "park")
+                    settled.append(Settled(entry=entry, outcome=dead))
+                case NotAttempted():
+                    pass
+                case OutcomeUnknown():
+                    trouble = error
+                    at_once = at_once and not error.timed_out
+                    self._suspect(entry, error)
+                case _:
+                    trouble = error
+                    at_once = False
+        self._suspects.clear_all(one.entry.seq for one in settled)
+        if any(isinstance(one.outcome, Sent) for one in settled):
+            self._outage.confirmed()
+            self._suspects.confirmed()
+        if trouble is not None and not self._outage.active:
+            # If it is active, another round has already reported the same outage.
+            self.pause(trouble, at_once=at_once)
+        return settled
+
+    def alone(
+        self, entry: Entry, answers: Sequence[Answered], after: BrokerError | None
+    ) -> list[Settled]:
+        """Map the result of a suspect published alone; `after` is the next probe's error."""
+        match answers:
+            case [(_, OutcomeUnknown() as error)]:
+                if not self._suspects.convict(entry.seq, error, held=after is None):
+                    self.pause(after or error, at_once=not error.timed_out)
+                    return []
+                self._suspects.clear(entry.seq)
+                return [self.refused(entry, error.error_reply or error.reason)]
+            case _:
+                return self.judge(answers)
+
+    def refused(self, entry: Entry, error: str) -> Settled:
+        """Apply the retry policy to a message that the broker refused temporarily."""
+        outcome = self._route.retry.decide(
+            entry.attempts + 1, error, blocks=self._route.on_dead == "park"
+        )
+        return Settled(entry=entry, outcome=outcome)
+
+    def pause(self, error: BrokerError, *, at_once: bool) -> None:
+        """Pause the route with backoff."""
+        delay = self._outage.fail(at_once=at_once)
+        self._observers.emit(events.Paused(route=self._route.name, error=error.reason, delay=delay))
+
+    def _suspect(self, entry: Entry, error: OutcomeUnknown) -> None:
+        if self._suspects.note(entry.seq):
+            self._observers.emit(events.Suspected(entry=entry, error=error.reason))

@@ -1,0 +1,114 @@
+"""Messages that a process may have died of: found out, and no burden to the others."""
+
+import asyncio
+import sqlite3
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from postroom.connections import run
+from postroom.consumer import attempt
+from postroom.consumer.attempt import Failed, Starts, Tried
+from postroom.consumer.deduplication import Applied
+from postroom.statement import Statement
+from postroom.stores.sqlite import SqliteStore
+
+Work = Callable[[], Awaitable[Tried]]
+
+
+@pytest.fixture(autouse=True)
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next one begins as soon as the first has not ended at once."""
+    monkeypatch.setattr(attempt, "_PATIENCE", 0.02)
+
+
+@pytest.fixture
+async def life(tmp_path: Path) -> Any:
+    """Return a function that begins the life of another process."""
+    store = SqliteStore(tmp_path / "billing.db")
+    await store.open()
+    await store.migrate()
+    await store.close()
+
+    async def write(statement: Statement) -> int:
+        with closing(sqlite3.connect(tmp_path / "billing.db")) as connection, connection:
+            connection.execute("begin")
+            return run(connection, statement)
+
+    def begin() -> Starts:
+        declared = SimpleNamespace(name="billing", store=store, starts=3)
+        return Starts(cast("Any", declared), cast("Any", SimpleNamespace(write=write)))
+
+    return begin
+
+
+async def done() -> Tried:
+    """End at once."""
+    return Applied.NOW
+
+
+async def test_one_that_hangs_stops_no_other(life: Callable[[], Starts]) -> None:
+    starts, end = life(), asyncio.Event()
+
+    async def hang() -> Tried:
+        await end.wait()
+        return Applied.NOW
+
+    hanging = asyncio.ensure_future(starts.counted("hangs", 1, hang, marked=True))
+    async with asyncio.timeout(10):
+        others = [await starts.counted(str(n), 1, done, marked=True) for n in range(20)]
+
+    assert others == [Applied.NOW] * 20
+    assert not hanging.done()
+    end.set()
+    assert await hanging is Applied.NOW
+
+
+async def test_who_takes_long_is_not_given_up_for_a_killer_beside_it(
+    life: Callable[[], Starts],
+) -> None:
+    """It begins first in every life, and ends once two more messages had their turn."""
+    kills = 0
+    ends: dict[str, Tried] = {}
+
+    while len(ends) < 2:
+        starts, dead = life(), asyncio.Event()
+
+        async def take_long(starts: Starts = starts) -> Tried:
+            await asyncio.sleep(0)  # the killer comes
+            for name in ("behind", "after that"):
+                await starts.counted(name, 1, done, marked=True)
+            return Applied.NOW
+
+        async def kill(dead: asyncio.Event = dead) -> Tried:
+            dead.set()
+            return await asyncio.Future()
+
+        work: dict[str, Work] = {"long": take_long, "killer": kill}
+        ends |= await _lived(starts, {one: work[one] for one in work if one not in ends}, dead)
+        kills += dead.is_set()
+
+    assert kills == 3
+    assert ends["long"] is Applied.NOW
+    assert isinstance(ends["killer"], Failed)
+
+
+async def _lived(starts: Starts, work: Mapping[str, Work], dead: asyncio.Event) -> dict[str, Tried]:
+    """Try all of them in this order until the process is dead; return what has ended before."""
+    tasks = {
+        name: asyncio.ensure_future(starts.counted(name, 1, one, marked=True))
+        for name, one in work.items()
+    }
+    death = asyncio.ensure_future(dead.wait())
+    everything = asyncio.gather(*tasks.values())
+    async with asyncio.timeout(10):
+        await asyncio.wait((death, everything), return_when=asyncio.FIRST_COMPLETED)
+    ended = {name: task.result() for name, task in tasks.items() if task.done()}
+    for one in (death, everything):
+        one.cancel()
+    await asyncio.gather(death, everything, return_exceptions=True)
+    return ended

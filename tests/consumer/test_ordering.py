@@ -1,0 +1,199 @@
+"""In which order deliveries are worked on, alone and in batches."""
+
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import replace
+from datetime import timedelta
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from postroom.broker import Delivery
+from postroom.brokers.memory import MemoryBroker
+from postroom.consumer.identity import Named
+from postroom.consumer.ordering import KeyedWork
+from postroom.message import Message
+
+KEYS = [None, "", "a", "b"]
+
+
+class Desk:
+    """Works on deliveries, in turns of the loop; some fail once, and some for good."""
+
+    def __init__(self, left: int, failing: set[int], poison: set[int], *, knows: bool) -> None:
+        self.left = left
+        self.failing = {str(number) for number in failing}
+        self.poison = {str(number) for number in poison}
+        self.knows = knows
+        """Whether it knows which one of a batch has failed."""
+        self.done: list[int] = []
+        self.most = 0
+        self._now: set[str] = set()
+
+    async def alone(self, delivery: Delivery) -> bool:
+        """Work on one, and say whether its key may go on."""
+        if delivery.message.id in self.poison:
+            await delivery.reject("poison")
+            self.left -= 1
+        elif delivery.message.id in self.failing:
+            self.failing.remove(delivery.message.id)
+            await delivery.retry(timedelta(0), "once")
+            return False
+        else:
+            await self._take([delivery])
+        return True
+
+    async def together(self, deliveries: Sequence[Delivery]) -> int | None:
+        """Work on all, or say which one to take out."""
+        bad = self.failing | self.poison
+        places = [n for n, one in enumerate(deliveries) if one.message.id in bad]
+        if places:
+            return places[0] if self.knows else len(deliveries) // 2
+        await self._take(deliveries)
+        return None
+
+    async def _take(self, deliveries: Sequence[Delivery]) -> None:
+        keys = {one.message.key for one in deliveries if one.message.key is not None}
+        assert not keys & self._now, "a key is in two hands"
+        self._now |= keys
+        await asyncio.sleep(0)
+        self._now -= keys
+        self.most = max(self.most, len(deliveries))
+        for one in deliveries:
+            await one.ack()
+            self.done.append(int(one.message.id))
+            self.left -= 1
+
+
+async def work_off(keys: Sequence[str | None], desk: Desk, *, batch: int, room: int) -> None:
+    """Have a message for each key worked on, until nothing is left."""
+    broker = MemoryBroker()
+    await broker.open()
+    subscription = broker.subscribe(["t"], group="g", prefetch=len(keys) or 1)
+    async with asyncio.timeout(60), subscription as deliveries:
+        keyed = KeyedWork(
+            desk.alone,
+            room=asyncio.Semaphore(room),
+            leave=lambda _: None,
+            batch=batch,
+            together=desk.together,
+        )
+        messages = [
+            Message(
+                id=str(number),
+                type="t",
+                topic="t",
+                payload=b"",
+                headers={} if key is None else {"key": key},
+            )
+            for number, key in enumerate(keys)
+        ]
+        await broker.publish(messages, timeout=timedelta(seconds=1))
+        receiving = asyncio.ensure_future(receive(deliveries, keyed))
+        while desk.left:
+            await asyncio.sleep(0)
+        receiving.cancel()
+        await keyed.end()
+    await broker.close()
+
+
+async def receive(deliveries: AsyncIterator[Delivery], keyed: KeyedWork) -> None:
+    """Hand over what arrives, with its key, which the broker has not been told."""
+    async for delivery in deliveries:
+        message = replace(delivery.message, key=delivery.message.headers.get("key"))
+        keyed.add(Named(delivery, message, refusal=None, returned=None))
+
+
+@given(
+    st.lists(st.sampled_from(KEYS), max_size=20),
+    st.sets(st.integers(0, 19), max_size=3),
+    st.sets(st.integers(0, 19), max_size=3),
+    st.sampled_from([1, 2, 5, 50]),
+    st.integers(1, 3),
+    st.booleans(),
+)
+def test_each_is_worked_on_once_and_each_key_in_order(
+    keys: list[str | None],
+    failing: set[int],
+    poison: set[int],
+    batch: int,
+    room: int,
+    knows: bool,
+) -> None:
+    everything = set(range(len(keys)))
+    desk = Desk(len(keys), failing & everything - poison, poison & everything, knows=knows)
+
+    asyncio.run(work_off(keys, desk, batch=batch, room=room))
+
+    assert sorted(desk.done) == sorted(everything - poison)
+    for key in {*keys} - {None}:
+        own = [number for number in desk.done if keys[number] == key]
+        assert own == sorted(own)
+
+
+async def test_a_batch_is_what_has_arrived() -> None:
+    desk = Desk(14, set(), set(), knows=True)
+
+    await work_off([None] * 7 + ["a"] * 7, desk, batch=10, room=1)
+
+    assert desk.most == 10
+
+
+async def test_whoever_else_wants_room_is_not_first_every_time() -> None:
+    """What is stored in the inbox shares it, and there may be a lot of that."""
+    turns: list[str] = []
+    room = asyncio.Semaphore(1)
+
+    async def work(delivery: Delivery) -> bool:
+        turns.append(delivery.message.id)
+        await delivery.ack()
+        return True
+
+    async def something_else() -> None:
+        async with room:
+            turns.append("other")
+
+    broker = MemoryBroker()
+    await broker.open()
+    messages = [Message(id="new", type="t", topic="t", payload=b"") for _ in range(10)]
+    async with broker.subscribe(["t"], group="g", prefetch=10) as deliveries:
+        await broker.publish(messages, timeout=timedelta(seconds=1))
+        keyed = KeyedWork(work, room=room, leave=lambda _: None)
+        others = []
+        for _ in messages:
+            keyed.add(await anext(deliveries))
+            others.append(asyncio.ensure_future(something_else()))
+        await asyncio.gather(*others)
+        await keyed.end()
+    await broker.close()
+
+    assert turns == ["new", "other"] * 10
+
+
+async def test_nothing_of_a_key_begins_after_an_error() -> None:
+    """The one that met it comes again, with the next subscription."""
+    begun: list[str] = []
+    reasons: list[str] = []
+
+    async def fail(delivery: Delivery) -> bool:
+        begun.append(delivery.message.id)
+        raise LookupError("not foreseen")
+
+    broker = MemoryBroker()
+    await broker.open()
+    made = [Message(id=name, type="t", topic="t", payload=b"") for name in "ab"]
+    await broker.publish(made, timeout=timedelta(seconds=1))
+    subscription = broker.subscribe(["t"], group="g", prefetch=2)
+    async with asyncio.timeout(60), subscription as deliveries:
+        keyed = KeyedWork(fail, room=asyncio.Semaphore(1), leave=reasons.append)
+        for _ in made:
+            delivery = await anext(deliveries)
+            message = replace(delivery.message, key="k")
+            keyed.add(Named(delivery, message, refusal=None, returned=None))
+        while not reasons:
+            await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        await keyed.end()
+
+    assert begun == ["a"]
+    assert reasons == ["LookupError: not foreseen"]
