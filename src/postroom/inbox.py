@@ -20,9 +20,9 @@ from postroom.connections import (
 )
 from postroom.connections.at_once import AtOnce, Awaited, at_once
 from postroom.connections.await_check import must_await
-from postroom.connections.commit_guard import Standing, marked, watched
+from postroom.connections.commit_guard import CommitGuard, marked, watched
 from postroom.connections.interrupts import discard_if_read_only
-from postroom.connections.transaction import Joined, joined, joined_async
+from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.message import Message
 from postroom.statement import Statement
 from postroom.store import Kept, Writer, driver_of
@@ -67,16 +67,16 @@ class Inbox:
         serialization failure. A savepoint cannot recover from that: retry the whole transaction, or
         use `apply`, which does.
         """
-        return AtOnce(self._once(joined(connection), message_id))
+        return AtOnce(self._once(join(connection), message_id))
 
     def once_async(
         self, connection: AsyncConnection, message_id: str
     ) -> AbstractAsyncContextManager[bool]:
         """The async form of `once`."""
-        return self._once(joined_async(connection), message_id)
+        return self._once(join_async(connection), message_id)
 
     @asynccontextmanager
-    async def _once(self, transaction: Joined, message_id: str) -> AsyncIterator[bool]:
+    async def _once(self, transaction: JoinedTransaction, message_id: str) -> AsyncIterator[bool]:
         await transaction.require(self._driver)
         async with transaction.savepoint():
             yield await self._first(transaction, message_id)
@@ -99,7 +99,7 @@ class Inbox:
             check_run(effect(connection), "effect", "give a plain function, or use `apply_async`")
 
         def transaction() -> bool:
-            return at_once(self._apply(lambda: Awaited(begin()), joined, message_id, call))
+            return at_once(self._apply(lambda: Awaited(begin()), join, message_id, call))
 
         return persistently(transaction)
 
@@ -115,17 +115,17 @@ class Inbox:
             check_run(await effect(connection), "effect", "await in it whatever it calls")
 
         return await persistently_async(
-            lambda: self._apply(begin, joined_async, message_id, call), SystemClock()
+            lambda: self._apply(begin, join_async, message_id, call), SystemClock()
         )
 
     async def _apply(
         self,
         begin: Callable[[], AbstractAsyncContextManager[C]],
-        join: Callable[[C], Joined],
+        join: Callable[[C], JoinedTransaction],
         message_id: str,
         effect: Callable[[C], Awaitable[object]],
     ) -> bool:
-        standing: Standing | None = None
+        standing: CommitGuard | None = None
         try:
             async with begin() as connection:
                 try:
@@ -149,20 +149,20 @@ class Inbox:
 
     def first(self, connection: SyncConnection, message_id: str) -> bool:
         """Mark the message; return True if this consumer has not handled it before."""
-        return at_once(self._first(joined(connection), message_id))
+        return at_once(self._first(join(connection), message_id))
 
     @must_await
     async def first_async(self, connection: AsyncConnection, message_id: str) -> bool:
         """The async form of `first`."""
-        return await self._first(joined_async(connection), message_id)
+        return await self._first(join_async(connection), message_id)
 
-    async def _first(self, transaction: Joined, message_id: str) -> bool:
+    async def _first(self, transaction: JoinedTransaction, message_id: str) -> bool:
         await transaction.require(self._driver)
         return await transaction.run(self._marking(message_id)) == 1
 
     async def mark(
-        self, transaction: Joined, message_id: str, *, key: str | None = None
-    ) -> Standing | None:
+        self, transaction: JoinedTransaction, message_id: str, *, key: str | None = None
+    ) -> CommitGuard | None:
         """Mark the message like `first`; return None for a duplicate.
 
         Otherwise returns a guard that checks, after the effect, that the effect and the inbox row
@@ -174,8 +174,8 @@ class Inbox:
         return await marked(transaction, self._marking(message_id, key), again, self._driver)
 
     async def mark_many(
-        self, transaction: Joined, messages: Sequence[Message], *, in_turn: bool = True
-    ) -> Standing:
+        self, transaction: JoinedTransaction, messages: Sequence[Message], *, in_turn: bool = True
+    ) -> CommitGuard:
         """Mark all the messages; return a guard for the transaction, as `mark` does.
 
         Raises SeenBefore if one of them is a duplicate or, unless `in_turn`, if an earlier message
@@ -190,7 +190,7 @@ class Inbox:
         again = partial(self._marking, messages[0].id)
         return await watched(transaction, mark, again, self._driver)
 
-    async def keep(self, transaction: Joined, message: Message) -> bool:
+    async def keep(self, transaction: JoinedTransaction, message: Message) -> bool:
         """Store the message for later; return False if it was handled or stored before."""
         kept = Kept(self._consumer, message)
         return await transaction.run(self._store.keep([kept])) == 1

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from postroom import events
-from postroom.connections.redaction import discreet, words_of
+from postroom.connections.redaction import error_text, redact_error
 from postroom.consumer.failures import reason_of
 from postroom.message import Message
 from postroom.observe.logs import LogObserver, handler
@@ -50,12 +50,12 @@ async def test_an_error_is_told_without_the_row(shop: Any) -> None:
     told = written.getvalue()
     assert ORDER not in told
     assert told.count(f"{type(error).__qualname__}: ") >= 2
-    assert words_of(error).splitlines()[0] in told.replace('\\"', '"')
+    assert error_text(error).splitlines()[0] in told.replace('\\"', '"')
 
 
 def test_what_has_no_row_stays_itself() -> None:
     error = ValueError("no address")
     error.__cause__ = error
 
-    assert discreet(error) is error
-    assert words_of(error) == "no address"
+    assert redact_error(error) is error
+    assert error_text(error) == "no address"

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from postroom import events
 from postroom.connections import aiosqlite_transactions, run, run_async, sqlite3_transactions
 from postroom.consumer import AsyncBatchContext, BatchContext, Consumer
-from postroom.consumer.deduplication import Call, turns
-from postroom.consumer.handlers import ForMany
+from postroom.consumer.deduplication import Call, invocations
+from postroom.consumer.handlers import BatchHandler
 from postroom.message import Message
 from postroom.retry import Backoff, RetryPolicy
 from postroom.statement import Statement
@@ -271,14 +271,14 @@ async def test_a_handler_of_many_may_be_a_coroutine_function(simple: Billing) ->
 
 @given(st.lists(st.tuples(st.sampled_from([None, "a", "b", "c"]), st.sampled_from("xyz"))))
 def test_handlers_run_in_the_order_of_each_key(made: list[tuple[str | None, str]]) -> None:
-    many = {name: ForMany(lambda _events, _contexts: None) for name in "xy"}
+    many = {name: BatchHandler(lambda _events, _contexts: None) for name in "xy"}
     alone: dict[str, Any] = {"z": lambda _event, _context: None}
     calls = [
         Call((many | alone)[name], n, Message(id=str(n), type="t", payload=b"", key=key), 1)
         for n, (key, name) in enumerate(made)
     ]
 
-    order = [int(one.id) for turn in turns(calls, calls) for one in turn.messages]
+    order = [int(one.id) for turn in invocations(calls, calls) for one in turn.messages]
 
     assert sorted(order) == list(range(len(made)))
     for key in "abc":

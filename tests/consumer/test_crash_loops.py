@@ -12,18 +12,18 @@ import pytest
 
 from postroom.connections import run
 from postroom.consumer import attempt
-from postroom.consumer.attempt import Failed, Starts, Tried
-from postroom.consumer.deduplication import Applied
+from postroom.consumer.attempt import AttemptOutcome, CrashLoopGuard, Failed
+from postroom.consumer.result import Result
 from postroom.statement import Statement
 from postroom.stores.sqlite import SqliteStore
 
-Work = Callable[[], Awaitable[Tried]]
+Work = Callable[[], Awaitable[AttemptOutcome]]
 
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next one begins as soon as the first has not ended at once."""
-    monkeypatch.setattr(attempt, "_PATIENCE", 0.02)
+    monkeypatch.setattr(attempt, "_MAX_HOLD", 0.02)
 
 
 @pytest.fixture
@@ -39,52 +39,52 @@ async def life(tmp_path: Path) -> Any:
             connection.execute("begin")
             return run(connection, statement)
 
-    def begin() -> Starts:
+    def begin() -> CrashLoopGuard:
         declared = SimpleNamespace(name="billing", store=store, starts=3)
-        return Starts(cast("Any", declared), cast("Any", SimpleNamespace(write=write)))
+        return CrashLoopGuard(cast("Any", declared), cast("Any", SimpleNamespace(write=write)))
 
     return begin
 
 
-async def done() -> Tried:
+async def done() -> AttemptOutcome:
     """End at once."""
-    return Applied.NOW
+    return Result.DONE
 
 
-async def test_one_that_hangs_stops_no_other(life: Callable[[], Starts]) -> None:
+async def test_one_that_hangs_stops_no_other(life: Callable[[], CrashLoopGuard]) -> None:
     starts, end = life(), asyncio.Event()
 
-    async def hang() -> Tried:
+    async def hang() -> AttemptOutcome:
         await end.wait()
-        return Applied.NOW
+        return Result.DONE
 
-    hanging = asyncio.ensure_future(starts.counted("hangs", 1, hang, marked=True))
+    hanging = asyncio.ensure_future(starts.run("hangs", 1, hang, marked=True))
     async with asyncio.timeout(10):
-        others = [await starts.counted(str(n), 1, done, marked=True) for n in range(20)]
+        others = [await starts.run(str(n), 1, done, marked=True) for n in range(20)]
 
-    assert others == [Applied.NOW] * 20
+    assert others == [Result.DONE] * 20
     assert not hanging.done()
     end.set()
-    assert await hanging is Applied.NOW
+    assert await hanging is Result.DONE
 
 
 async def test_who_takes_long_is_not_given_up_for_a_killer_beside_it(
-    life: Callable[[], Starts],
+    life: Callable[[], CrashLoopGuard],
 ) -> None:
     """It begins first in every life, and ends once two more messages had their turn."""
     kills = 0
-    ends: dict[str, Tried] = {}
+    ends: dict[str, AttemptOutcome] = {}
 
     while len(ends) < 2:
         starts, dead = life(), asyncio.Event()
 
-        async def take_long(starts: Starts = starts) -> Tried:
+        async def take_long(starts: CrashLoopGuard = starts) -> AttemptOutcome:
             await asyncio.sleep(0)  # the killer comes
             for name in ("behind", "after that"):
-                await starts.counted(name, 1, done, marked=True)
-            return Applied.NOW
+                await starts.run(name, 1, done, marked=True)
+            return Result.DONE
 
-        async def kill(dead: asyncio.Event = dead) -> Tried:
+        async def kill(dead: asyncio.Event = dead) -> AttemptOutcome:
             dead.set()
             return await asyncio.Future()
 
@@ -93,14 +93,16 @@ async def test_who_takes_long_is_not_given_up_for_a_killer_beside_it(
         kills += dead.is_set()
 
     assert kills == 3
-    assert ends["long"] is Applied.NOW
+    assert ends["long"] is Result.DONE
     assert isinstance(ends["killer"], Failed)
 
 
-async def _lived(starts: Starts, work: Mapping[str, Work], dead: asyncio.Event) -> dict[str, Tried]:
+async def _lived(
+    starts: CrashLoopGuard, work: Mapping[str, Work], dead: asyncio.Event
+) -> dict[str, AttemptOutcome]:
     """Try all of them in this order until the process is dead; return what has ended before."""
     tasks = {
-        name: asyncio.ensure_future(starts.counted(name, 1, one, marked=True))
+        name: asyncio.ensure_future(starts.run(name, 1, one, marked=True))
         for name, one in work.items()
     }
     death = asyncio.ensure_future(dead.wait())

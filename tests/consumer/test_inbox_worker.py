@@ -6,9 +6,9 @@ from datetime import timedelta
 from types import SimpleNamespace
 from typing import Any, cast
 
-from postroom.consumer.backlog import Workbench
-from postroom.consumer.deduplication import Applied
+from postroom.consumer.backlog import InboxWorker
 from postroom.consumer.ordering import ActiveTasks
+from postroom.consumer.result import Result
 from postroom.errors import NotAttempted
 from postroom.lane import Lane
 from postroom.message import Entry, Message, State
@@ -33,78 +33,78 @@ class Slow:
         self.begun = 0
         self.may_end = asyncio.Event()
 
-    async def attempt(self, _message: Message, _attempt: int, *, suspect: bool) -> Applied:
+    async def attempt(self, _message: Message, _attempt: int, *, suspect: bool) -> Result:
         """Handle it."""
         del suspect
         self.begun += 1
         await self.may_end.wait()
-        return Applied.NOW
+        return Result.DONE
 
 
-async def carried(workbench: Workbench, *, epoch: int) -> Sequence[Answer]:
-    """Have the message handled by the owner of that epoch, without any patience."""
+async def carried(worker: InboxWorker, *, epoch: int) -> Sequence[Answer]:
+    """Have the message handled by the owner of that epoch, with a short timeout."""
     lanes = {ENTRY.lane: Lane(ENTRY.route, ENTRY.lane, epoch)}
-    return await workbench.carry([ENTRY], lanes, timeout=timedelta(milliseconds=20))
+    return await worker.carry([ENTRY], lanes, timeout=timedelta(milliseconds=20))
 
 
-def bench(trying: Slow, *, room: asyncio.Semaphore | None = None) -> Workbench:
-    """Return a workbench where only the handler matters."""
+def inbox_worker(attempts: Slow, *, capacity: asyncio.Semaphore | None = None) -> InboxWorker:
+    """Return an inbox worker where only the handler matters."""
     declared = cast("Any", SimpleNamespace(name="billing", failures=None, stalled_after=1.0))
     nothing = cast("Any", None)
-    return Workbench(
+    return InboxWorker(
         declared,
         cast("Any", SimpleNamespace(stopping=False)),
-        cast("Any", trying),
+        cast("Any", attempts),
         nothing,
-        room=room or asyncio.Semaphore(4),
+        capacity=capacity or asyncio.Semaphore(4),
         active=ActiveTasks(),
         observers=Observers(()),
     )
 
 
 async def test_a_slow_handler_answers_the_next_call_for_its_message() -> None:
-    trying = Slow()
-    workbench = bench(trying)
+    attempts = Slow()
+    worker = inbox_worker(attempts)
 
-    (first,) = await carried(workbench, epoch=1)
-    trying.may_end.set()
-    await workbench.end()
+    (first,) = await carried(worker, epoch=1)
+    attempts.may_end.set()
+    await worker.end()
 
     assert isinstance(first, NotAttempted)
     with paused_loop_clock():
-        assert await carried(workbench, epoch=1) == [None]
-    assert trying.begun == 1
+        assert await carried(worker, epoch=1) == [None]
+    assert attempts.begun == 1
 
 
 async def test_what_was_begun_before_a_lane_was_lost_answers_for_nobody() -> None:
     """The row may have been settled and replayed meanwhile: it has to be tried again."""
-    trying = Slow()
-    workbench = bench(trying)
+    attempts = Slow()
+    worker = inbox_worker(attempts)
 
-    await carried(workbench, epoch=1)
-    trying.may_end.set()
-    await workbench.end()
+    await carried(worker, epoch=1)
+    attempts.may_end.set()
+    await worker.end()
 
     with paused_loop_clock():
-        assert await carried(workbench, epoch=3) == [None]
-    assert trying.begun == 2
-    assert not workbench._running
+        assert await carried(worker, epoch=3) == [None]
+    assert attempts.begun == 2
+    assert not worker._running
 
 
 async def test_a_stored_message_keeps_its_turn_among_those_that_arrive() -> None:
     """It was there first; what arrives without an end would else always go before it."""
-    trying, room = Slow(), asyncio.Semaphore(1)
-    workbench = bench(trying, room=room)
-    await room.acquire()
+    attempts, capacity = Slow(), asyncio.Semaphore(1)
+    worker = inbox_worker(attempts, capacity=capacity)
+    await capacity.acquire()
 
-    await carried(workbench, epoch=1)
-    arrived = asyncio.ensure_future(room.acquire())
+    await carried(worker, epoch=1)
+    arrived = asyncio.ensure_future(capacity.acquire())
     await asyncio.sleep(0)
-    room.release()
-    while not (trying.begun or arrived.done()):
+    capacity.release()
+    while not (attempts.begun or arrived.done()):
         await asyncio.sleep(0)
 
-    assert (trying.begun, arrived.done()) == (1, False)
-    trying.may_end.set()
-    await workbench.end()
+    assert (attempts.begun, arrived.done()) == (1, False)
+    attempts.may_end.set()
+    await worker.end()
     await arrived

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from postroom.broker import Delivery
 from postroom.brokers.memory import MemoryBroker
-from postroom.consumer.identity import Named
-from postroom.consumer.ordering import KeyedWork
+from postroom.consumer.identity import IdentifiedDelivery
+from postroom.consumer.ordering import KeyScheduler
 from postroom.message import Message
 
 KEYS = [None, "", "a", "b"]
@@ -65,18 +65,18 @@ class Desk:
             self.left -= 1
 
 
-async def work_off(keys: Sequence[str | None], desk: Desk, *, batch: int, room: int) -> None:
+async def work_off(keys: Sequence[str | None], desk: Desk, *, batch: int, capacity: int) -> None:
     """Have a message for each key worked on, until nothing is left."""
     broker = MemoryBroker()
     await broker.open()
     subscription = broker.subscribe(["t"], group="g", prefetch=len(keys) or 1)
     async with asyncio.timeout(60), subscription as deliveries:
-        keyed = KeyedWork(
+        keyed = KeyScheduler(
             desk.alone,
-            room=asyncio.Semaphore(room),
-            leave=lambda _: None,
+            capacity=asyncio.Semaphore(capacity),
+            end_subscription=lambda _: None,
             batch=batch,
-            together=desk.together,
+            batch_work=desk.together,
         )
         messages = [
             Message(
@@ -97,11 +97,11 @@ async def work_off(keys: Sequence[str | None], desk: Desk, *, batch: int, room: 
     await broker.close()
 
 
-async def receive(deliveries: AsyncIterator[Delivery], keyed: KeyedWork) -> None:
+async def receive(deliveries: AsyncIterator[Delivery], keyed: KeyScheduler) -> None:
     """Hand over what arrives, with its key, which the broker has not been told."""
     async for delivery in deliveries:
         message = replace(delivery.message, key=delivery.message.headers.get("key"))
-        keyed.add(Named(delivery, message, refusal=None, returned=None))
+        keyed.add(IdentifiedDelivery(delivery, message, problem=None, requeued=None))
 
 
 @given(
@@ -117,13 +117,13 @@ def test_each_is_worked_on_once_and_each_key_in_order(
     failing: set[int],
     poison: set[int],
     batch: int,
-    room: int,
+    capacity: int,
     knows: bool,
 ) -> None:
     everything = set(range(len(keys)))
     desk = Desk(len(keys), failing & everything - poison, poison & everything, knows=knows)
 
-    asyncio.run(work_off(keys, desk, batch=batch, room=room))
+    asyncio.run(work_off(keys, desk, batch=batch, capacity=capacity))
 
     assert sorted(desk.done) == sorted(everything - poison)
     for key in {*keys} - {None}:
@@ -134,7 +134,7 @@ def test_each_is_worked_on_once_and_each_key_in_order(
 async def test_a_batch_is_what_has_arrived() -> None:
     desk = Desk(14, set(), set(), knows=True)
 
-    await work_off([None] * 7 + ["a"] * 7, desk, batch=10, room=1)
+    await work_off([None] * 7 + ["a"] * 7, desk, batch=10, capacity=1)
 
     assert desk.most == 10
 
@@ -142,7 +142,7 @@ async def test_a_batch_is_what_has_arrived() -> None:
 async def test_whoever_else_wants_room_is_not_first_every_time() -> None:
     """What is stored in the inbox shares it, and there may be a lot of that."""
     turns: list[str] = []
-    room = asyncio.Semaphore(1)
+    capacity = asyncio.Semaphore(1)
 
     async def work(delivery: Delivery) -> bool:
         turns.append(delivery.message.id)
@@ -150,7 +150,7 @@ async def test_whoever_else_wants_room_is_not_first_every_time() -> None:
         return True
 
     async def something_else() -> None:
-        async with room:
+        async with capacity:
             turns.append("other")
 
     broker = MemoryBroker()
@@ -158,7 +158,7 @@ async def test_whoever_else_wants_room_is_not_first_every_time() -> None:
     messages = [Message(id="new", type="t", topic="t", payload=b"") for _ in range(10)]
     async with broker.subscribe(["t"], group="g", prefetch=10) as deliveries:
         await broker.publish(messages, timeout=timedelta(seconds=1))
-        keyed = KeyedWork(work, room=room, leave=lambda _: None)
+        keyed = KeyScheduler(work, capacity=capacity, end_subscription=lambda _: None)
         others = []
         for _ in messages:
             keyed.add(await anext(deliveries))
@@ -185,11 +185,11 @@ async def test_nothing_of_a_key_begins_after_an_error() -> None:
     await broker.publish(made, timeout=timedelta(seconds=1))
     subscription = broker.subscribe(["t"], group="g", prefetch=2)
     async with asyncio.timeout(60), subscription as deliveries:
-        keyed = KeyedWork(fail, room=asyncio.Semaphore(1), leave=reasons.append)
+        keyed = KeyScheduler(fail, capacity=asyncio.Semaphore(1), end_subscription=reasons.append)
         for _ in made:
             delivery = await anext(deliveries)
             message = replace(delivery.message, key="k")
-            keyed.add(Named(delivery, message, refusal=None, returned=None))
+            keyed.add(IdentifiedDelivery(delivery, message, problem=None, requeued=None))
         while not reasons:
             await asyncio.sleep(0)
         await asyncio.sleep(0)

@@ -10,11 +10,10 @@ import pytest
 
 from postroom import events
 from postroom.consumer import backlog
-from postroom.consumer.ack import Telling, Trouble
-from postroom.consumer.deduplication import Applying
-from postroom.consumer.delivery import Shelving
+from postroom.consumer.ack import Acknowledger
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.delivery import StoreFirstWriter
 from postroom.consumer.ordering import ActiveTasks
-from postroom.consumer.versions import Versions
 from postroom.errors import StoreUnavailable
 from postroom.message import Entry, State
 from postroom.observers import Observers
@@ -208,19 +207,19 @@ async def test_a_handler_may_take_longer_than_a_relay_waits(
     """It runs once, its key waits for it, and others of the same batch do not."""
     calls: list[int] = []
     simple.invoke = failing(1, "ann", 0)
-    monkeypatch.setattr(backlog, "_PATIENCE", 0.05)
+    monkeypatch.setattr(backlog, "_BATCH_TIMEOUT", 0.05)
     again = simple.invoke
     waiting: list[Any] = []
-    carry = backlog.Workbench.carry
+    carry = backlog.InboxWorker.carry
 
-    async def noted(workbench: backlog.Workbench, *given: Any, **more: Any) -> Any:
+    async def noted(worker: backlog.InboxWorker, *given: Any, **more: Any) -> Any:
         waiting.append(given)
         try:
-            return await carry(workbench, *given, **more)
+            return await carry(worker, *given, **more)
         finally:
             waiting.remove(given)
 
-    monkeypatch.setattr(backlog.Workbench, "carry", noted)
+    monkeypatch.setattr(backlog.InboxWorker, "carry", noted)
 
     def linger(order: OrderPlaced, context: Any) -> None:
         again(order, context)
@@ -254,19 +253,19 @@ async def test_nothing_is_stored_past_what_could_not_be(simple: Billing) -> None
         return made.begin()
 
     made = simple.consumer(mode="store-first")
-    told, trouble = Observers(()), Trouble()
-    applying = Applying(replace(made, begin=begin), Versions(made.store, made.name), observers=told)
-    shelving = Shelving(
-        made, applying, Telling(made.name, observers=told, trouble=trouble), ActiveTasks()
+    acks, database = (
+        Acknowledger(made.name, Observers(())),
+        ConsumerDatabase(replace(made, begin=begin)),
     )
+    writer = StoreFirstWriter(made, database, acks, ActiveTasks())
     topics = [orders[0].topic]
 
     async with simple.broker.subscribe(topics, group=made.name, prefetch=2) as deliveries:
-        shelving.add(await anext(deliveries))
-        await trouble.told
-        shelving.add(await anext(deliveries))
+        writer.add(await anext(deliveries))
+        await acks.subscription.ended
+        writer.add(await anext(deliveries))
         await asyncio.sleep(0)
-        await shelving.end()
-    applying.close()
+        await writer.end()
+    database.executor.close()
 
     assert simple.stored() == 0

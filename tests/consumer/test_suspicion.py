@@ -122,8 +122,8 @@ async def test_it_never_stops_the_others(
     assert simple.count(events.HandlerFailed) == 0
     assert {entry.attempts for entry in await rows(simple)} <= {0}
 
-    monkeypatch.setattr(failures, "_LONG", 0.0)
-    monkeypatch.setattr(failures, "AGAIN", QUICK["poll"])
+    monkeypatch.setattr(failures, "_MIN_SECONDS", 0.0)
+    monkeypatch.setattr(failures, "_UNCOUNTED_RETRY_DELAY", QUICK["poll"])
     waiting = Query(states=(State.WAITING,), route="inbox:billing")
     await simple.store.replay(waiting, limit=1, actor="somebody", dry_run=False)
     await simple.consume(consumer, until=lambda: len(simple.effects()) == 4)

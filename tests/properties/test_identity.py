@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom.consumer.identity import fitted
+from postroom.consumer.identity import fit_to_row
 from postroom.message import Message
 
 LONG = st.builds("{}{}".format, st.sampled_from(["k" * 700, "\0" * 90]), st.text(max_size=2))
@@ -13,14 +13,14 @@ ANY = st.text(max_size=40) | LONG
 def test_a_version_that_no_column_holds_is_none() -> None:
     message = Message(id="1", type="t", payload=b"", version=2**63)
 
-    assert fitted(message, "1").version is None
+    assert fit_to_row(message, "1").version is None
 
 
 @given(name=ANY.filter(bool), key=ANY, other=ANY)
 def test_every_text_fits_and_stays_another(name: str, key: str, other: str) -> None:
     message = Message(id=name, type=name, topic=name, payload=b"", content_type=name, key=key)
 
-    found = fitted(message, name)
+    found = fit_to_row(message, name)
 
     for text in (found.id, found.type, found.topic, found.content_type):
         assert "\0" not in text
@@ -28,6 +28,6 @@ def test_every_text_fits_and_stays_another(name: str, key: str, other: str) -> N
     assert found.key is not None
     assert "\0" not in found.key
     assert len(found.key.encode()) <= 512
-    assert fitted(found, found.id) is found
+    assert fit_to_row(found, found.id) is found
     if key != other:
-        assert fitted(message, other).id != fitted(message, key).id
+        assert fit_to_row(message, other).id != fit_to_row(message, key).id

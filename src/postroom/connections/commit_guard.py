@@ -1,11 +1,11 @@
 """Detect or prevent a handler's own commit of the transaction that holds its inbox row.
 
-`Standing` detects it. The transaction gets a marker that ends with it: a local setting on
+`CommitGuard` detects it. The transaction gets a marker that ends with it: a local setting on
 PostgreSQL, a savepoint on SQLite. PostgreSQL 16 and newer report changes of `scram_iterations` to
 the client unasked, so that setting can be checked without a round trip. Its only effect is that a
 password which is set in the transaction gets one more iteration.
 
-`sealed` prevents it, on PostgreSQL only, which runs the query of a cursor WITH HOLD at
+`commits_blocked` prevents it, on PostgreSQL only, which runs the query of a cursor WITH HOLD at
 commit. The guard cursor's query always fails, so until the cursor is closed, a commit raises an
 error and rolls back everything.
 """
@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from functools import cache
 
 from postroom.connections.outages import FailedTransaction, code_of
-from postroom.connections.transaction import Joined
+from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 
@@ -32,10 +32,10 @@ ENDED = (
 
 
 @dataclass(slots=True)
-class Standing:
+class CommitGuard:
     """A transaction that has inserted an inbox row."""
 
-    joined: Joined
+    joined: JoinedTransaction
     mark: Statement
     """The statement that inserted it."""
     again: Callable[[], Statement]
@@ -97,8 +97,8 @@ class Standing:
 
 
 async def marked(
-    joined: Joined, statement: Statement, again: Callable[[], Statement], driver: str
-) -> Standing | None:
+    joined: JoinedTransaction, statement: Statement, again: Callable[[], Statement], driver: str
+) -> CommitGuard | None:
     """Run the INSERT of one inbox row and mark the transaction; None if the row existed."""
     if driver != "postgresql":
         inserted = await joined.run(statement)
@@ -108,20 +108,20 @@ async def marked(
     sql = _with_settings(statement.sql, sign)
     if not await joined.run(Statement(sql, statement.rows, statement.name, statement.place)):
         return None
-    return Standing(joined, statement, again, sign, _IS_MARKED)
+    return CommitGuard(joined, statement, again, sign, _IS_MARKED)
 
 
 async def watched(
-    joined: Joined, statement: Statement, again: Callable[[], Statement], driver: str
-) -> Standing:
+    joined: JoinedTransaction, statement: Statement, again: Callable[[], Statement], driver: str
+) -> CommitGuard:
     """Mark a transaction that has run the statement; only SQLite needs that for batches."""
     if driver != "sqlite":
-        return Standing(joined, statement, again)
+        return CommitGuard(joined, statement, again)
     await joined.run(_SAVEPOINT)
-    return Standing(joined, statement, again, marker=_RELEASE)
+    return CommitGuard(joined, statement, again, marker=_RELEASE)
 
 
-def _told(joined: Joined) -> str | None:
+def _told(joined: JoinedTransaction) -> str | None:
     return joined.client.told(joined.connection, _SETTING)
 
 
@@ -143,7 +143,7 @@ _NO_CURSOR = "34000"
 
 
 @asynccontextmanager
-async def sealed(joined: Joined) -> AsyncIterator[bool]:
+async def commits_blocked(joined: JoinedTransaction) -> AsyncIterator[bool]:
     """Make every commit within the block fail; yield False if the database does not support it.
 
     Raises NoTransaction at the end of the block if the transaction has ended.

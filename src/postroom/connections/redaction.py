@@ -12,13 +12,13 @@ from postroom.connections.sqlstates import sqlstate
 _WITHHELD = "(not shown)"
 
 
-def words_of(error: BaseException) -> str:
+def error_text(error: BaseException) -> str:
     """Return the error's text without row values or parameters, even if `str(error)` raises."""
     original = getattr(error, "orig", None)
     statement = getattr(error, "statement", None)
     if isinstance(original, BaseException) and isinstance(statement, str):
         kind = type(original)
-        return f"({kind.__module__}.{kind.__name__}) {words_of(original)}\n[SQL: {statement}]"
+        return f"({kind.__module__}.{kind.__name__}) {error_text(original)}\n[SQL: {statement}]"
     try:
         text = str(error)
     except Exception:  # noqa: BLE001 - a third-party `__str__` may raise anything
@@ -28,7 +28,7 @@ def words_of(error: BaseException) -> str:
     return text
 
 
-def discreet(error: BaseException) -> BaseException:
+def redact_error(error: BaseException) -> BaseException:
     """Return an error that prints like this one, causes included, but without row values.
 
     Returns the error itself if there is nothing to redact.
@@ -60,7 +60,7 @@ def _shown(error: BaseException, seen: set[int]) -> BaseException:
     elif (cause, context) == before and not _tells(error):
         return error
     else:
-        shown = _named_like(type(error))(words_of(error))
+        shown = _named_like(type(error))(error_text(error))
     shown.__cause__, shown.__context__ = cause, context
     shown.__suppress_context__ = error.__suppress_context__
     for note in getattr(error, "__notes__", ()):

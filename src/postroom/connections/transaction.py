@@ -22,7 +22,7 @@ _OPEN = (
 )
 
 
-class Joined(NamedTuple):
+class JoinedTransaction(NamedTuple):
     """The caller's connection, with async methods regardless of its client."""
 
     connection: Any
@@ -56,16 +56,16 @@ class Joined(NamedTuple):
         return self.client.savepoint(self.connection)
 
 
-def joined(connection: SyncConnection) -> Joined:
+def join(connection: SyncConnection) -> JoinedTransaction:
     """Join the transaction of a synchronous client; see `at_once`."""
     connection = unwrapped(connection)
-    return Joined(connection, _awaited(type(connection)))
+    return JoinedTransaction(connection, _awaited(type(connection)))
 
 
-def joined_async(connection: AsyncConnection) -> Joined:
+def join_async(connection: AsyncConnection) -> JoinedTransaction:
     """Join the transaction of an asynchronous client."""
     connection = unwrapped(connection)
-    return Joined(connection, async_client(type(connection)))
+    return JoinedTransaction(connection, async_client(type(connection)))
 
 
 @cache

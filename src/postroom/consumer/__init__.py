@@ -1,4 +1,9 @@
-"""Consumers: receive messages, handle each in a transaction, and acknowledge it."""
+"""Consumers: receive messages, handle each in a transaction, and acknowledge it.
+
+A delivery passes through `subscription`, `identity`, `ordering`, `delivery`, `attempt` and
+`deduplication`, whose transaction `executor` runs, and ends in `ack`. A stored message comes from
+`backlog` and joins that path at `attempt`.
+"""
 
 from postroom.consumer.consumer import Consumer
 from postroom.consumer.handlers import AsyncBatchContext, AsyncContext, BatchContext, Context

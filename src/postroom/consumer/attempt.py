@@ -1,18 +1,27 @@
 """Make one attempt at a message, whether it was delivered by a broker or stored in the inbox."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 
 from postroom import events
 from postroom.connections import outage, persistently_async
-from postroom.consumer.cache import Remembered
-from postroom.consumer.deduplication import Applied, Applying, NotBegunError
-from postroom.consumer.failures import Excuses, UnclearError, pause_reason, reason_of
-from postroom.consumer.options import Declaration
+from postroom.consumer.cache import BoundedCache
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.deduplication import (
+    BatchFailedError,
+    Call,
+    Deduplicator,
+    NotBegunError,
+    is_cancelled,
+)
+from postroom.consumer.failures import AmbiguousError, OutageClassifier, pause_reason, reason_of
+from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
-from postroom.consumer.versions import Versions
+from postroom.consumer.result import Result
+from postroom.consumer.versions import VersionTracker
 from postroom.errors import HandlerNeverEnded, SettingsError, printable
 from postroom.message import Message
 from postroom.observers import Observers
@@ -26,84 +35,96 @@ class Failed:
 
 
 @dataclass(frozen=True, slots=True)
-class Away:
+class Unavailable:
     """The consumer's database, or another dependency, is unavailable."""
 
     reason: str
 
 
-Tried = Applied | Failed | Away
+AttemptOutcome = Result | Failed | Unavailable
 
 
-_PATIENCE = 1.0
+_MAX_HOLD = 1.0
 """Seconds after which the next task starts even if the current one is still running."""
 
 
-class Turns:
+class _TimedLock:
     """A lock that passes to the next waiter if its holder is slow."""
 
     def __init__(self) -> None:
         """Start unlocked."""
-        self._turn = asyncio.Lock()
-        self._long = set[object]()
+        self._lock = asyncio.Lock()
+        self._slow = set[object]()
         """The tasks that exceeded their turn and are still running."""
-        self._none_long = asyncio.Event()
-        self._none_long.set()
+        self._no_slow = asyncio.Event()
+        self._no_slow.set()
 
     @asynccontextmanager
-    async def next(self, *, alone: bool) -> AsyncIterator[None]:
+    async def hold(self, *, alone: bool) -> AsyncIterator[None]:
         """Wait for a turn; with `alone`, also wait until all slow tasks have finished."""
         await self._acquire(alone)
-        me = object()
-        passing = asyncio.get_running_loop().call_later(_PATIENCE, self._pass_on, me)
+        holder = object()
+        timer = asyncio.get_running_loop().call_later(_MAX_HOLD, self._release_slow, holder)
         try:
             yield
         finally:
-            if me in self._long:
-                self._long.remove(me)
-                if not self._long:
-                    self._none_long.set()
+            if holder in self._slow:
+                self._slow.remove(holder)
+                if not self._slow:
+                    self._no_slow.set()
             else:
-                passing.cancel()
-                self._turn.release()
+                timer.cancel()
+                self._lock.release()
 
     async def _acquire(self, alone: bool) -> None:
-        await self._turn.acquire()
-        while alone and self._long:
-            self._turn.release()
-            await self._none_long.wait()
-            await self._turn.acquire()
+        await self._lock.acquire()
+        while alone and self._slow:
+            self._lock.release()
+            await self._no_slow.wait()
+            await self._lock.acquire()
 
-    def _pass_on(self, who: object) -> None:
-        self._long.add(who)
-        self._none_long.clear()
-        self._turn.release()
+    def _release_slow(self, holder: object) -> None:
+        self._slow.add(holder)
+        self._no_slow.clear()
+        self._lock.release()
 
 
-_FIRST = 1
-_NONE_OPEN = 0
+_FIRST_ATTEMPT = 1
+_RESET = 0
 """No attempt has this number, so recording a start for it resets the message's count."""
 
 
-class Starts:
-    """Counts the handler starts of messages that may have crashed a process of this consumer."""
+class CrashLoopGuard:
+    """Detects a message that crashes the process, by counting handler starts.
 
-    def __init__(self, declared: Declaration, applying: Applying) -> None:
-        """Allow each attempt at a message `declared.starts` starts that never finish."""
-        self._consumer = declared.name
-        self._store = declared.store
-        self._most = declared.starts
-        self._applying = applying
-        self._turns = Turns()
+    No `except` catches a kill by the operating system, such as for running out of memory. So for
+    any message that may have been in flight in a dead process (a suspect), a start is committed
+    before the handler runs. A count that was never reset is evidence of a crash, and such a message
+    is tried alone. Other suspects may share a batch, because most redelivered messages were only
+    waiting in the dead process. First deliveries are not counted and run concurrently, at no extra
+    cost.
+
+    A slow or hung handler must not block all the others, so after a while the next suspect starts
+    anyway, and a crash then counts against both. But a message's last allowed start waits until no
+    other suspect is running, so that it is not dead-lettered for another one's crash.
+    """
+
+    def __init__(self, options: ConsumerOptions, database: ConsumerDatabase) -> None:
+        """Allow each attempt at a message `options.starts` starts that never finish."""
+        self._consumer = options.name
+        self._store = options.store
+        self._max_starts = options.starts
+        self._database = database
+        self._lock = _TimedLock()
         self._ended: set[str] = set()
         """Messages whose handler has finished, but whose count is not yet reset in the database."""
-        self._counted = Remembered[str, None]()
+        self._started = BoundedCache[str, None]()
         """Messages of a batch that was split, whose start is already counted.
 
         One that is evicted is counted again, and therefore tried alone.
         """
 
-    async def together(
+    async def run_batch(
         self, names: Mapping[int, str], work: Callable[[], Awaitable[int | None]]
     ) -> int | None:
         """Wait for a turn, then run `work` on these suspects as one batch.
@@ -112,105 +133,108 @@ class Starts:
         `work` does not run and that index is returned, because the message must be tried alone.
         Otherwise the result is that of `work`: None if the batch is done.
         """
-        if self._most == 1:
+        if self._max_starts == 1:
             # A single crash would dead-letter all of them.
             return next(iter(names))
-        async with self._turns.next(alone=False):
-            if self._applying.stopping:
+        async with self._lock.hold(alone=False):
+            if self._database.stopping:
                 # No handler will start, and a counted start would look like a crash.
                 return next(iter(names))
-            fresh = {place: name for place, name in names.items() if name not in self._counted}
+            fresh = {index: name for index, name in names.items() if name not in self._started}
             starts = (
-                self._store.start(self._consumer, name, _FIRST, most=1) for name in fresh.values()
+                self._store.start(self._consumer, name, _FIRST_ATTEMPT, most=1)
+                for name in fresh.values()
             )
             try:
-                started = await self._applying.write_each(starts) if fresh else 0
+                started = await self._database.write_each(starts) if fresh else 0
             except Exception:
                 return next(iter(names))  # the single-message path reports the error
-            self._counted.update(dict.fromkeys(list(fresh.values())[:started]))
+            self._started.update(dict.fromkeys(list(fresh.values())[:started]))
             if started < len(fresh):
                 return list(fresh)[started]
-            place = await work()
-            if place is None:
+            index = await work()
+            if index is None:
                 for name in names.values():
-                    self._counted.pop(name, None)
-            return place
+                    self._started.pop(name, None)
+            return index
 
-    async def counted(
-        self, name: str, attempt: int, work: Callable[[], Awaitable[Tried]], *, marked: bool
-    ) -> Tried:
+    async def run(
+        self,
+        name: str,
+        attempt: int,
+        work: Callable[[], Awaitable[AttemptOutcome]],
+        *,
+        marked: bool,
+    ) -> AttemptOutcome:
         """Wait for this suspect's turn, then run `work`, unless it was started too often.
 
         `marked` means that the inbox row is written under `name`; the count then needs no reset
         after a success.
         """
-        for alone in (False, True) if self._most > 1 else (True,):
-            async with self._turns.next(alone=alone):
+        for alone in (False, True) if self._max_starts > 1 else (True,):
+            async with self._lock.hold(alone=alone):
                 try:
-                    await self._take_back()
-                    may = name in self._counted or await self._start(
-                        name, attempt, most=self._most if alone else self._most - 1
+                    await self._reset_ended()
+                    allowed = name in self._started or await self._start(
+                        name, attempt, most=self._max_starts if alone else self._max_starts - 1
                     )
                 except Exception as error:
-                    return Away(pause_reason(error))
-                if may:
-                    return await self._tried(name, work, marked=marked)
+                    return Unavailable(pause_reason(error))
+                if allowed:
+                    return await self._run_and_reset(name, work, marked=marked)
         return Failed(
             HandlerNeverEnded(
-                f"started {self._most} times, and each time the process ended before the "
-                "handler did (no memory left, a crash, or killed from outside)"
+                f"started {self._max_starts} times, and each time the process ended before the "
+                "handler did (out of memory, a crash, or killed from outside)"
             )
         )
 
-    async def _tried(
-        self, name: str, work: Callable[[], Awaitable[Tried]], *, marked: bool
-    ) -> Tried:
-        self._counted.pop(name, None)
-        tried = await work()
+    async def _run_and_reset(
+        self, name: str, work: Callable[[], Awaitable[AttemptOutcome]], *, marked: bool
+    ) -> AttemptOutcome:
+        self._started.pop(name, None)
+        outcome = await work()
         # Reset for duplicates too: one is redelivered whenever a process dies before its ack.
-        if tried is not Applied.NOW or not marked:
+        if outcome is not Result.DONE or not marked:
             self._ended.add(name)
-            await self._take_back_if_possible()
-        return tried
+            with suppress(Exception):  # retried before the next start
+                await self._reset_ended()
+        return outcome
 
-    async def _take_back_if_possible(self) -> None:
-        with suppress(Exception):  # retried before the next start
-            await self._take_back()
-
-    async def _take_back(self) -> None:
+    async def _reset_ended(self) -> None:
         for message_id in tuple(self._ended):
-            await self._start(message_id, _NONE_OPEN, most=1)
+            await self._start(message_id, _RESET, most=1)
             self._ended.discard(message_id)
 
     async def _start(self, message_id: str, attempt: int, *, most: int) -> int:
         statement = self._store.start(self._consumer, message_id, attempt, most=most)
-        return await self._applying.write(statement)
+        return await self._database.write(statement)
 
 
-class Trying:
+class AttemptRunner:
     """Runs a message's handler in a transaction, and distinguishes failures from outages."""
 
     def __init__(
         self,
-        declared: Declaration,
-        applying: Applying,
-        versions: Versions,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        versions: VersionTracker,
         *,
         active: ActiveTasks,
         observers: Observers,
     ) -> None:
-        """Use the consumer's handlers and failure policy."""
-        self._consumer = declared.name
-        self._handlers = declared.handlers
-        self._max_bytes = declared.max_payload_bytes
-        self._failures = declared.failures
-        self._clock = declared.clock
+        self._consumer = options.name
+        self._handlers = options.handlers
+        self._max_bytes = options.max_payload_bytes
+        self._failures = options.failures
+        self._clock = options.clock
         self._active = active
-        self._applying = applying
-        self.starts = Starts(declared, applying)
-        self.versions = versions
+        self._database = database
+        self._versions = versions
         self._observers = observers
-        self._excuses = Excuses(declared.clock)
+        self._deduplicator = Deduplicator(options, database, versions, observers)
+        self._crash_loops = CrashLoopGuard(options, database)
+        self._outages = OutageClassifier(options.clock)
 
     async def attempt(
         self,
@@ -219,48 +243,72 @@ class Trying:
         *,
         suspect: bool,
         name: str | None = None,
-        in_turn: bool = True,
-    ) -> Tried:
+        is_head: bool = True,
+    ) -> AttemptOutcome:
         """Apply the message unless it already took effect, and return the outcome.
 
         A `suspect` message may have crashed a process before; `name` identifies it across processes
-        if its id does not. Unless `in_turn` is true, an earlier message of its key may be stored in
+        if its id does not. Unless `is_head` is true, an earlier message of its key may be stored in
         the inbox, in which case this one is stored behind it.
         """
         if not suspect:
-            return await self._once(message, attempt, in_turn)
-        return await self.starts.counted(
+            return await self._attempt(message, attempt, is_head)
+        return await self._crash_loops.run(
             name or message.id,
             attempt,
-            lambda: self._once(message, attempt, in_turn),
+            lambda: self._attempt(message, attempt, is_head),
             marked=name is None,
         )
 
-    async def _once(self, message: Message, attempt: int, in_turn: bool) -> Tried:
+    async def attempt_batch(
+        self, messages: Sequence[Message | None], suspects: Mapping[int, str], *, is_head: bool
+    ) -> int | None:
+        """Apply all the messages in one transaction, as their first attempt, and return None.
+
+        Otherwise nothing has taken effect, and the result is the index of a message to attempt
+        alone. None in `messages` stands for one that the caller wants attempted alone. `suspects`
+        maps indexes to the ids of messages that may have crashed a process.
+        """
         began = self._clock.elapsed()
-        tried = await self._apply(message, attempt, in_turn)
-        # `ignore` never applies to Away: ignoring an outage would lose the effect.
-        if isinstance(tried, Failed) and self._failures.action(tried.error) == "ignore":
-            tried = await self._apply(message, attempt, in_turn, ignored=True)
-        if tried is Applied.BEFORE and message.id in self._active.stored:
-            tried = Applied.STORED  # stored while it waited for its transaction
-        if isinstance(tried, Applied):
-            self.committed(tried, message, self._clock.elapsed() - began)
-        return tried
+        calls: dict[str, Call] = {}
+        for index, message in enumerate(messages):
+            call = None if message is None else self._batch_call(message)
+            if call is None or call.message.id in calls:
+                return index
+            calls[call.message.id] = call
+        work = partial(self._apply_batch, [*calls.values()], is_head)
+        alone = await (self._crash_loops.run_batch(suspects, work) if suspects else work())
+        if alone is None:
+            seconds = self._clock.elapsed() - began
+            for call in calls.values():
+                self._committed(Result.DONE, call.message, seconds)
+        return alone
 
     def forget(self, message: Message) -> None:
         """Drop the error history of a message that will not be retried."""
-        self._excuses.forget(message.id)
+        self._outages.forget(message.id)
+
+    async def _attempt(self, message: Message, attempt: int, is_head: bool) -> AttemptOutcome:
+        began = self._clock.elapsed()
+        outcome = await self._apply(message, attempt, is_head)
+        # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
+        if isinstance(outcome, Failed) and self._failures.action(outcome.error) == "ignore":
+            outcome = await self._apply(message, attempt, is_head, ignored=True)
+        if outcome is Result.DUPLICATE and message.id in self._active.stored:
+            outcome = Result.STORED  # stored while it waited for its transaction
+        if isinstance(outcome, Result):
+            self._committed(outcome, message, self._clock.elapsed() - began)
+        return outcome
 
     async def _apply(
-        self, message: Message, attempt: int, in_turn: bool, *, ignored: bool = False
-    ) -> Tried:
+        self, message: Message, attempt: int, is_head: bool, *, ignored: bool = False
+    ) -> AttemptOutcome:
         try:
             handler, event = (
                 (None, None) if ignored else self._handlers.of(message, self._max_bytes)
             )
             return await persistently_async(
-                lambda: self._applying.apply(handler, event, message, attempt, in_turn=in_turn),
+                lambda: self._deduplicator.apply(handler, event, message, attempt, is_head=is_head),
                 self._clock,
             )
         except BaseException as error:
@@ -268,64 +316,78 @@ class Trying:
                 raise
             if isinstance(error, NotBegunError) and isinstance(error.__cause__, SettingsError):
                 raise error.__cause__ from None
-            if (reason := await self._in_time(self._applying.take_back(message))) is not None:
-                return Away(reason)
-            return await self._judged(message, error)
+            if (reason := await self._check(self._deduplicator.unmark(message))) is not None:
+                return Unavailable(reason)
+            return await self._classify(message, error)
 
-    def committed(self, applied: Applied, message: Message, seconds: float) -> None:
+    def _batch_call(self, message: Message) -> Call | None:
+        """Return the call for a message; None if it is likely to fail the whole batch."""
+        if self._versions.applies_to(message):  # a version is only checked outside of batches
+            return None
+        try:
+            handler, event = self._handlers.of(message, self._max_bytes)
+        except Exception:
+            return None
+        return Call(handler, event, message, 1)
+
+    async def _apply_batch(self, calls: Sequence[Call], is_head: bool) -> int | None:
+        try:
+            if await persistently_async(
+                lambda: self._deduplicator.apply_batch(calls, is_head=is_head), self._clock
+            ):
+                return None
+            reason = "one message is a duplicate, or must wait for a stored message of its key"
+            index = len(calls) // 2
+        except BatchFailedError as failure:
+            error = failure.__cause__ or failure
+            if is_cancelled() or isinstance(error, KeyboardInterrupt):
+                raise error from None
+            reason, index = reason_of(error), failure.index
+        self._observers.emit(
+            events.BatchDivided(consumer=self._consumer, count=len(calls), error=reason)
+        )
+        return index
+
+    def _committed(self, result: Result, message: Message, seconds: float) -> None:
         """Record that the message's transaction committed, and emit its event."""
-        self._excuses.forget(message.id)
-        self.versions.committed(message)
-        match applied:
-            case Applied.NOW:
-                event: events.Event = events.Committed(
-                    consumer=self._consumer, message=message, seconds=seconds
-                )
-            case Applied.BEFORE:
-                event = events.Duplicate(consumer=self._consumer, message=message)
-            case Applied.STORED:
-                event = events.Stored(consumer=self._consumer, message=message)
-            case Applied.STALE:
-                event = events.Duplicate(consumer=self._consumer, message=message, stale=True)
+        self._outages.forget(message.id)
+        self._versions.committed(message)
+        event: events.Event
+        if result is Result.DONE:
+            event = events.Committed(consumer=self._consumer, message=message, seconds=seconds)
+        elif result is Result.STORED:
+            event = events.Stored(consumer=self._consumer, message=message)
+        else:
+            stale = result is Result.STALE
+            event = events.Duplicate(consumer=self._consumer, message=message, stale=stale)
         self._observers.emit(event)
 
-    async def _judged(self, message: Message, error: BaseException) -> Failed | Away:
-        looks = _why_away(error)
+    async def _classify(self, message: Message, error: BaseException) -> Failed | Unavailable:
+        """Attribute the error to the message or to an outage, by `OutageClassifier`'s rules."""
+        suspected = outage(error)
         if isinstance(error, NotBegunError):
+            error, has_rule = error.__cause__ or error, False
             # The handler has not run, so it cannot have caused this outage error.
-            if looks is not None and outage(error) is not None:
-                return Away(printable(looks))
-            said, error = False, error.__cause__ or error
+            if suspected is not None:
+                return Unavailable(printable(suspected))
+            suspected = reason_of(error)
         else:
-            said = self._failures.names(error)
-        if looks is not None:
-            if not said and self._excuses.first(message.id):
-                return Away(printable(looks))
-            if (reason := await self._in_time(self._applying.away())) is not None:
-                self._excuses.forget(message.id)
-                return Away(reason)
-            if not said and self._excuses.excuse(message.id):
-                return Failed(UnclearError(reason_of(error)))
+            has_rule = self._failures.names(error)
+        if suspected is not None:
+            if not has_rule and self._outages.is_first(message.id):
+                return Unavailable(printable(suspected))
+            if (reason := await self._check(self._database.probe())) is not None:
+                self._outages.forget(message.id)
+                return Unavailable(reason)
+            if not has_rule and self._outages.is_uncounted(message.id):
+                return Failed(AmbiguousError(reason_of(error)))
         if self._failures.action(error) == "pause":
-            return Away(reason_of(error))
+            return Unavailable(reason_of(error))
         return Failed(error)
 
-    async def _in_time(self, asking: Awaitable[str | None]) -> str | None:
+    async def _check(self, check: Awaitable[str | None]) -> str | None:
         """Return why the database cannot be used now, whether the error is transient or not."""
         try:
-            return await self._applying.in_time(asking)
+            return await self._database.with_timeout(check)
         except Exception as error:
             return reason_of(error)
-
-
-def _why_away(error: BaseException) -> str | None:
-    """Return why the database cannot be used, or None if the error is the handler's."""
-    if isinstance(error, NotBegunError) and error.__cause__ is not None:
-        return outage(error.__cause__) or reason_of(error.__cause__)
-    return outage(error)
-
-
-def is_cancelled() -> bool:
-    """Return whether this task was cancelled, rather than something that the handler awaited."""
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0

@@ -14,12 +14,17 @@ from datetime import timedelta
 
 from postroom import events
 from postroom._tasks import task_group
-from postroom.consumer.attempt import Away, Failed, Trying
-from postroom.consumer.deduplication import Applying
-from postroom.consumer.failures import UnclearError, failed, pause_reason
-from postroom.consumer.options import Declaration
+from postroom.consumer.attempt import AttemptRunner, Failed, Unavailable
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.failures import AmbiguousError, pause_reason, retry_event
+from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
-from postroom.consumer.versions import SOON, EarlyError, Versions, waits
+from postroom.consumer.versions import (
+    FIRST_GAP_RETRY,
+    VersionGapError,
+    VersionTracker,
+    waits_for_version,
+)
 from postroom.errors import (
     BrokerUnavailable,
     NotAttempted,
@@ -36,12 +41,12 @@ from postroom.relay import Answer, Relay, RelayOptions
 from postroom.route import Route
 from postroom.store import Query, Store, inbox_route
 
-_AT_ONCE = timedelta(0)
-_SELDOM = timedelta(seconds=30)
+_IMMEDIATELY = timedelta(0)
+_MAX_DELAY = timedelta(seconds=30)
 _PAGE = 200
 
 
-class Gaps:
+class GapScheduler:
     """Schedules stored messages that arrived before the previous version.
 
     The transaction that applies a version makes the next one due, if it is already stored. That
@@ -53,8 +58,8 @@ class Gaps:
         self,
         consumer: str,
         store: Store,
-        applying: Applying,
-        versions: Versions,
+        database: ConsumerDatabase,
+        versions: VersionTracker,
         *,
         observers: Observers,
     ) -> None:
@@ -62,68 +67,68 @@ class Gaps:
         self._consumer = consumer
         self._store = store
         self._versions = versions
-        self._applying = applying
+        self._database = database
         self._observers = observers
         self._stored: asyncio.Queue[Message] = asyncio.Queue()
-        versions.stored = self._stored.put_nowait
+        versions.on_stored = self._stored.put_nowait
 
     def observe(self, event: events.Event) -> None:
         """Queue a check for each row that the relay has set to wait for a version again."""
-        if isinstance(event, events.Retried) and waits(event.error):
+        if isinstance(event, events.Retried) and waits_for_version(event.error):
             self._stored.put_nowait(event.entry.message)
 
-    async def looked_after(self, work: Awaitable[None]) -> None:
+    async def run_beside(self, work: Awaitable[None]) -> None:
         """Await `work`, and meanwhile wake rows stored while their predecessor was committing."""
         async with task_group() as group:
-            looking = group.create_task(self._look_after())
+            rechecking = group.create_task(self._recheck_stored())
             await work
-            looking.cancel()
+            rechecking.cancel()
 
-    async def _look_after(self) -> None:
+    async def _recheck_stored(self) -> None:
         while True:
             message = await self._stored.get()
             with suppress(Exception):  # the row has its own retry time
-                await self._call(message)
+                await self._wake_if_due(message)
 
-    async def _call(self, message: Message) -> None:
+    async def _wake_if_due(self, message: Message) -> None:
         key, version = message.key, message.version
         if key is None or version is None:
             return
-        write = self._applying.write
+        write = self._database.write
         # Blocks on any open transaction that is applying the previous version.
         if await write(self._store.passed(self._consumer, key, version - 1)):
             await write(self._store.hurry(self._consumer, key, up_to=version))
             self._versions.wake()
 
-    async def wait(self, entry: Entry, early: EarlyError) -> Retry:
+    async def wait(self, entry: Entry, gap: VersionGapError) -> Retry:
         """Return the message's next retry; skip the gap if it is too old or too large."""
         now = await self._store.now()
-        if not early.is_told_by(entry.error):
+        if not gap.is_recorded_in(entry.error):
             self._observers.emit(events.Stored(consumer=self._consumer, message=entry.message))
-        since = early.since(entry.error) or now
-        left = since + self._versions.patience - now
-        delay = min(max(now - since, SOON), _SELDOM)
-        if early.far or left <= timedelta(0):
-            delay = min(delay, await self._go_on(entry))
+        since = gap.since(entry.error) or now
+        left = since + self._versions.max_wait - now
+        delay = min(max(now - since, FIRST_GAP_RETRY), _MAX_DELAY)
+        if gap.too_large or left <= timedelta(0):
+            delay = min(delay, await self._skip_gap(entry))
         else:
-            delay = min(delay, max(left, _AT_ONCE))
-        return early.waiting(delay, since)
+            delay = min(delay, max(left, _IMMEDIATELY))
+        return gap.waiting(delay, since)
 
-    async def _go_on(self, entry: Entry) -> timedelta:
+    async def _skip_gap(self, entry: Entry) -> timedelta:
         """Skip the versions missing before the lowest stored one; return the next retry delay."""
-        first = await self._first(entry)
+        first = await self._lowest(entry)
         key, version = first.message.key, first.message.version
         if key is None or version is None:
-            return _SELDOM
-        write = self._applying.write
+            return _MAX_DELAY
+        write = self._database.write
         if await write(self._store.advance(self._consumer, key, version - 1)):
             self._observers.emit(events.GapSkipped(consumer=self._consumer, message=first.message))
         if first.seq == entry.seq:
-            return _AT_ONCE
-        called = await write(self._store.hurry(self._consumer, key, up_to=version))
-        return SOON if called else _SELDOM
+            return _IMMEDIATELY
+        woken = await write(self._store.hurry(self._consumer, key, up_to=version))
+        return FIRST_GAP_RETRY if woken else _MAX_DELAY
 
-    async def _first(self, entry: Entry) -> Entry:
+    async def _lowest(self, entry: Entry) -> Entry:
         """Return the key's stored entry with the lowest version, ignoring non-blocking dead ones.
 
         Continuing with any other entry would make the lower versions stale.
@@ -145,16 +150,16 @@ def _version(entry: Entry) -> float:
     return math.inf if version is None else version
 
 
-_PATIENCE = 1.0
+_BATCH_TIMEOUT = 1.0
 """Seconds after which a batch is settled without the entries whose handlers are still running."""
-_LATER = NotAttempted("its handler has not ended, or not begun")
+_UNFINISHED = NotAttempted("its handler has not ended, or not begun")
 STILL_RUNNING = Retry(
     delay=timedelta(milliseconds=500), error="its handler is still running", attempted=False
 )
 """Makes the relay hold the later rows of the key, which would otherwise fill the lane's reads."""
 
 
-class Workbench:
+class InboxWorker:
     """Handles stored messages: each key in order, and different keys concurrently.
 
     A handler may outlast the relay's timeout. It keeps running, and the next `carry` call that
@@ -165,30 +170,30 @@ class Workbench:
 
     def __init__(
         self,
-        declared: Declaration,
-        applying: Applying,
-        trying: Trying,
-        gaps: Gaps,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        attempts: AttemptRunner,
+        gaps: GapScheduler,
         *,
-        room: asyncio.Semaphore,
+        capacity: asyncio.Semaphore,
         active: ActiveTasks,
         observers: Observers,
     ) -> None:
-        """Limit concurrent handlers with the semaphore `room`."""
-        self._consumer = declared.name
-        self._failures = declared.failures
-        self._applying = applying
-        self._trying = trying
+        """Limit concurrent handlers with the semaphore `capacity`."""
+        self._consumer = options.name
+        self._failures = options.failures
+        self._database = database
+        self._attempts = attempts
         self._gaps = gaps
-        self._room = room
+        self._capacity = capacity
         self._active = active
-        self._stalled_after = declared.stalled_after
+        self._stalled_after = options.stalled_after
         self._started: dict[int, float] = {}
         """By seq: when the running handlers began."""
         self._observers = observers
         self._running: dict[tuple[Lane, int], asyncio.Task[Answer]] = {}
         """By lane and seq, so that a result from an earlier epoch of the lane is never used."""
-        self._known: dict[int, int] = {}
+        self._finished_lanes: dict[int, int] = {}
         """The lanes for which a whole batch has finished, and their epochs at that time."""
 
     async def carry(
@@ -198,11 +203,11 @@ class Workbench:
 
         A lane's first batch is suspect: it may have crashed the lane's previous owner.
         """
-        self._forget_answers_of_lost(lanes)
+        self._drop_stale_results(lanes)
         suspects = {
             entry.seq
             for entry in entries
-            if self._known.get(entry.lane) != lanes[entry.lane].epoch
+            if self._finished_lanes.get(entry.lane) != lanes[entry.lane].epoch
             or entry.error == STILL_RUNNING.error
         }
         answers: dict[int, Answer] = {}
@@ -212,14 +217,14 @@ class Workbench:
             queues.setdefault(entry.seq if key is None else key, []).append(entry)
         if len(entries) > 1:
             answers |= {
-                one[0].seq: STILL_RUNNING for one in queues.values() if self._stalls(one[0])
+                one[0].seq: STILL_RUNNING for one in queues.values() if self._is_stalled(one[0])
             }
         work = [
             asyncio.ensure_future(self._in_order(queue, lanes, suspects, answers))
             for queue in queues.values()
         ]
         try:
-            await asyncio.wait(work, timeout=min(timeout.total_seconds(), _PATIENCE))
+            await asyncio.wait(work, timeout=min(timeout.total_seconds(), _BATCH_TIMEOUT))
         finally:
             for task in work:
                 task.cancel()
@@ -228,12 +233,14 @@ class Workbench:
             if not task.cancelled():
                 task.result()
         begun = {entry.lane for entry in entries if entry.seq not in answers}
-        self._known |= {number: lane.epoch for number, lane in lanes.items() if number not in begun}
-        return [answers.get(entry.seq, _LATER) for entry in entries]
+        self._finished_lanes |= {
+            number: lane.epoch for number, lane in lanes.items() if number not in begun
+        }
+        return [answers.get(entry.seq, _UNFINISHED) for entry in entries]
 
     async def ping(self) -> None:
         """Probe the database; raises BrokerUnavailable if it cannot be used."""
-        if (reason := await self._applying.in_time(self._applying.away())) is not None:
+        if (reason := await self._database.with_timeout(self._database.probe())) is not None:
             raise BrokerUnavailable(reason)
 
     async def end(self) -> None:
@@ -241,11 +248,11 @@ class Workbench:
         if self._running:
             await asyncio.wait(self._running.values())
 
-    def _stalls(self, entry: Entry) -> bool:
+    def _is_stalled(self, entry: Entry) -> bool:
         running = time.monotonic() - self._started.get(entry.seq, math.inf)
         return running > self._stalled_after or entry.message.id in self._active.stored
 
-    def _forget_answers_of_lost(self, lanes: Mapping[int, Lane]) -> None:
+    def _drop_stale_results(self, lanes: Mapping[int, Lane]) -> None:
         for lane, seq in [name for name, task in self._running.items() if task.done()]:
             if lanes.get(lane.number, lane) != lane:
                 del self._running[lane, seq]
@@ -263,7 +270,7 @@ class Workbench:
             name = lanes[entry.lane], entry.seq
             task = self._running.get(name)
             if task is None:
-                work = self._when_there_is_room(entry, suspect=entry.seq in suspects)
+                work = self._handle_when_free(entry, suspect=entry.seq in suspects)
                 task = self._running[name] = self._active.start(work)
             try:
                 answers[entry.seq] = answer = await asyncio.shield(task)
@@ -273,7 +280,7 @@ class Workbench:
             if answer is not None and not (isinstance(answer, Retry) and not answer.blocks):
                 return
 
-    async def _when_there_is_room(self, entry: Entry, *, suspect: bool) -> Answer:
+    async def _handle_when_free(self, entry: Entry, *, suspect: bool) -> Answer:
         """Wait for the semaphore, then handle the entry.
 
         The task keeps its place in the queue across `carry` calls. Otherwise, under sustained load,
@@ -281,9 +288,9 @@ class Workbench:
         """
         if (direct := self._active.stored.get(entry.message.id)) is not None:
             await asyncio.wait((direct,))
-        async with self._room:
-            if self._applying.stopping:
-                return _LATER
+        async with self._capacity:
+            if self._database.stopping:
+                return _UNFINISHED
             self._started[entry.seq] = time.monotonic()
             try:
                 return await self._handle(entry, suspect)
@@ -292,23 +299,25 @@ class Workbench:
 
     async def _handle(self, entry: Entry, suspect: bool) -> Answer:
         message, attempt = entry.message, entry.attempts + 1
-        match await self._trying.attempt(message, attempt, suspect=suspect):
-            case Away(reason=reason):
-                return _LATER if self._applying.stopping else BrokerUnavailable(reason)
-            case Failed(error=EarlyError() as early):
-                return await self._wait(entry, early)
+        match await self._attempts.attempt(message, attempt, suspect=suspect):
+            case Unavailable(reason=reason):
+                return _UNFINISHED if self._database.stopping else BrokerUnavailable(reason)
+            case Failed(error=VersionGapError() as gap):
+                return await self._wait(entry, gap)
             case Failed(error=error):
                 outcome = self._failures.store(error, attempt)
                 if isinstance(outcome, Dead):
-                    self._trying.forget(message)
-                elif not isinstance(error, UnclearError):
-                    self._observers.emit(failed(self._consumer, message, attempt, outcome, error))
+                    self._attempts.forget(message)
+                elif not isinstance(error, AmbiguousError):
+                    self._observers.emit(
+                        retry_event(self._consumer, message, attempt, outcome, error)
+                    )
                 return outcome
         return None
 
-    async def _wait(self, entry: Entry, early: EarlyError) -> Answer:
+    async def _wait(self, entry: Entry, gap: VersionGapError) -> Answer:
         try:
-            return await self._gaps.wait(entry, early)
+            return await self._gaps.wait(entry, gap)
         except Exception as error:
             return BrokerUnavailable(pause_reason(error))
 
@@ -318,80 +327,86 @@ class Backlog:
 
     def __init__(
         self,
-        declared: Declaration,
-        applying: Applying,
-        trying: Trying,
-        versions: Versions,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        attempts: AttemptRunner,
+        versions: VersionTracker,
         *,
-        room: asyncio.Semaphore,
+        capacity: asyncio.Semaphore,
         active: ActiveTasks,
         observers: Observers,
     ) -> None:
-        """Handle stored messages like deliveries, sharing the concurrency limit `room`."""
-        name, store = declared.name, declared.store
+        """Handle stored messages like deliveries, sharing the concurrency limit `capacity`."""
+        name, store = options.name, options.store
         if not isinstance(store, Store):
             raise SettingsError(
                 f"consumer {name} cannot work off its inbox through a {type(store).__name__}; "
                 "give it the store itself, or mode='broker'"
             )
-        self._gaps = Gaps(name, store, applying, versions, observers=observers)
-        self._workbench = Workbench(
-            declared, applying, trying, self._gaps, room=room, active=active, observers=observers
+        self._gaps = GapScheduler(name, store, database, versions, observers=observers)
+        self._worker = InboxWorker(
+            options,
+            database,
+            attempts,
+            self._gaps,
+            capacity=capacity,
+            active=active,
+            observers=observers,
         )
         self._relay = Relay(
             store,
-            self._workbench,
-            routes=[Route(name=inbox_route(name), on_dead=declared.on_dead)],
-            options=_options_of(declared),
-            observers=[told(name, observers), self._gaps.observe],
-            clock=declared.clock,
+            self._worker,
+            routes=[Route(name=inbox_route(name), on_dead=options.on_dead)],
+            options=_relay_options(options),
+            observers=[_event_translator(name, observers), self._gaps.observe],
+            clock=options.clock,
         )
         versions.wake = lambda: self._relay.wake(due=True)
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set, then wait for the running handlers."""
         try:
-            await self._gaps.looked_after(self._relay.run(stop))
+            await self._gaps.run_beside(self._relay.run(stop))
         finally:
-            await self._workbench.end()
+            await self._worker.end()
 
 
-async def left_over(declared: Declaration, stop: asyncio.Event) -> bool:
+async def has_stored_messages(options: ConsumerOptions, stop: asyncio.Event) -> bool:
     """Return whether the inbox has stored messages, as it may after a change of `mode`.
 
     Waits while the database is unavailable.
     """
-    store = declared.store
+    store = options.store
     while isinstance(store, Store) and not stop.is_set():
         try:
-            return bool(await store.find(Query(route=inbox_route(declared.name)), limit=1))
+            return bool(await store.find(Query(route=inbox_route(options.name)), limit=1))
         except StoreUnavailable:
             with suppress(TimeoutError):
-                async with asyncio.timeout(declared.poll.total_seconds()):
+                async with asyncio.timeout(options.poll.total_seconds()):
                     await stop.wait()
         except StoreError:
             break  # not open, or not readable: this consumer stored nothing there
     return False
 
 
-def _options_of(declared: Declaration) -> RelayOptions:
-    third = declared.lease / 3
+def _relay_options(options: ConsumerOptions) -> RelayOptions:
+    third = options.lease / 3
     return RelayOptions(
-        lease=declared.lease,
+        lease=options.lease,
         renewal=third,
         publish_timeout=third,
-        poll=declared.poll,
-        sweep=declared.poll,
-        probe=declared.probe,
-        batch=max(50, declared.concurrency * 4),
-        keep_sent=declared.keep_handled,
+        poll=options.poll,
+        sweep=options.poll,
+        probe=options.probe,
+        batch=max(50, options.concurrency * 4),
+        keep_sent=options.keep_handled,
     )
 
 
-def told(consumer: str, observers: Observers) -> Observer:
+def _event_translator(consumer: str, observers: Observers) -> Observer:
     """Return an observer that translates the inbox relay's events into consumer events."""
 
-    def tell(event: Event) -> None:
+    def translate(event: Event) -> None:
         match event:
             case events.Dead(entry=entry, error=error):
                 event = events.DeadLettered(consumer=consumer, message=entry.message, error=error)
@@ -403,14 +418,14 @@ def told(consumer: str, observers: Observers) -> Observer:
                 )
             case events.Resumed() | events.StoreBack():
                 event = events.ConsumerResumed(consumer=consumer, stored=True)
-            case _ if isinstance(event, _UNTOLD):
+            case _ if isinstance(event, _DROPPED_EVENTS):
                 return
         observers.emit(event)
 
-    return tell
+    return translate
 
 
-_UNTOLD = (
+_DROPPED_EVENTS = (
     events.RelayStarted,
     events.RelayStopped,
     events.Read,

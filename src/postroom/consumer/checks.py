@@ -9,32 +9,30 @@ from itertools import combinations
 
 from postroom.broker import Subscriber
 from postroom.connections import outage
-from postroom.consumer.ack import Telling
-from postroom.consumer.cache import Remembered
-from postroom.consumer.executor import way_of
-from postroom.consumer.failures import unusable
-from postroom.consumer.options import Declaration
+from postroom.consumer.cache import BoundedCache
+from postroom.consumer.executor import HandlerTransaction, executor_for
+from postroom.consumer.failures import inbox_error, warning
+from postroom.consumer.options import ConsumerOptions
 from postroom.diagnostics import Problem, SubscriptionChecker
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.events import Warned
 from postroom.message import Message
 from postroom.observers import Observers
 from postroom.route import Routes
 from postroom.store import Local, Located, Query, Store, driver_of, inbox_route
 
 _SAMPLE = 200
-_ONE_TOPIC = (
+_ONE_TOPIC_FIX = (
     "send all types of an aggregate to one topic: set `topic` in their route or in @message. If "
     "they belong to different aggregates, set each one's present topic explicitly"
 )
 
 
-def split_keys(declared: Declaration, broker: object) -> Iterator[Problem]:
+def split_keys(options: ConsumerOptions, broker: object) -> Iterator[Problem]:
     """Yield a problem if types that may share keys arrive on separately ordered topics."""
     if _orders_across_topics(broker):
         return
     split: set[str] = set()
-    for one, other in combinations(declared.handlers.keyed(declared.routes or Routes()), 2):
+    for one, other in combinations(options.handlers.keyed(options.routes or Routes()), 2):
         # Explicit topics count as separate aggregates, unless they share a key field other than
         # `id`.
         related = not (one.explicit and other.explicit) or one.key == other.key != "id"
@@ -44,16 +42,16 @@ def split_keys(declared: Declaration, broker: object) -> Iterator[Problem]:
         yield _out_of_order("keyed types arrive", split)
 
 
-async def split_keys_in_outbox(declared: Declaration, broker: object) -> Problem | None:
+async def split_keys_in_outbox(options: ConsumerOptions, broker: object) -> Problem | None:
     """Look for one key on two topics in a sample of the outbox, for keys that `put` was given."""
-    store, routes = declared.store, declared.routes or Routes()
-    if _orders_across_topics(broker) or len(declared.topics) <= 1 or not isinstance(store, Store):
+    store, routes = options.store, options.routes or Routes()
+    if _orders_across_topics(broker) or len(options.topics) <= 1 or not isinstance(store, Store):
         return None
     topics_of: defaultdict[str, set[str]] = defaultdict(set)
     by_default: set[str] = set()
     for entry in await store.find(Query(), limit=_SAMPLE):
         message = entry.message
-        if message.key is not None and message.topic in declared.topics:
+        if message.key is not None and message.topic in options.topics:
             topics_of[message.key].add(message.topic)
             route = routes.of_type(message.type)
             if message.topic == message.type and not (route and route.topic):
@@ -67,23 +65,23 @@ async def split_keys_in_outbox(declared: Declaration, broker: object) -> Problem
 class SubscriptionChecks:
     """Reports each problem once per run of a consumer."""
 
-    def __init__(self, declared: Declaration, broker: Subscriber, observers: Observers) -> None:
-        self._declared = declared
+    def __init__(self, options: ConsumerOptions, broker: Subscriber, observers: Observers) -> None:
+        self._options = options
         self._broker = broker
         self._observers = observers
         self._reported: set[Problem] = set()
-        self._topic_of = Remembered[str, str]()
-        self._watching = len(declared.topics) > 1 and not _orders_across_topics(broker)
+        self._topic_of = BoundedCache[str, str]()
+        self._watching = len(options.topics) > 1 and not _orders_across_topics(broker)
 
     async def before_subscribing(self) -> tuple[str, ...]:
         """Add missing topics to the group if permitted; return why some may still be missing."""
-        declared = self._declared
-        for one in split_keys(declared, self._broker):
+        options = self._options
+        for one in split_keys(options, self._broker):
             self._watching = False
             self._warn(one)
         if not isinstance(self._broker, SubscriptionChecker):
             return ()
-        found = await self._broker.check_subscription(declared.name, declared.topics, repair=True)
+        found = await self._broker.check_subscription(options.name, options.topics, repair=True)
         for one in found:
             self._warn(one)
         return tuple(f"{one.problem} ({one.fix})" for one in found)
@@ -100,8 +98,7 @@ class SubscriptionChecks:
     def _warn(self, found: Problem) -> None:
         if found not in self._reported:
             self._reported.add(found)
-            about = f"consumer {self._declared.name}"
-            self._observers.emit(Warned(about=about, problem=found.problem, cure=found.fix))
+            self._observers.emit(warning(self._options.name, found.problem, found.fix))
 
 
 def _out_of_order(what: str, topics: set[str]) -> Problem:
@@ -109,19 +106,19 @@ def _out_of_order(what: str, topics: set[str]) -> Problem:
         f"{what} on several topics ({', '.join(sorted(topics))}), and this broker keeps the order "
         "of a key only within a topic"
     )
-    return Problem(problem=problem, fix=_ONE_TOPIC)
+    return Problem(problem=problem, fix=_ONE_TOPIC_FIX)
 
 
 def _orders_across_topics(broker: object) -> bool:
     return getattr(getattr(broker, "features", None), "ordered_across_topics", True)
 
 
-APART = "what it commits is in another database than its store: nobody tries again what fails"
-TOGETHER = "let `begin` and `store` of the consumer mean the same database"
-_JUST = timedelta(seconds=10)
+MISMATCH = "what it commits is in another database than its store: nobody tries again what fails"
+MISMATCH_FIX = "let `begin` and `store` of the consumer mean the same database"
+_RECENT = timedelta(seconds=10)
 
 
-async def at_work(store: Store, consumer: str, *, within: timedelta) -> bool:
+async def has_recent_activity(store: Store, consumer: str, *, within: timedelta) -> bool:
     """Return whether this database shows that the consumer handled a message recently.
 
     Older rows prove nothing, because the consumer may have moved to another database.
@@ -131,76 +128,65 @@ async def at_work(store: Store, consumer: str, *, within: timedelta) -> bool:
     return any(one.consumer == consumer and one.last_at >= since for one in known)
 
 
-async def is_apart(declared: Declaration) -> bool:
+async def uses_other_database(options: ConsumerOptions) -> bool:
     """Return whether the consumer's transactions certainly use another database than its store.
 
     The store must be open. If no transaction can be started, raises StoreUnavailable for an outage,
     and otherwise SettingsError or SchemaMismatch.
     """
-    store = declared.store
+    store = options.store
     if isinstance(store, Local):
         here = store.here()
     elif isinstance(store, Located):
         here = await store.located()
     else:
         return False
-    way = way_of(declared)
+    executor = executor_for(options)
 
-    async def work() -> int:
-        async with way.entered(declared.begin()) as connection:
-            transaction = way.join(connection)
-            await transaction.require(driver_of(store))
-            return await transaction.run(here)
+    async def work(transaction: HandlerTransaction) -> int:
+        await transaction.joined.require(driver_of(store))
+        return await transaction.joined.run(here)
 
     try:
-        return await way.run(work) == 0
+        return await executor.run(work) == 0
     except Exception as error:
         if (reason := outage(error)) is not None:
             raise StoreUnavailable(reason) from error
-        raise unusable(declared.name, error) from error
+        raise inbox_error(options.name, error) from error
     finally:
-        way.close()
+        executor.close()
 
 
-class Sighting:
+class DatabaseMismatchCheck:
     """Checks that the store can see the rows that the consumer's own transactions wrote."""
 
-    def __init__(self, declared: Declaration, telling: Telling) -> None:
+    def __init__(self, options: ConsumerOptions, observers: Observers) -> None:
         """Check the consumer's store, and send warnings to the observers."""
-        self._store = declared.store
-        self._clock = declared.clock
-        self._telling = telling
-        self._next = -math.inf
+        self._store = options.store
+        self._clock = options.clock
+        self._consumer = options.name
+        self._observers = observers
+        self._next_check = -math.inf
 
-    async def look(self, message: Message) -> None:
+    async def check(self, message: Message) -> None:
         """Warn if the store cannot find a just-stored message, which would never be handled."""
         now = self._clock.elapsed()
-        if now < self._next or not isinstance(self._store, Store):
+        if now < self._next_check or not isinstance(self._store, Store):
             return
-        self._next = now + _JUST.total_seconds()
+        self._next_check = now + _RECENT.total_seconds()
         # The inbox worker reports an unusable store.
         with suppress(StoreError):
-            sees = await self._sees(self._store, message)
-            if sees is not None:
-                self._next = math.inf
-            if sees is False:
-                self._warn()
+            visible = await self._is_visible(self._store, message)
+            if visible is not None:
+                self._next_check = math.inf
+            if visible is False:
+                self._observers.emit(warning(self._consumer, MISMATCH, MISMATCH_FIX))
 
-    async def _sees(self, store: Store, message: Message) -> bool | None:
+    async def _is_visible(self, store: Store, message: Message) -> bool | None:
         """Return whether the store sees the message; None if the result is inconclusive."""
-        consumer = self._telling.consumer
+        consumer = self._consumer
         query = Query(ids=(message.id,), route=inbox_route(consumer))
         if await store.find(query, limit=1):
             return True
         # It may already have been handled.
-        return None if await at_work(store, consumer, within=_JUST) else False
-
-    def _warn(self) -> None:
-        consumer = self._telling.consumer
-        self._telling.observers.emit(
-            Warned(
-                about=f"consumer {consumer}",
-                problem=APART,
-                cure=TOGETHER,
-            )
-        )
+        return None if await has_recent_activity(store, consumer, within=_RECENT) else False

@@ -5,23 +5,23 @@ import asyncio
 from postroom import events
 from postroom._tasks import task_group
 from postroom.broker import Delivery, Subscriber
-from postroom.consumer.ack import Telling, Trouble
-from postroom.consumer.attempt import Trying
-from postroom.consumer.backlog import Backlog, left_over
-from postroom.consumer.deduplication import Applying
-from postroom.consumer.delivery import Handling, Redelivering, Shelving, Storing, Together
+from postroom.consumer.ack import Acknowledger
+from postroom.consumer.attempt import AttemptRunner
+from postroom.consumer.backlog import Backlog, has_stored_messages
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.delivery import DeliveryProcessor
 from postroom.consumer.failures import reason_of
-from postroom.consumer.identity import Naming
-from postroom.consumer.options import Declaration
-from postroom.consumer.ordering import ActiveTasks, KeyedWork
+from postroom.consumer.identity import IdResolver
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.result import Result
-from postroom.consumer.subscription import Receiving, StallRelief, Worker
-from postroom.consumer.versions import Versions
+from postroom.consumer.subscription import Subscription
+from postroom.consumer.versions import VersionTracker
 from postroom.errors import SettingsError
 from postroom.observers import Observers
 
 
-class Consumer(Declaration):
+class Consumer(ConsumerOptions):
     """Lets each message take effect once, in the user's own transaction.
 
         billing = Consumer("billing", begin=sqlite3_transactions("billing.db"), store=store)
@@ -34,7 +34,7 @@ class Consumer(Declaration):
     after the commit. A duplicate has no second effect, even if it arrives concurrently.
     """
 
-    _stepping: "Running | None" = None
+    _stepping: "_Runtime | None" = None
 
     async def run(self, broker: Subscriber | None, stop: asyncio.Event) -> None:
         """Consume until `stop` is set, then finish running handlers and requeue the rest.
@@ -43,12 +43,12 @@ class Consumer(Declaration):
         open. While either is unavailable, it pauses and retries without counting attempts.
         Cancelling it rolls back the running handlers.
         """
-        await Running(self, stop).run(broker)
+        await _Runtime(self, stop).run(broker)
 
     async def step(self, delivery: Delivery) -> Result:
         """Handle one delivery, then acknowledge, retry, release or reject it."""
         if self._stepping is None:
-            self._stepping = Running(self, asyncio.Event())
+            self._stepping = _Runtime(self, asyncio.Event())
         return await self._stepping.step(delivery)
 
     def close(self) -> None:
@@ -58,45 +58,44 @@ class Consumer(Declaration):
             self._stepping = None
 
 
-_WIND_DOWN = 3.0
+_STOP_TIMEOUT = 3.0
 """Seconds that a cancelled consumer has to finish a stop that was already under way."""
 
 
-class Running:
+class _Runtime:
     """Runs a consumer's handlers until `stop` is set."""
 
-    def __init__(self, declared: Declaration, stop: asyncio.Event) -> None:
+    def __init__(self, options: ConsumerOptions, stop: asyncio.Event) -> None:
         """Build the components; no more handlers can be registered after this."""
-        if not declared.topics:
+        if not options.topics:
             raise SettingsError(
-                f"consumer {declared.name} has no handlers; register some with .on()"
+                f"consumer {options.name} has no handlers; register some with .on()"
             )
-        declared.handlers.complete = True
-        self._declared = declared
+        options.handlers.complete = True
+        self._options = options
         self._stop = stop
-        self._observers = Observers(declared.observers)
-        self._room = asyncio.Semaphore(declared.concurrency)
+        self._observers = Observers(options.observers)
+        self._capacity = asyncio.Semaphore(options.concurrency)
         self._active = ActiveTasks()
-        self._named = Naming(declared.ids)
-        self._trouble = Trouble()
-        self._telling = Telling(declared.name, observers=self._observers, trouble=self._trouble)
-        self._versions = Versions(declared.store, declared.name, declared.versions)
-        self._applying = Applying(declared, self._versions, observers=self._observers)
-        self._trying = Trying(
-            declared, self._applying, self._versions, active=self._active, observers=self._observers
+        self._identify = IdResolver(options.ids)
+        self._acks = Acknowledger(options.name, self._observers)
+        self._versions = VersionTracker(options.store, options.name, options.versions)
+        self._database = ConsumerDatabase(options)
+        self._attempts = AttemptRunner(
+            options, self._database, self._versions, active=self._active, observers=self._observers
         )
-        self._handling = Handling(
-            self._trying,
-            self._telling,
-            Redelivering(declared.failures, self._telling)
-            if declared.mode == "broker"
-            else Storing(declared, self._applying, self._telling, self._versions, self._active),
-            in_turn=declared.mode == "broker",
+        self._processor = DeliveryProcessor(
+            options,
+            self._database,
+            self._attempts,
+            self._versions,
+            acks=self._acks,
+            active=self._active,
         )
 
     async def step(self, delivery: Delivery) -> Result:
         """Handle one delivery, and report the result to the broker."""
-        return await self._handling.handle(self._named(delivery))
+        return await self._processor.process(self._identify(delivery))
 
     async def run(self, broker: Subscriber | None) -> None:
         """Consume; see `Consumer.run`."""
@@ -105,11 +104,11 @@ class Running:
         try:
             await asyncio.wait((running,))
         except asyncio.CancelledError:
-            self._applying.stopping = True
+            self._database.stopping = True
             self._active.cancel()
             try:
                 if self._stop.is_set():
-                    await asyncio.wait((running,), timeout=_WIND_DOWN)
+                    await asyncio.wait((running,), timeout=_STOP_TIMEOUT)
             finally:
                 running.cancel()
                 await asyncio.gather(running, return_exceptions=True)
@@ -117,21 +116,21 @@ class Running:
         running.result()
 
     async def _run(self, broker: Subscriber | None) -> None:
-        declared, emit = self._declared, self._observers.emit
-        emit(events.ConsumerStarted(consumer=declared.name, topics=declared.topics))
+        options, emit = self._options, self._observers.emit
+        emit(events.ConsumerStarted(consumer=options.name, topics=options.topics))
         ended_by: str | None = None
         try:
             async with task_group() as group:
-                group.create_task(self._work_off())
+                group.create_task(self._run_backlog())
                 if broker is None:
-                    emit(events.Subscribed(consumer=declared.name))
+                    emit(events.Subscribed(consumer=options.name))
                 else:
-                    group.create_task(self._receiving().run(broker, self._stop))
+                    group.create_task(self._run_subscription(broker))
                 try:
                     await self._stop.wait()
                 finally:
                     # Also on cancellation (Ctrl-C), before the task group waits for its tasks.
-                    self._applying.stopping = True
+                    self._database.stopping = True
         except Exception as error:
             ended_by = reason_of(error)
             raise
@@ -141,49 +140,32 @@ class Running:
                 # A thread may still be waiting for a connection; do not block the event loop.
                 await asyncio.to_thread(self.close)
             finally:
-                emit(events.ConsumerStopped(consumer=declared.name, error=ended_by))
+                emit(events.ConsumerStopped(consumer=options.name, error=ended_by))
 
     def close(self) -> None:
         """Stop the threads that run sync handlers."""
-        self._applying.close()
+        self._database.executor.close()
 
-    async def _work_off(self) -> None:
+    async def _run_backlog(self) -> None:
         """Process stored messages; in the mode `broker`, only if another mode left some."""
-        if self._declared.mode != "broker" or await left_over(self._declared, self._stop):
-            await self._backlog().run(self._stop)
+        if self._options.mode != "broker" or await has_stored_messages(self._options, self._stop):
+            await Backlog(
+                self._options,
+                self._database,
+                self._attempts,
+                self._versions,
+                capacity=self._capacity,
+                active=self._active,
+                observers=self._observers,
+            ).run(self._stop)
 
-    def _backlog(self) -> Backlog:
-        return Backlog(
-            self._declared,
-            self._applying,
-            self._trying,
-            self._versions,
-            room=self._room,
+    async def _run_subscription(self, broker: Subscriber) -> None:
+        await Subscription(
+            self._options,
+            self._database,
+            self._processor,
+            self._identify,
+            acks=self._acks,
+            capacity=self._capacity,
             active=self._active,
-            observers=self._observers,
-        )
-
-    def _receiving(self) -> Receiving:
-        return Receiving(
-            self._declared,
-            self._worker,
-            named=self._named,
-            away=self._applying.away,
-            trouble=self._trouble,
-            relief=StallRelief(self._declared, self._applying, self._telling, self._active),
-            observers=self._observers,
-        )
-
-    def _worker(self) -> Worker:
-        declared = self._declared
-        if declared.mode == "store-first":
-            return Shelving(declared, self._applying, self._telling, self._active)
-        together = Together(declared, self._applying, self._trying, self._telling)
-        return KeyedWork(
-            self._handling.work,
-            room=self._room,
-            active=self._active,
-            leave=self._trouble.leave,
-            batch=declared.batch,
-            together=together.handle,
-        )
+        ).run(broker, self._stop)

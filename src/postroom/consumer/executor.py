@@ -1,4 +1,8 @@
-"""Run handlers: sync functions in threads, coroutine functions on the event loop."""
+"""Open a transaction with the user's `begin`, and run work in it: in a task or in a thread.
+
+The work is written once, as a coroutine that takes a `HandlerTransaction`. With async handlers it
+runs in a task. With sync handlers, `at_once` runs it in one thread, from `begin` to the commit.
+"""
 
 import asyncio
 import threading
@@ -8,25 +12,29 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
-    AbstractContextManager,
     asynccontextmanager,
     contextmanager,
+    nullcontext,
     suppress,
 )
-from contextvars import ContextVar, copy_context
+from contextvars import copy_context
 from queue import SimpleQueue
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
+from postroom.chain import caused_by
 from postroom.connections.at_once import Awaited, at_once
-from postroom.connections.interrupts import Interruption, interrupt_async
-from postroom.connections.transaction import Joined, joined, joined_async
+from postroom.connections.interrupts import Interruption, discard_if_read_only, interrupt_async
+from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.consumer.handlers import AsyncContext, Context, Handler, is_async, require_run
-from postroom.consumer.options import Declaration
+from postroom.consumer.options import ConsumerOptions
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
 
 T = TypeVar("T")
+
+_RETURN_WITHIN = 0.5
+"""Seconds that an interrupted sync handler has to return."""
 
 
 class Timeout(NamedTuple):
@@ -40,30 +48,183 @@ class Timeout(NamedTuple):
         return HandlerTimeout(f"handler {self.handler} exceeded its timeout of {self.seconds:g} s")
 
 
-_parent: ContextVar[asyncio.Task[Any] | None] = ContextVar("postroom_parent_task")
+class HandlerTransaction(Protocol):
+    """An open transaction from the user's `begin`, in which handlers can be called."""
+
+    joined: JoinedTransaction
+    """Runs Postroom's own statements."""
+
+    def context(self, message: Message, attempt: int | None) -> object:
+        """Return the context that a handler receives with the event."""
+        ...
+
+    def interruptible(self, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
+        """Interrupt the block, and make it raise, at the timeout or on cancellation."""
+        ...
+
+    async def call(self, handler: Handler, event: object, context: object) -> None:
+        """Call the handler."""
+        ...
 
 
-async def run_in_task(work: Callable[[], Awaitable[T]]) -> T:
-    """Await the work in a new task. Cancelling this cancels that task and waits for it."""
-    value, error = await asyncio.create_task(_caught(work, asyncio.current_task()))
-    if error is not None:
-        raise error
-    return cast("T", value)
+Work = Callable[[HandlerTransaction], Awaitable[T]]
+"""The body of a transaction; it may await only that transaction."""
 
 
-async def _caught(
-    work: Callable[[], Awaitable[T]], parent: asyncio.Task[Any] | None
-) -> tuple[T | None, BaseException | None]:
-    """Return the error as a value: a task that raises SystemExit would stop the event loop."""
-    _parent.set(parent)
-    try:
-        return await work(), None
-    except BaseException as error:
-        return None, error
+class HandlerExecutor(Protocol):
+    """Runs the transactions of one consumer."""
+
+    async def run(self, work: Work[T], cause: Message | None = None) -> T:
+        """Run `work` in a new transaction and commit; an error or a cancellation rolls it back.
+
+        Messages that are put up to and during the commit record `cause` as their cause. Raises
+        SettingsError if `begin` is async and the handlers are not, or the reverse.
+        """
+        ...
+
+    def close(self) -> None:
+        """Stop the handler threads, if there are any."""
+        ...
+
+
+def executor_for(options: ConsumerOptions) -> HandlerExecutor:
+    """Return the executor for a consumer's handlers; raises SettingsError if they mix kinds."""
+    kinds = {is_async(handler) for handler in options.handlers}
+    if len(kinds) > 1:
+        raise SettingsError(
+            f"consumer {options.name} mixes plain and coroutine functions as handlers; "
+            "make them all sync or all async, because they share one `begin`"
+        )
+    return _TaskExecutor(options) if True in kinds else _ThreadExecutor(options)
+
+
+async def _transact(
+    begin: Callable[[], AbstractAsyncContextManager[Any]],
+    wrap: Callable[[Any], HandlerTransaction],
+    work: Work[T],
+    cause: Message | None,
+) -> T:
+    with nullcontext() if cause is None else caused_by(cause):
+        async with begin() as connection:
+            try:
+                return await work(wrap(connection))
+            except Exception as error:
+                await discard_if_read_only(connection, error)
+                raise
+
+
+# Async handlers
+
+
+class _TaskExecutor:
+    """Runs each transaction in its own task.
+
+    `begin`, the handler and the commit share the task, because `async_scoped_session` and similar
+    registries find the connection by the current task. It is not the consumer's own task: before
+    Python 3.13, a failed `asyncio.TaskGroup` can leave the task that it ran in marked as cancelled.
+    """
+
+    def __init__(self, options: ConsumerOptions) -> None:
+        self._options = options
+        self._outbox = Outbox(options.store, routes=options.routes, limits=options.limits)
+
+    async def run(self, work: Work[T], cause: Message | None = None) -> T:
+        value, error = await asyncio.create_task(self._run(work, cause, asyncio.current_task()))
+        if error is not None:
+            raise error
+        return cast("T", value)
+
+    def close(self) -> None:
+        pass
+
+    async def _run(
+        self, work: Work[T], cause: Message | None, parent: asyncio.Task[Any] | None
+    ) -> tuple[T | None, BaseException | None]:
+        """Return the error as a value: a task that raises SystemExit would stop the event loop."""
+
+        def wrap(connection: Any) -> HandlerTransaction:
+            return _TaskTransaction(connection, self._options.name, self._outbox, parent)
+
+        try:
+            return await _transact(self._begin, wrap, work, cause), None
+        except BaseException as error:
+            return None, error
+
+    def _begin(self) -> AbstractAsyncContextManager[Any]:
+        block = self._options.begin()
+        if not hasattr(block, "__aenter__"):
+            raise SettingsError(
+                f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
+                "`async with` cannot use; make the handlers plain functions, or use an async "
+                "`begin`"
+            )
+        return cast("AbstractAsyncContextManager[Any]", block)
+
+
+class _TaskTransaction:
+    def __init__(
+        self, connection: Any, consumer: str, outbox: Outbox, parent: asyncio.Task[Any] | None
+    ) -> None:
+        self.joined = join_async(connection)
+        self._connection = connection
+        self._consumer = consumer
+        self._outbox = outbox
+        self._parent = parent
+
+    def context(self, message: Message, attempt: int | None) -> AsyncContext[Any]:
+        return AsyncContext(
+            consumer=self._consumer,
+            message=message,
+            attempt=attempt,
+            connection=self._connection,
+            outbox=self._outbox,
+        )
+
+    def interruptible(self, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
+        cancellable = _Cancellable(self._connection, self._parent)
+        return cancellable if timeout is None else self._limited(cancellable, timeout)
+
+    async def call(self, handler: Handler, event: object, context: object) -> None:
+        await _in_copied_context(_call_async(handler, event, context))
+
+    @asynccontextmanager
+    async def _limited(self, cancellable: "_Cancellable", timeout: Timeout) -> AsyncIterator[None]:
+        limit = asyncio.timeout(timeout.seconds)
+        async with cancellable:
+            try:
+                async with limit:
+                    yield
+            finally:
+                if limit.expired():
+                    await interrupt_async(self._connection)
+                    raise timeout.error() from None
+
+
+class _Cancellable:
+    """Raises a swallowed cancellation again. A class, because it wraps every call of a handler."""
+
+    def __init__(self, connection: Any, parent: asyncio.Task[Any] | None) -> None:
+        self._connection = connection
+        self._parent = parent
+
+    async def __aenter__(self) -> None:
+        pass
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._parent is not None and self._parent.cancelling():
+            await interrupt_async(self._connection)
+            raise asyncio.CancelledError
+        task = asyncio.current_task()
+        while task is not None and task.cancelling():
+            task.uncancel()  # left over from the handler
+
+
+async def _call_async(handler: Handler, event: object, context: object) -> None:
+    require_run(await handler(event, context))
 
 
 @types.coroutine
-def in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, None]:
+def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, None]:
     """Await the coroutine in this task, but hide the context variables it sets from later code."""
     context = copy_context()
     resume: Callable[[Any], Any] = steps.send
@@ -79,51 +240,78 @@ def in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, N
             resume, value = steps.throw, error
 
 
-def guard_task(connection: Any, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
-    """Make the block interruptible; for work that `run_in_task` awaits."""
-    return _Cancellable(connection) if timeout is None else _limited(connection, timeout)
+# Sync handlers
 
 
-class _Cancellable:
-    """Raises a swallowed cancellation again. A class, because it wraps every call of a handler."""
+class _ThreadExecutor:
+    """Runs each transaction in a thread.
 
-    def __init__(self, connection: Any) -> None:
+    Python cannot stop a thread. So to interrupt a handler, its statement is cancelled, and if it
+    still does not return, its transaction is rolled back from outside and the thread is abandoned.
+    `ThreadPoolExecutor` would wait for such a thread when the process exits.
+    """
+
+    def __init__(self, options: ConsumerOptions) -> None:
+        self._options = options
+        self._outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
+        # Spare threads for the consumer's own writes, which must not wait for slow handlers.
+        self._pool = _ThreadPool(options.concurrency + 2, f"postroom-{options.name}")
+
+    async def run(self, work: Work[T], cause: Message | None = None) -> T:
+        def in_thread(job: _Job) -> T:
+            def wrap(connection: Any) -> HandlerTransaction:
+                return _ThreadTransaction(connection, self._options.name, self._outbox, job)
+
+            return at_once(_transact(self._begin, wrap, work, cause))
+
+        return await self._pool.run(in_thread)
+
+    def close(self) -> None:
+        self._pool.close()
+
+    def _begin(self) -> AbstractAsyncContextManager[Any]:
+        block: Any = self._options.begin()
+        if not hasattr(block, "__enter__"):
+            raise SettingsError(
+                f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
+                "`with` cannot use; make the handlers coroutine functions (async def), or use a "
+                "sync `begin`"
+            )
+        return Awaited(block)
+
+
+class _ThreadTransaction:
+    def __init__(self, connection: Any, consumer: str, outbox: SyncOutbox, job: "_Job") -> None:
+        self.joined = join(connection)
         self._connection = connection
+        self._consumer = consumer
+        self._outbox = outbox
+        self._job = job
 
-    async def __aenter__(self) -> None:
-        pass
+    def context(self, message: Message, attempt: int | None) -> Context[Any]:
+        return Context(
+            consumer=self._consumer,
+            message=message,
+            attempt=attempt,
+            connection=self._connection,
+            outbox=self._outbox,
+        )
 
-    async def __aexit__(self, *_: object) -> None:
-        parent, task = _parent.get(), asyncio.current_task()
-        if parent is not None and parent.cancelling():
-            await interrupt_async(self._connection)
-            raise asyncio.CancelledError
-        while task is not None and task.cancelling():
-            task.uncancel()  # left over from the handler
+    def interruptible(self, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
+        return Awaited(self._job.guard(self._connection, timeout))
 
-
-@asynccontextmanager
-async def _limited(connection: Any, timeout: Timeout) -> AsyncIterator[None]:
-    limit = asyncio.timeout(timeout.seconds)
-    async with _Cancellable(connection):
+    async def call(self, handler: Handler, event: object, context: object) -> None:
         try:
-            async with limit:
-                yield
-        finally:
-            if limit.expired():
-                await interrupt_async(connection)
-                raise timeout.error() from None
-
-
-_RETURN_WITHIN = 0.5
-"""Seconds that an interrupted handler has to return."""
-_current = threading.local()
+            require_run(handler(event, context))
+        except StopIteration as error:
+            # Python would report "coroutine raised StopIteration", but the handler is sync.
+            raise RuntimeError("the handler raised StopIteration") from error
 
 
 class _Job:
     """One transaction in a thread."""
 
-    def __init__(self, work: Callable[[], Any]) -> None:
+    def __init__(self, work: "Callable[[_Job], Any]") -> None:
         self._work = work
         self._loop = asyncio.get_running_loop()
         self.woken = asyncio.Event()
@@ -142,7 +330,7 @@ class _Job:
     def run(self) -> None:
         try:
             if self.aborted is None:
-                self.value = self._work()
+                self.value = self._work(self)
         except BaseException as error:
             self.error = error
         self.done = True
@@ -204,7 +392,7 @@ class _Job:
                 step(self._guarded)
 
 
-class HandlerThreads:
+class _ThreadPool:
     """A pool of daemon threads that replaces the ones it abandons."""
 
     def __init__(self, size: int, name: str) -> None:
@@ -217,7 +405,7 @@ class HandlerThreads:
         """Jobs that are no longer awaited, and whether each is stuck in a handler."""
         self._stop = weakref.finalize(self, self._queue.put, None)
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run(self, work: Callable[[_Job], T]) -> T:
         """Run the work in a thread and return its result; cancelling rolls back its handler."""
         job, in_handler = _Job(work), True
         self._awaited += 1
@@ -259,175 +447,13 @@ class HandlerThreads:
         self._queue.put(job)
 
 
-def guard(connection: Any, timeout: Timeout | None) -> AbstractContextManager[None]:
-    """Make the block interruptible; for work that `HandlerThreads` runs."""
-    job: _Job = _current.job
-    return job.guard(connection, timeout)
-
-
 def _serve(queue: SimpleQueue[_Job | None]) -> None:
     while (job := queue.get()) is not None:
-        _current.job = job
         job.run()
-        del job, _current.job  # an idle thread must not keep the consumer alive
+        del job  # an idle thread must not keep the consumer alive
     queue.put(None)
 
 
 def _notify(loop: asyncio.AbstractEventLoop, callback: Callable[[], object]) -> None:
     with suppress(RuntimeError):  # an abandoned thread can outlive the loop
         loop.call_soon_threadsafe(callback)
-
-
-class Way(Protocol):
-    """Executes the handlers of one consumer, and builds their contexts."""
-
-    async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run `work`, which may await only the handlers and their transaction."""
-        ...
-
-    def entered(self, transaction: Any) -> AbstractAsyncContextManager[Any]:
-        """Adapt the result of `begin` to `async with`; raises SettingsError for the wrong kind."""
-        ...
-
-    def join(self, connection: Any) -> Joined:
-        """Wrap the open transaction so that Postroom can run its own statements in it."""
-        ...
-
-    def context(self, connection: Any, message: Message, attempt: int | None) -> object:
-        """Return the context that a handler receives with the event."""
-        ...
-
-    async def call(self, handler: Handler, event: object, context: object) -> None:
-        """Call the handler."""
-        ...
-
-    def guard(self, connection: Any, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
-        """Interrupt the block, and make it raise, at the timeout or on cancellation."""
-        ...
-
-    def close(self) -> None:
-        """Stop the handler threads, if there are any."""
-        ...
-
-
-class OnLoop:
-    """Runs async handlers on the event loop."""
-
-    def __init__(self, consumer: str, outbox: Outbox) -> None:
-        """Use `outbox` for the messages that handlers put."""
-        self._consumer = consumer
-        self._outbox = outbox
-
-    async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run the work in its own task."""
-        return await run_in_task(work)
-
-    def entered(self, transaction: Any) -> AbstractAsyncContextManager[Any]:
-        """Return the async context manager unchanged."""
-        if not hasattr(transaction, "__aenter__"):
-            raise SettingsError(
-                f"begin() of consumer {self._consumer} gives a {type(transaction).__name__}, which "
-                "`async with` cannot use; make the handlers plain functions for it"
-            )
-        entered: AbstractAsyncContextManager[Any] = transaction
-        return entered
-
-    def join(self, connection: Any) -> Joined:
-        """Wrap an async client's transaction."""
-        return joined_async(connection)
-
-    def context(self, connection: Any, message: Message, attempt: int | None) -> AsyncContext[Any]:
-        """Return the context for an async handler."""
-        return AsyncContext(
-            consumer=self._consumer,
-            message=message,
-            attempt=attempt,
-            connection=connection,
-            outbox=self._outbox,
-        )
-
-    async def call(self, handler: Handler, event: object, context: object) -> None:
-        """Await the handler."""
-        await in_copied_context(_call_async(handler, event, context))
-
-    def guard(self, connection: Any, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
-        """Cancel the block at the timeout; raise even if the handler swallows a cancellation."""
-        return guard_task(connection, timeout)
-
-    def close(self) -> None:
-        """Do nothing: there are no threads."""
-
-
-class InThreads:
-    """Runs sync handlers in threads; each transaction stays in one thread until its commit."""
-
-    def __init__(self, consumer: str, outbox: SyncOutbox, *, threads: int) -> None:
-        """Use `outbox` for the messages that handlers put."""
-        self._consumer = consumer
-        self._outbox = outbox
-        self._threads = HandlerThreads(threads, f"postroom-{consumer}")
-
-    async def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run the work in a thread."""
-        return await self._threads.run(lambda: at_once(work()))
-
-    def entered(self, transaction: Any) -> AbstractAsyncContextManager[Any]:
-        """Wrap the sync context manager for `async with`."""
-        if not hasattr(transaction, "__enter__"):
-            raise SettingsError(
-                f"begin() of consumer {self._consumer} gives a {type(transaction).__name__}, which "
-                "`with` cannot use; make the handlers coroutine functions (async def) for it"
-            )
-        return Awaited(transaction)
-
-    def join(self, connection: Any) -> Joined:
-        """Wrap a sync client's transaction."""
-        return joined(connection)
-
-    def context(self, connection: Any, message: Message, attempt: int | None) -> Context[Any]:
-        """Return the context for a sync handler."""
-        return Context(
-            consumer=self._consumer,
-            message=message,
-            attempt=attempt,
-            connection=connection,
-            outbox=self._outbox,
-        )
-
-    async def call(self, handler: Handler, event: object, context: object) -> None:
-        """Call the handler."""
-        try:
-            require_run(handler(event, context))
-        except StopIteration as error:
-            # Python would report "coroutine raised StopIteration", but the handler is sync.
-            raise RuntimeError("the handler raised StopIteration") from error
-
-    def guard(self, connection: Any, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
-        """Let the event loop interrupt this thread's transaction during the block."""
-        return Awaited(guard(connection, timeout))
-
-    def close(self) -> None:
-        """Stop the handler threads."""
-        self._threads.close()
-
-
-async def _call_async(handler: Handler, event: object, context: object) -> None:
-    require_run(await handler(event, context))
-
-
-def way_of(declared: Declaration) -> Way:
-    """Return the executor for a consumer's handlers; raises SettingsError if they mix kinds."""
-    name, store, routes = declared.name, declared.store, declared.routes
-    awaits = {is_async(handler) for handler in declared.handlers}
-    if len(awaits) > 1:
-        raise SettingsError(
-            f"consumer {name} mixes plain and coroutine functions as handlers; "
-            "all of them run in the same kind of transaction"
-        )
-    if True in awaits:
-        return OnLoop(name, Outbox(store, routes=routes, limits=declared.limits))
-    # Spare threads for the consumer's own writes, which must not wait for slow handlers.
-    threads = declared.concurrency + 2
-    return InThreads(
-        name, SyncOutbox(store, routes=routes, limits=declared.limits), threads=threads
-    )

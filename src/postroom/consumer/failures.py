@@ -1,7 +1,7 @@
 """Decide what happens after a handler fails, without any I/O."""
 
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 from types import TracebackType
@@ -9,9 +9,9 @@ from typing import Literal
 
 from postroom._clock import Clock
 from postroom.connections import outage
-from postroom.connections.redaction import words_of
-from postroom.consumer.cache import Remembered
-from postroom.consumer.versions import EarlyError
+from postroom.connections.redaction import error_text
+from postroom.consumer.cache import BoundedCache
+from postroom.consumer.versions import VersionGapError
 from postroom.errors import (
     HandlerNeverEnded,
     PostroomError,
@@ -22,46 +22,60 @@ from postroom.errors import (
     UnknownType,
     printable,
 )
-from postroom.events import HandlerFailed, Stored
+from postroom.events import DeadLettered, HandlerFailed, Stored, Warned
 from postroom.message import Message
 from postroom.outcome import Dead, Retry
 from postroom.retry import RetryPolicy
 
-_ENOUGH = 5
-_LONG = 10.0
-AGAIN = timedelta(seconds=2)
+_MAX_UNCOUNTED = 5
+_MIN_SECONDS = 10.0
+_UNCOUNTED_RETRY_DELAY = timedelta(seconds=2)
 """The delay before an uncounted retry."""
 
 
-class UnclearError(Exception):
+class AmbiguousError(Exception):
     """A handler's error resembles an outage, but the database is up; no attempt is counted yet."""
 
 
-class Excuses:
-    """Tracks, per message, how many errors resembled an outage and when the first occurred."""
+class OutageClassifier:
+    """Distinguishes database outages from handler errors. Outages do not count as attempts.
+
+    An error such as "database is locked" usually means an outage, which affects every message. But
+    a handler can cause the same error: through a second database, a lock of its own, or a pause
+    longer than the server's idle-in-transaction timeout. These rules separate the two cases:
+
+    - If a probe of the database fails after the error, it is an outage, however long it lasts.
+    - A message's first such error is treated as an outage without a probe.
+    - From the second one on, only that message waits and the others continue. It is retried without
+      counting until it has failed more than `_MAX_UNCOUNTED` times over at least `_MIN_SECONDS`,
+      with a successful probe after each failure. After that, the error counts like any other.
+
+    So sessions that are terminated repeatedly for a few seconds cost no message an attempt.
+    """
 
     def __init__(self, clock: Clock) -> None:
         """Start with no recorded errors."""
         self._clock = clock
-        self._given = Remembered[str, tuple[int, float]]()
+        self._history = BoundedCache[str, tuple[int, float]]()
+        """By message id: how many errors resembled an outage, and when the first occurred."""
 
     def forget(self, message_id: str) -> None:
         """Reset a message's record: it succeeded, was dead-lettered, or hit a real outage."""
-        self._given.pop(message_id, None)
+        self._history.pop(message_id, None)
 
-    def first(self, message_id: str) -> bool:
+    def is_first(self, message_id: str) -> bool:
         """Record the error and return True if it is the message's first; otherwise return False."""
-        if message_id in self._given:
+        if message_id in self._history:
             return False
-        self._given[message_id] = (1, self._clock.elapsed())
+        self._history[message_id] = (1, self._clock.elapsed())
         return True
 
-    def excuse(self, message_id: str) -> bool:
+    def is_uncounted(self, message_id: str) -> bool:
         """Record an error that occurred with the database up; return whether it goes uncounted."""
         now = self._clock.elapsed()
-        times, since = self._given.get(message_id, (0, now))
-        self._given[message_id] = (times + 1, since)
-        return times < _ENOUGH or now - since < _LONG
+        times, since = self._history.get(message_id, (0, now))
+        self._history[message_id] = (times + 1, since)
+        return times < _MAX_UNCOUNTED or now - since < _MIN_SECONDS
 
 
 Action = Literal["retry", "dead", "ignore", "pause"]
@@ -73,20 +87,20 @@ Action = Literal["retry", "dead", "ignore", "pause"]
 - `pause`: treat the error as an outage; the consumer pauses and then retries.
 """
 
-BEGIN = (
+BEGIN_HINT = (
     "`begin` is a function that begins one in the database of `store`, not yet called: "
     "engine.begin, or sqlite3_transactions(path)"
 )
 """Describes a valid `begin`, for error messages."""
-_UNKNOWN = timedelta(seconds=30)
+_UNKNOWN_TYPE_DELAY = timedelta(seconds=30)
 """The longest delay between retries of an unknown type, which a newer worker may handle."""
-_ANSWERS = " (so the handler was told; the database of the consumer answers)"
+_DATABASE_IS_UP = " (so the handler was told; the database of the consumer answers)"
 _FRAMES = -8
 """How many innermost frames of a traceback to keep, as a negative limit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Failures:
+class FailurePolicy:
     """A consumer's failure handling policy."""
 
     retry: RetryPolicy = field(default_factory=RetryPolicy)
@@ -108,7 +122,7 @@ class Failures:
         """Return what to do about an error."""
         if isinstance(error, HandlerNeverEnded):
             return "dead"
-        if isinstance(error, EarlyError | UnclearError):
+        if isinstance(error, VersionGapError | AmbiguousError):
             return "retry"
         if isinstance(error, Undecodable):
             # Retrying cannot help, so only a rule for this exact class overrides `dead`.
@@ -123,30 +137,32 @@ class Failures:
         named = next((base for base in type(error).__mro__ if base in self.errors), Exception)
         return named not in {Exception, BaseException}
 
-    def decide(self, error: BaseException, attempt: int, told: str) -> Retry | Dead:
+    def decide(self, error: BaseException, attempt: int, reason: str) -> Retry | Dead:
         """Return the outcome of a failed attempt; attempts are numbered from 1."""
         if self.action(error) == "dead":
-            return Dead(error=told, blocks=self.park)
-        return self.retry.decide(attempt, told, blocks=self.park)
+            return Dead(error=reason, blocks=self.park)
+        return self.retry.decide(attempt, reason, blocks=self.park)
 
     def store(self, error: BaseException, attempt: int) -> Retry | Dead:
         """Return the outcome for a message stored in the inbox, which can wait indefinitely."""
-        if isinstance(error, EarlyError):
+        if isinstance(error, VersionGapError):
             return error.waiting()
-        if isinstance(error, UnclearError):
-            return Retry(delay=AGAIN, error=f"{error}{_ANSWERS}", attempted=False)
+        if isinstance(error, AmbiguousError):
+            return Retry(
+                delay=_UNCOUNTED_RETRY_DELAY, error=f"{error}{_DATABASE_IS_UP}", attempted=False
+            )
         if isinstance(error, UnknownType) and self.action(error) == "retry":
             # A newer worker may know the type, so no attempt is counted.
-            delay = min(_UNKNOWN, self.retry.backoff.maximum)
+            delay = min(_UNKNOWN_TYPE_DELAY, self.retry.backoff.maximum)
             return Retry(delay=delay, error=reason_of(error), attempted=False)
-        return self.decide(error, attempt, traced(error))
+        return self.decide(error, attempt, _with_traceback(error))
 
 
 def reason_of(error: BaseException) -> str:
     """Return printable text for any error, with row values redacted."""
     if isinstance(error, PostroomError):
         return error.reason
-    return printable(f"{type(error).__name__}: {words_of(error)}")
+    return printable(f"{type(error).__name__}: {error_text(error)}")
 
 
 def pause_reason(error: Exception) -> str:
@@ -156,9 +172,12 @@ def pause_reason(error: Exception) -> str:
     return printable(outage(error) or reason_of(error))
 
 
-def traced(error: BaseException) -> str:
+def _with_traceback(error: BaseException) -> str:
     """Return the reason, followed by the traceback."""
-    trace = _said(lambda: "".join(traceback.format_tb(_from_handler(error), _FRAMES)))
+    try:
+        trace = "".join(traceback.format_tb(_from_handler(error), _FRAMES))
+    except Exception:
+        trace = "(its traceback cannot be formatted)"
     return printable(f"{reason_of(error)}\n{trace}".rstrip())
 
 
@@ -172,11 +191,13 @@ def _from_handler(error: BaseException) -> TracebackType | None:
     return frame
 
 
-def unusable(consumer: str, error: BaseException) -> PostroomError:
+def inbox_error(consumer: str, error: BaseException) -> PostroomError:
     """Return the error for a consumer that is permanently unable to write to its inbox."""
     reason = reason_of(error)
     if isinstance(error, TypeError | PutRefused):
-        return SettingsError(f"consumer {consumer!r} cannot begin a transaction: {reason}; {BEGIN}")
+        return SettingsError(
+            f"consumer {consumer!r} cannot begin a transaction: {reason}; {BEGIN_HINT}"
+        )
     return SchemaMismatch(
         f"consumer {consumer} cannot write to its inbox: {reason}; `begin` and `store` have to "
         "mean one database, with the tables that `postroom init` or `await store.migrate()` makes, "
@@ -184,11 +205,11 @@ def unusable(consumer: str, error: BaseException) -> PostroomError:
     )
 
 
-def failed(
+def retry_event(
     consumer: str, message: Message, attempt: int, outcome: Retry, error: BaseException
 ) -> HandlerFailed | Stored:
     """Return the event for a failed attempt that will be retried."""
-    if isinstance(error, EarlyError | UnclearError):
+    if isinstance(error, VersionGapError | AmbiguousError):
         return Stored(consumer=consumer, message=message)
     return HandlerFailed(
         consumer=consumer,
@@ -200,8 +221,11 @@ def failed(
     )
 
 
-def _said(words: Callable[[], str]) -> str:
-    try:
-        return words()
-    except Exception:
-        return "(its text cannot be had)"
+def dead_event(consumer: str, message: Message, error: BaseException) -> DeadLettered:
+    """Return the event for a message that was dead-lettered because of this error."""
+    return DeadLettered(consumer=consumer, message=message, error=reason_of(error), exception=error)
+
+
+def warning(consumer: str, problem: str, fix: str) -> Warned:
+    """Return the event for a warning about a consumer."""
+    return Warned(about=f"consumer {consumer}", problem=problem, cure=fix)

@@ -26,7 +26,7 @@ S = TypeVar("S", bound=SyncConnection)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Facts:
+class _BaseContext:
     consumer: str
     """The consumer that handles the message."""
     message: Message
@@ -46,7 +46,7 @@ class _Facts:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Context(_Facts, Generic[S]):
+class Context(_BaseContext, Generic[S]):
     """The open transaction and the message, for a handler that is a plain function."""
 
     connection: S
@@ -64,7 +64,7 @@ class Context(_Facts, Generic[S]):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class AsyncContext(_Facts, Generic[A]):
+class AsyncContext(_BaseContext, Generic[A]):
     """The open transaction and the message, for a handler that is a coroutine function."""
 
     connection: A
@@ -169,17 +169,17 @@ class Handlers:
         if isinstance(kind, str):
             names = (kind,)
         else:
-            stamp = message_type(kind)
-            if stamp is None:
+            declared = message_type(kind)
+            if declared is None:
                 raise SettingsError(
                     f"{kind.__name__} has no stable name; decorate it with "
                     '@message("...") or register the handler for a name'
                 )
-            names = stamp.names
+            names = declared.names
             into = into or kind
-            topic = topic or stamp.topic or None
-            if stamp.key is not None:
-                self._keyed.append((stamp.name, stamp.key, topic))
+            topic = topic or declared.topic or None
+            if declared.key is not None:
+                self._keyed.append((declared.name, declared.key, topic))
         function = getattr(handler, "func", handler)  # a partial has no name of its own
         label = getattr(function, "__name__", type(function).__name__)
         registration = _Registration(handler, into, label, timeout)
@@ -289,7 +289,7 @@ class AsyncBatchContext(Generic[A]):
     """One context per event, in the same order, with its message, `idempotency_key` and `put`."""
 
 
-class ForMany:
+class BatchHandler:
     """Wraps a batch handler so that it can also be called with a single event."""
 
     def __init__(self, handler: Callable[[Any, Any], Any]) -> None:
@@ -300,9 +300,9 @@ class ForMany:
 
     def __call__(self, event: object, context: Any) -> Any:
         """Handle one event, as a batch of one."""
-        return self.together([event], [context])
+        return self.call_batch([event], [context])
 
-    def together(self, events: Sequence[object], contexts: Sequence[Any]) -> Any:
+    def call_batch(self, events: Sequence[object], contexts: Sequence[Any]) -> Any:
         """Handle a batch of events."""
         kind = BatchContext if isinstance(contexts[0], Context) else AsyncBatchContext
         return self._handler(events, kind(connection=contexts[0].connection, each=contexts))

@@ -13,57 +13,57 @@ from postroom.codecs import (
     MAX_TYPE_BYTES,
     flaw,
 )
-from postroom.consumer.cache import Remembered
+from postroom.consumer.cache import BoundedCache
 from postroom.errors import Undecodable, printable
 from postroom.ids import Ids, every_delivery
 from postroom.message import Message, new_id
 
 _POSITION = "postroom-broker-position"
 _MAX_ID_BYTES = 255
-_LARGEST = 2**63
+_INT64_LIMIT = 2**63
 _MISSING = (
     "it has no id, so nobody could tell a copy from a new one; `ids` of the consumer says by what "
     "else to know it"
 )
 
 
-class Naming:
+class IdResolver:
     """Normalizes a delivery from any producer so that the inbox and outbox tables can store it."""
 
     def __init__(self, ids: Ids) -> None:
         """Use `ids` to find the id of each delivery."""
         self._ids = ids
-        self._returned = _Returned() if ids is every_delivery else None
+        self._requeued = _RequeuedIds() if ids is every_delivery else None
 
     def __call__(self, delivery: Delivery) -> Delivery:
         """Return the delivery with an id, and with fields that fit in a row."""
         message = delivery.message
-        found, refusal = self._id(delivery)
-        named = fitted(message, found)
-        if named is message and refusal is None and self._returned is None:
+        found, problem = self._id(delivery)
+        stored = fit_to_row(message, found)
+        if stored is message and problem is None and self._requeued is None:
             return delivery
-        return Named(delivery, named, refusal=refusal, returned=self._returned)
+        return IdentifiedDelivery(delivery, stored, problem=problem, requeued=self._requeued)
 
     def _id(self, delivery: Delivery) -> tuple[str, str | None]:
         """Return an id and, if it is unusable for deduplication, the reason."""
-        if self._returned is not None and delivery.redelivered:
-            given = self._returned.take(delivery.message)
-            if given is not None:
-                return given, None
+        if self._requeued is not None and delivery.redelivered:
+            assigned = self._requeued.take(delivery.message)
+            if assigned is not None:
+                return assigned, None
         message = delivery.message
         try:
             found: object = self._ids(delivery)
         except Exception as error:
-            refusal = f"its id could not be found: {error!r}"
+            problem = f"its id could not be found: {error!r}"
         else:
             if isinstance(found, str) and found:
                 return found, None
-            refusal = f"its id is {found!r:.80}, and not text" if found else _missing(message)
+            problem = f"its id is {found!r:.80}, and not text" if found else _missing(message)
         # The dead letter still needs an id to be stored under.
-        return delivery.native_id or str(new_id()), printable(refusal)
+        return delivery.native_id or str(new_id()), printable(problem)
 
 
-class Named:
+class IdentifiedDelivery:
     """A delivery whose message has been assigned its inbox id."""
 
     def __init__(
@@ -71,27 +71,27 @@ class Named:
         delivery: Delivery,
         message: Message,
         *,
-        refusal: str | None,
-        returned: "_Returned | None",
+        problem: str | None,
+        requeued: "_RequeuedIds | None",
     ) -> None:
         """Wrap `delivery`, which still does the acknowledging."""
         self.message = message
-        self.refusal = refusal
+        self.problem = problem
         """Why the message must not be handled; None if it has a usable id."""
         self._delivery = delivery
-        self._returned = returned
+        self._requeued = requeued
 
     @property
-    def lasting_name(self) -> str | None:
+    def stable_name(self) -> str | None:
         """A name that is the same in every process, or None if the id already is.
 
         Identical messages share the name.
         """
-        if self._returned is None:
+        if self._requeued is None:
             return None
         message = self._delivery.message
         known = message.id or self._delivery.native_id
-        return _fitted(known or repr(_content(message)), _MAX_ID_BYTES)
+        return _fit_text(known or repr(_content(message)), _MAX_ID_BYTES)
 
     @property
     def attempt(self) -> int | None:
@@ -132,11 +132,11 @@ class Named:
         await self._delivery.reject(reason)
 
     def _remember(self) -> None:
-        if self._returned is not None:
-            self._returned.put(self._delivery.message, self.message.id)
+        if self._requeued is not None:
+            self._requeued.put(self._delivery.message, self.message.id)
 
 
-class _Returned:
+class _RequeuedIds:
     """The ids of requeued messages, for `every_delivery`, which gives each delivery a new id.
 
     Reusing the id on redelivery makes it possible to count a message's failures. Identical messages
@@ -144,22 +144,22 @@ class _Returned:
     """
 
     def __init__(self) -> None:
-        self._ids = Remembered[Hashable, list[str]]()
+        self._ids = BoundedCache[Hashable, list[str]]()
 
-    def put(self, message: Message, given: str) -> None:
+    def put(self, message: Message, assigned: str) -> None:
         content = _content(message)
-        self._ids[content] = [*self._ids.get(content, ()), given]
+        self._ids[content] = [*self._ids.get(content, ()), assigned]
 
     def take(self, message: Message) -> str | None:
         if not self._ids:
             return None
         content = _content(message)
-        given = self._ids.get(content)
-        if given is None:
+        assigned = self._ids.get(content)
+        if assigned is None:
             return None
-        if len(given) == 1:
+        if len(assigned) == 1:
             del self._ids[content]
-        return given.pop()
+        return assigned.pop()
 
 
 def _missing(message: Message) -> str:
@@ -173,17 +173,17 @@ def _content(message: Message) -> Hashable:
     return message.topic, message.type, message.id, message.key, message.payload, headers
 
 
-class NamelessError(Undecodable):
+class MissingIdError(Undecodable):
     """The message has no id.
 
     A separate class, so that a rule that ignores undecodable payloads does not also ignore these.
     """
 
 
-def refused(delivery: Delivery) -> Undecodable | None:
+def id_error(delivery: Delivery) -> Undecodable | None:
     """Return the error for a delivery without a usable id, or None if it has one."""
-    if isinstance(delivery, Named) and delivery.refusal is not None:
-        return NamelessError(delivery.refusal)
+    if isinstance(delivery, IdentifiedDelivery) and delivery.problem is not None:
+        return MissingIdError(delivery.problem)
     return None
 
 
@@ -198,25 +198,25 @@ def _position(delivery: Delivery) -> str:
     return getattr(delivery, "broker_position", "")
 
 
-def lasting_name(delivery: Delivery) -> str | None:
+def stable_name(delivery: Delivery) -> str | None:
     """Return a name that is stable across processes, or None if the message's id already is."""
-    return delivery.lasting_name if isinstance(delivery, Named) else None
+    return delivery.stable_name if isinstance(delivery, IdentifiedDelivery) else None
 
 
-def fitted(message: Message, message_id: str) -> Message:
+def fit_to_row(message: Message, message_id: str) -> Message:
     """Return the message with this id, and with fields that every database accepts.
 
     NUL is escaped and overlong text is truncated; a digest of the original keeps such values
     distinct. A version that does not fit in 64 bits becomes None. If nothing needs to change, the
     same object is returned.
     """
-    name = _fitted(message_id, _MAX_ID_BYTES)
-    kind = _fitted(message.type, MAX_TYPE_BYTES)
-    topic = _fitted(message.topic, MAX_TOPIC_BYTES)
-    content_type = _fitted(message.content_type, MAX_CONTENT_TYPE_BYTES)
-    key = None if message.key is None else _fitted(message.key, MAX_KEY_BYTES)
+    name = _fit_text(message_id, _MAX_ID_BYTES)
+    kind = _fit_text(message.type, MAX_TYPE_BYTES)
+    topic = _fit_text(message.topic, MAX_TOPIC_BYTES)
+    content_type = _fit_text(message.content_type, MAX_CONTENT_TYPE_BYTES)
+    key = None if message.key is None else _fit_text(message.key, MAX_KEY_BYTES)
     version = message.version
-    if version is not None and not -_LARGEST <= version < _LARGEST:
+    if version is not None and not -_INT64_LIMIT <= version < _INT64_LIMIT:
         version = None
     fields = (message.id, message.type, message.topic, message.content_type)
     if (*fields, message.key, message.version) == (name, kind, topic, content_type, key, version):
@@ -232,13 +232,13 @@ def fitted(message: Message, message_id: str) -> Message:
     )
 
 
-def _fitted(text: str, most: int) -> str:
+def _fit_text(text: str, max_bytes: int) -> str:
     # A character takes at most four bytes, so short text needs no encoding to be measured.
-    if "\0" not in text and (len(text) * 4 <= most or len(_bytes(text)) <= most):
+    if "\0" not in text and (len(text) * 4 <= max_bytes or len(_bytes(text)) <= max_bytes):
         return text
-    whole = _bytes(text)
-    digest = sha256(whole).hexdigest()
-    readable = whole.replace(b"\0", b"\\x00")[: most - len(digest) - 1]
+    encoded = _bytes(text)
+    digest = sha256(encoded).hexdigest()
+    readable = encoded.replace(b"\0", b"\\x00")[: max_bytes - len(digest) - 1]
     return f"{readable.decode('utf-8', 'ignore')}~{digest}"
 
 

@@ -8,8 +8,8 @@ from typing import Any, Literal, Self, TypeVar
 
 from postroom._arguments import check_fields
 from postroom._clock import Clock, SystemClock, check_span
-from postroom.consumer.failures import BEGIN, Action, Failures
-from postroom.consumer.handlers import SHORTEST_TIMEOUT, ForMany, Handlers, require_types
+from postroom.consumer.failures import BEGIN_HINT, Action, FailurePolicy
+from postroom.consumer.handlers import SHORTEST_TIMEOUT, BatchHandler, Handlers, require_types
 from postroom.consumer.versions import IgnoreStale, ParkGaps
 from postroom.errors import SettingsError
 from postroom.events import Observer
@@ -25,7 +25,7 @@ Begin = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[A
 
 
 @dataclass(frozen=True, eq=False, repr=False, kw_only=True)
-class Declaration:
+class ConsumerOptions:
     """A consumer's name, options and handlers, which do not change while it runs."""
 
     name: str = field(kw_only=False)
@@ -95,7 +95,7 @@ class Declaration:
     def __post_init__(self) -> None:
         """Reject invalid options and combinations."""
         if not callable(self.begin):
-            raise SettingsError(f"consumer {self.name!r} cannot begin a transaction: {BEGIN}")
+            raise SettingsError(f"consumer {self.name!r} cannot begin a transaction: {BEGIN_HINT}")
         check_fields(self, SettingsError)
         if not self.name or "\0" in self.name:
             raise SettingsError("a consumer needs a name, without NUL")
@@ -132,9 +132,9 @@ class Declaration:
         return self.handlers.topics(self.routes or Routes())
 
     @property
-    def failures(self) -> Failures:
+    def failures(self) -> FailurePolicy:
         """Its failure handling policy."""
-        return Failures(retry=self.retry, errors=self.errors, on_dead=self.on_dead)
+        return FailurePolicy(retry=self.retry, errors=self.errors, on_dead=self.on_dead)
 
     def on(
         self,
@@ -175,7 +175,7 @@ class Declaration:
         register_one = self.on(*types, into=into, topic=topic, timeout=timeout)
 
         def register(handler: H) -> H:
-            register_one(ForMany(handler))
+            register_one(BatchHandler(handler))
             return handler
 
         return register

@@ -64,10 +64,10 @@ class ActiveTasks:
             await asyncio.wait(self._tasks)
 
 
-Together = Callable[[Sequence[Delivery]], Awaitable[int | None]]
+BatchWork = Callable[[Sequence[Delivery]], Awaitable[int | None]]
 
 
-class KeyedWork:
+class KeyScheduler:
     """Handles deliveries concurrently; those of one key run one at a time, in order.
 
     A batch takes the deliveries that have arrived when capacity is free, and never waits to fill
@@ -79,43 +79,43 @@ class KeyedWork:
         self,
         work: Callable[[Delivery], Awaitable[bool]],
         *,
-        room: asyncio.Semaphore,
-        leave: Callable[[str], None],
+        capacity: asyncio.Semaphore,
+        end_subscription: Callable[[str], None],
         batch: int = 1,
-        together: Together | None = None,
+        batch_work: BatchWork | None = None,
         active: ActiveTasks | None = None,
     ) -> None:
         """Pass each delivery to `work`, which returns whether its key may continue.
 
-        `room` limits the concurrency. `leave` is called with the reason when the subscription must
-        end: after an error, or a release that did not reach the broker. Up to `batch` deliveries go
-        to `together` first. It returns None if they are done; otherwise nothing has taken effect,
+        `capacity` limits the concurrency. `end_subscription` is called with the reason after an
+        error, or a release that did not reach the broker. Up to `batch` deliveries go to
+        `batch_work` first. It returns None if they are done; otherwise nothing has taken effect,
         and it returns the index of the delivery to take out.
         """
         self._work = work
-        self._room = room
-        self._leave = leave
+        self._capacity = capacity
+        self._end_subscription = end_subscription
         self._batch = batch
-        self._together = together
+        self._batch_work = batch_work
         self._arrived: deque[Delivery] = deque()
         self._active = active or ActiveTasks()
-        self._behind: dict[Hashable, list[Delivery]] = {}
+        self._queued: dict[Hashable, list[Delivery]] = {}
         """For each busy slot, the deliveries that wait for it."""
         self._offloading: dict[Hashable, asyncio.Event] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._waiting = 0
-        """The number of tasks waiting for `room`: one per batch, as other work competes for it."""
+        """How many tasks wait for `capacity`: one per batch, as other work competes for it."""
         self._stopping = False
         self._inherited: list[asyncio.Task[None]] = []
         for job in self._active.jobs:
             # Still running from an earlier subscription; the broker delivers its messages again.
-            self._behind |= {slot: [] for slot in job.slots}
+            self._queued |= {slot: [] for slot in job.slots}
             self._inherited.append(self._active.start(self._after(job.task, set(job.slots))))
 
     def add(self, delivery: Delivery) -> None:
         """Accept a delivery."""
         self._arrived.append(delivery)
-        self._go_on()
+        self._schedule()
 
     async def end(self, *, within: float | None = None) -> None:
         """Start no new work and wait for running work; the broker redelivers the rest.
@@ -132,7 +132,7 @@ class KeyedWork:
 
     def waiting(self, slot: Hashable) -> Sequence[Delivery]:
         """Return the deliveries that wait for the handler of this slot."""
-        return tuple(self._behind.get(slot, ()))
+        return tuple(self._queued.get(slot, ()))
 
     async def offload(
         self, slot: Hashable, take: Callable[[Sequence[Delivery]], Awaitable[bool]]
@@ -144,7 +144,7 @@ class KeyedWork:
         self._offloading[slot] = asyncio.Event()
         try:
             if taken := await take(waiting):
-                del self._behind.get(slot, [])[: len(waiting)]
+                del self._queued.get(slot, [])[: len(waiting)]
             return taken
         finally:
             self._offloading.pop(slot).set()
@@ -161,13 +161,13 @@ class KeyedWork:
 
     def _release(self, slots: Collection[Hashable]) -> None:
         for slot in slots:
-            self._arrived.extendleft(reversed(self._behind.pop(slot)))
-        self._go_on()
+            self._arrived.extendleft(reversed(self._queued.pop(slot)))
+        self._schedule()
 
-    def _go_on(self) -> None:
+    def _schedule(self) -> None:
         while self._waiting * self._batch < len(self._arrived) and not self._stopping:
             self._waiting += 1
-            task = self._active.start(self._turn())
+            task = self._active.start(self._run_next())
             self._tasks.add(task)
             task.add_done_callback(self._done)
 
@@ -177,24 +177,24 @@ class KeyedWork:
             # Already reported; retrieved so that asyncio does not log it.
             task.exception()
 
-    async def _turn(self) -> None:
+    async def _run_next(self) -> None:
         """Wait for the semaphore, then handle the next batch of deliveries."""
-        async with self._room:
+        async with self._capacity:
             self._waiting -= 1
             taken = self._take()
             keys = {slot_of(one) for one in taken}
             task = cast("asyncio.Task[None]", asyncio.current_task())
             job = Job(task, taken, keys, time.monotonic())
             self._active.jobs.add(job)
-            self._behind |= {key: [] for key in keys}
-            self._go_on()
+            self._queued |= {key: [] for key in keys}
+            self._schedule()
             try:
-                await self._divided(taken, keys)
+                await self._run_batch(taken, keys)
                 await self._offloaded(keys)
             except BaseException as error:
                 # Stop, so that the redelivered messages run before later ones of their keys.
                 self._stopping = True
-                self._leave(reason_of(error))
+                self._end_subscription(reason_of(error))
                 raise
             finally:
                 self._active.jobs.remove(job)
@@ -204,18 +204,18 @@ class KeyedWork:
         taken: list[Delivery] = []
         while self._arrived and len(taken) < self._batch:
             delivery = self._arrived.popleft()
-            self._behind.get(slot_of(delivery), taken).append(delivery)
+            self._queued.get(slot_of(delivery), taken).append(delivery)
         return taken
 
-    async def _divided(self, taken: list[Delivery], keys: set[Hashable]) -> None:
+    async def _run_batch(self, taken: list[Delivery], keys: set[Hashable]) -> None:
         """Handle the batch, splitting it on failure; keys that may not continue are dropped."""
         parts = deque([taken])
         while parts and not self._stopping:
             part = parts.popleft()
-            if len(part) > 1 and self._together is not None:
-                place = await self._together(part)
-                if place is not None:
-                    parts.extendleft((part[place + 1 :], [part[place]], part[:place]))
+            if len(part) > 1 and self._batch_work is not None:
+                index = await self._batch_work(part)
+                if index is not None:
+                    parts.extendleft((part[index + 1 :], [part[index]], part[:index]))
             elif part and not await self._work(part[0]):
                 key = part[0].message.key
                 if key is not None:
@@ -227,17 +227,17 @@ class KeyedWork:
 
     async def _block(self, key: str, left: list[Delivery]) -> None:
         """Requeue the later deliveries of a key, so that its redelivered head runs first."""
-        queue = left + self._behind.pop(key)
+        queue = left + self._queued.pop(key)
         arrived, self._arrived = self._arrived, deque()
         for delivery in arrived:
             (queue if delivery.message.key == key else self._arrived).append(delivery)
         for delivery in () if self._stopping else queue:
-            await self._give_back(delivery)
+            await self._requeue(delivery)
 
-    async def _give_back(self, delivery: Delivery) -> None:
+    async def _requeue(self, delivery: Delivery) -> None:
         try:
             await delivery.release()
         except DeliveryLost:
             return  # the broker has already requeued it
         except BrokerUnavailable as error:
-            self._leave(error.reason)
+            self._end_subscription(error.reason)

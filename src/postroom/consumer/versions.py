@@ -6,17 +6,17 @@ from datetime import datetime, timedelta
 
 from postroom._arguments import check_fields
 from postroom._clock import check_span
-from postroom.connections.transaction import Joined
-from postroom.consumer.cache import Remembered
+from postroom.connections.transaction import JoinedTransaction
+from postroom.consumer.cache import BoundedCache
 from postroom.errors import printable
 from postroom.message import Message
 from postroom.outcome import Retry
 from postroom.store import Writer
 
-SOON = timedelta(milliseconds=250)
+FIRST_GAP_RETRY = timedelta(milliseconds=250)
 """The delay before the first retry of a message that waits for the previous version."""
 
-_WAITS, _SINCE = "waits for version ", ", since "
+_WAIT_PREFIX, _SINCE_PREFIX = "waits for version ", ", since "
 _LOWEST, _HIGHEST = -(2**63), 2**63 - 1
 
 
@@ -47,40 +47,40 @@ class ParkGaps:
             raise ValueError("most must be at least 1")
 
 
-class EarlyError(Exception):
+class VersionGapError(Exception):
     """The previous version has not taken effect; the transaction was rolled back."""
 
-    def __init__(self, key: str, version: int, *, far: bool) -> None:
-        """Describe the missing version; `far` is true if the gap is too large to wait for."""
-        self.reason = printable(f"{_WAITS}{version - 1} of {key}")
+    def __init__(self, key: str, version: int, *, too_large: bool) -> None:
+        """Describe the missing version; `too_large` is true if the gap is too large to wait for."""
+        self.reason = printable(f"{_WAIT_PREFIX}{version - 1} of {key}")
         super().__init__(self.reason)
-        self.far = far
+        self.too_large = too_large
 
-    def waiting(self, delay: timedelta = SOON, since: datetime | None = None) -> Retry:
+    def waiting(self, delay: timedelta = FIRST_GAP_RETRY, since: datetime | None = None) -> Retry:
         """Return the outcome that makes the message wait; its error names the missing version."""
-        when = "" if since is None else _SINCE + since.isoformat(timespec="milliseconds")
+        when = "" if since is None else _SINCE_PREFIX + since.isoformat(timespec="milliseconds")
         return Retry(delay=delay, error=self.reason + when, blocks=False, attempted=False)
 
-    def is_told_by(self, error: str | None) -> bool:
+    def is_recorded_in(self, error: str | None) -> bool:
         """Return whether a row with this error already waits for the same version."""
         return error is not None and error.startswith(self.reason)
 
     def since(self, error: str | None) -> datetime | None:
         """Return when the wait began, if the row's error records it."""
-        if error is None or not self.is_told_by(error):
+        if error is None or not self.is_recorded_in(error):
             return None
         try:
-            return datetime.fromisoformat(error[len(self.reason) + len(_SINCE) :])
+            return datetime.fromisoformat(error[len(self.reason) + len(_SINCE_PREFIX) :])
         except ValueError:
             return None
 
 
-def waits(error: str) -> bool:
+def waits_for_version(error: str) -> bool:
     """Return whether a row with this error waits for another version."""
-    return error.startswith(_WAITS)
+    return error.startswith(_WAIT_PREFIX)
 
 
-class Versions:
+class VersionTracker:
     """Tracks the version of each key, in the handlers' transactions."""
 
     def __init__(
@@ -90,32 +90,32 @@ class Versions:
         self._store = store
         self._consumer = consumer
         self._rule = rule
-        self._followed = Remembered[str, bool]()
-        self._taken_back = Remembered[str, None]()
+        self._has_successor = BoundedCache[str, bool]()
+        self._unmarked = BoundedCache[str, None]()
         self.wake: Callable[[], None] = lambda: None
         """Called after a commit that a stored message was waiting for."""
-        self.stored: Callable[[Message], None] = lambda _: None
+        self.on_stored: Callable[[Message], None] = lambda _: None
         """To be called when a message is stored to wait for the previous version."""
 
     @property
-    def patience(self) -> timedelta:
+    def max_wait(self) -> timedelta:
         """How long a message waits for the previous version."""
         return self._rule.patience if isinstance(self._rule, ParkGaps) else timedelta(0)
 
-    def minds(self, message: Message) -> bool:
+    def applies_to(self, message: Message) -> bool:
         """Return whether this message's version is checked."""
         return None not in (self._rule, message.key, message.version)
 
-    async def enter(self, transaction: Joined, message: Message) -> bool:
+    async def check(self, transaction: JoinedTransaction, message: Message) -> bool:
         """Record the version and return True if the message may take effect; False if stale.
 
-        Raises EarlyError if it must wait for an earlier version.
+        Raises VersionGapError if it must wait for an earlier version.
         """
         key, version, rule = message.key, message.version, self._rule
         if rule is None or key is None or version is None:
             return True
         run, advance, passed = transaction.run, self._store.advance, self._store.passed
-        if message.id in self._taken_back:
+        if message.id in self._unmarked:
             newer = isinstance(rule, IgnoreStale) and version < _HIGHEST
             return not (newer and await run(passed(self._consumer, key, version + 1)))
         if isinstance(rule, IgnoreStale):
@@ -127,27 +127,27 @@ class Versions:
         if await run(passed(self._consumer, key, version)):
             return False
         nearest = version - rule.most
-        far = nearest >= (_LOWEST if rule.first is None else rule.first) and not (
+        too_large = nearest >= (_LOWEST if rule.first is None else rule.first) and not (
             await run(passed(self._consumer, key, nearest))
         )
-        raise EarlyError(key, version, far=far)
+        raise VersionGapError(key, version, too_large=too_large)
 
-    async def leave(self, transaction: Joined, message: Message) -> None:
+    async def wake_successor(self, transaction: JoinedTransaction, message: Message) -> None:
         """Make the next version due if it is waiting; call this after the effect is written."""
         key, version = message.key, message.version
         if not isinstance(self._rule, ParkGaps) or key is None or version is None:
             return
         up_to = min(version + 1, _HIGHEST)
         if await transaction.run(self._store.hurry(self._consumer, key, up_to=up_to)):
-            self._followed[message.id] = True
+            self._has_successor[message.id] = True
 
-    def taken_back(self, message: Message) -> None:
+    def unmarked(self, message: Message) -> None:
         """Record that the handler committed the version and then failed: the retry is not stale."""
-        if self.minds(message):
-            self._taken_back[message.id] = None
+        if self.applies_to(message):
+            self._unmarked[message.id] = None
 
     def committed(self, message: Message) -> None:
         """Record that the transaction committed, and wake the next version if it was waiting."""
-        self._taken_back.pop(message.id, None)
-        if self._followed.pop(message.id, False):
+        self._unmarked.pop(message.id, None)
+        if self._has_successor.pop(message.id, False):
             self.wake()

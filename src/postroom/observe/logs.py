@@ -13,7 +13,7 @@ from typing import Literal, TextIO
 
 from postroom import events
 from postroom._redact import redacted
-from postroom.connections.redaction import discreet
+from postroom.connections.redaction import redact_error
 from postroom.lane import Lane
 from postroom.message import Entry, Message
 
@@ -138,7 +138,7 @@ class LogObserver:
             level = _LEVELS.get(kind, _DEBUG)
             if self._logger.isEnabledFor(level) and self._allowed(kind, level):
                 raised = getattr(event, "exception", None)
-                shown = discreet(raised) if isinstance(raised, BaseException) else None
+                shown = redact_error(raised) if isinstance(raised, BaseException) else None
                 self._logger.log(level, Line(name_of(kind), fields_of(event)), exc_info=shown)
             if isinstance(event, _LAST):
                 self._tell_due(everything=True)
