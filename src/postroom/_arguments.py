@@ -19,62 +19,64 @@ def check_fields(declared: Any, error: type[Exception] = ValueError) -> None:
         _require(each.name, getattr(declared, each.name), hints[each.name], error)
 
 
-def check_arguments(made: Callable[..., object], error: type[Exception], **given: object) -> None:
+def check_arguments(
+    function: Callable[..., object], error: type[Exception], **given: object
+) -> None:
     """Raise `error` for the first argument that does not match its type hint.
 
-    `made` is the function that received the arguments, or the `__init__` of the class.
+    `function` is the function that received the arguments, or the `__init__` of the class.
     """
-    hints = _hints(made)
+    hints = _hints(function)
     for name, value in given.items():
         _require(name, value, hints[name], error)
 
 
 @cache
-def _hints(made: Callable[..., object]) -> Mapping[str, Any]:
-    return get_type_hints(made)
+def _hints(function: Callable[..., object]) -> Mapping[str, Any]:
+    return get_type_hints(function)
 
 
-_LONGEST = 200
+_MAX_REPR = 200
 
 
 def _require(name: str, value: object, hint: Any, error: type[Exception]) -> None:
-    for part, wrong, allowed in _faults(name, value, hint):
+    for part, wrong, allowed in _mismatches(name, value, hint):
         if isinstance(wrong, type) and wrong in (allowed, *get_args(allowed)):
             got = f"the class itself: write {wrong.__name__}()"
         else:
-            got = redacted(repr(wrong))[:_LONGEST]
-        raise error(f"{part} must be {_told(allowed)}, not {got}")
+            got = redacted(repr(wrong))[:_MAX_REPR]
+        raise error(f"{part} must be {_describe(allowed)}, not {got}")
 
 
-def _faults(name: str, value: object, hint: Any) -> Iterator[tuple[str, object, Any]]:
+def _mismatches(name: str, value: object, hint: Any) -> Iterator[tuple[str, object, Any]]:
     """Yield the name, value and expected type of each innermost part that does not match."""
     if type(value) is hint:  # fast path for the common case
         return
     kind, of = get_origin(hint) or hint, get_args(hint)
     if kind in (Union, UnionType):
-        found = [list(_faults(name, value, each)) for each in of]
+        found = [list(_mismatches(name, value, each)) for each in of]
         if all(found):
             yield from found[0] if of[1:] == (NoneType,) else [(name, value, hint)]
     elif not _fits(value, kind, of):
         yield name, value, hint
     elif isinstance(value, Mapping) and of:
         for key, each in value.items():
-            yield from _faults(f"a key of {name}", key, of[0])
-            yield from _faults(f"{name}[{getattr(key, '__name__', repr(key))}]", each, of[1])
+            yield from _mismatches(f"a key of {name}", key, of[0])
+            yield from _mismatches(f"{name}[{getattr(key, '__name__', repr(key))}]", each, of[1])
     elif _is_list(kind, of) and isinstance(value, Collection):
         # One-shot iterators are not checked, because that would consume them.
         for number, each in enumerate(value):
-            yield from _faults(f"{name}[{number}]", each, of[0])
+            yield from _mismatches(f"{name}[{number}]", each, of[0])
 
 
-def check_run(result: object, name: str, cure: str) -> None:
+def check_run(result: object, name: str, fix: str) -> None:
     """Raise TypeError if a user's function returned an awaitable or generator that never ran."""
     unrun = (inspect.isawaitable, inspect.isgenerator, inspect.isasyncgen)
     if result is None or not any(is_one(result) for is_one in unrun):
         return
     if inspect.iscoroutine(result):
         result.close()  # avoids the "never awaited" warning
-    raise TypeError(f"the {name} has not run, it returned a {type(result).__name__}: {cure}")
+    raise TypeError(f"the {name} has not run, it returned a {type(result).__name__}: {fix}")
 
 
 def _fits(value: object, kind: Any, of: tuple[Any, ...]) -> bool:
@@ -97,11 +99,11 @@ def _is_list(kind: Any, of: tuple[Any, ...]) -> bool:
     return bool(of) and kind in _LISTS
 
 
-def _told(hint: Any) -> str:
+def _describe(hint: Any) -> str:
     """Describe a type hint for an error message."""
     kind, of = get_origin(hint) or hint, get_args(hint)
     if kind in (Union, UnionType):
-        return " or ".join(map(_told, of))
+        return " or ".join(map(_describe, of))
     if kind is Literal:
         return f"one of {', '.join(map(repr, of))}"
     if kind is type and of:

@@ -59,10 +59,12 @@ def check_span(
 ) -> None:
     """Raise ValueError unless the duration is between `least` and `most`."""
     if not least <= span <= most:
-        raise ValueError(f"{name} must be from {_told(least)} to {_told(most)}, not {_told(span)}")
+        raise ValueError(
+            f"{name} must be from {_format(least)} to {_format(most)}, not {_format(span)}"
+        )
 
 
-def _told(span: timedelta) -> str:
+def _format(span: timedelta) -> str:
     return f"{span.days} days" if span.days else f"{span.total_seconds():g} s"
 
 

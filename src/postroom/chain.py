@@ -42,26 +42,28 @@ def chained(message: Message) -> Message:
     if cause is None or not isinstance(message.headers, Mapping):
         return message
     own = {name: text for name, text in message.headers.items() if name not in _LABELS}
-    said = {name.lower(): text for name, text in cause.headers.items()}
-    if own.get(CAUSATION) == said.get(CAUSATION):
+    cause_headers = {name.lower(): text for name, text in cause.headers.items()}
+    if own.get(CAUSATION) == cause_headers.get(CAUSATION):
         own.pop(CAUSATION, None)
-    if _EVENT_ID in own and own[_EVENT_ID] == said.get(_EVENT_ID):
+    if _EVENT_ID in own and own[_EVENT_ID] == cause_headers.get(_EVENT_ID):
         # Drop the cause's CloudEvents attributes: this is a different event.
         own = {name: text for name, text in own.items() if not name.startswith("ce-")}
-    return message.with_headers({**_passed_on(cause.id, said, own), **own})
+    return message.with_headers({**_inherited_headers(cause.id, cause_headers, own), **own})
 
 
-def _passed_on(identity: str, said: Mapping[str, str], own: Mapping[str, str]) -> dict[str, str]:
+def _inherited_headers(
+    identity: str, cause_headers: Mapping[str, str], own: Mapping[str, str]
+) -> dict[str, str]:
     """Return the headers derived from the cause: its id, correlation id and trace context."""
     headers = {}
     if identity:
         headers[CAUSATION] = printable(identity)
-    if correlation := said.get(CORRELATION) or identity:
+    if correlation := cause_headers.get(CORRELATION) or identity:
         headers[CORRELATION] = printable(correlation)
     # `tracestate` is valid only with its own `traceparent`, not a different or malformed one.
-    parent = said.get(TRACEPARENT, "")
+    parent = cause_headers.get(TRACEPARENT, "")
     if _TRACEPARENT.fullmatch(parent) and not any(name.lower() == TRACEPARENT for name in own):
         headers[TRACEPARENT] = parent
-        if TRACESTATE in said:
-            headers[TRACESTATE] = printable(said[TRACESTATE])
+        if TRACESTATE in cause_headers:
+            headers[TRACESTATE] = printable(cause_headers[TRACESTATE])
     return headers

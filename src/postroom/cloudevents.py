@@ -60,7 +60,11 @@ def understood(message: Message) -> Message:
         return message
     key = message.key if message.key is not None else headers.get("ce-partitionkey") or None
     return replace(
-        message, id=f"{source} {name}", type=kind, key=key, headers={**_said(headers), **headers}
+        message,
+        id=f"{source} {name}",
+        type=kind,
+        key=key,
+        headers={**_attributes_of(headers), **headers},
     )
 
 
@@ -91,7 +95,7 @@ class Binding:
         return None
 
 
-def _said(headers: Mapping[str, str]) -> dict[str, str]:
+def _attributes_of(headers: Mapping[str, str]) -> dict[str, str]:
     return {name: headers[each] for each, name in _AS_HEADERS.items() if each in headers}
 
 

@@ -20,7 +20,7 @@ from postroom.connections import (
 )
 from postroom.connections.at_once import AtOnce, Awaited, at_once
 from postroom.connections.await_check import must_await
-from postroom.connections.commit_guard import CommitGuard, marked, watched
+from postroom.connections.commit_guard import CommitGuard, guard_transaction, mark_and_guard
 from postroom.connections.interrupts import discard_if_read_only
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.message import Message
@@ -125,26 +125,26 @@ class Inbox:
         message_id: str,
         effect: Callable[[C], Awaitable[object]],
     ) -> bool:
-        standing: CommitGuard | None = None
+        guard: CommitGuard | None = None
         try:
             async with begin() as connection:
                 try:
-                    standing = await self.mark(join(connection), message_id)
+                    guard = await self.mark(join(connection), message_id)
                 except Exception as error:
                     await discard_if_read_only(connection, error)
                     raise
-                if standing is None:
+                if guard is None:
                     return False
-                with standing:
+                with guard:
                     await effect(connection)
-                await standing.require()
+                await guard.require()
                 return True
         except BaseException:
-            if standing is not None and standing.exposed:
+            if guard is not None and guard.exposed:
                 # A committed inbox row would make the retry look like a duplicate.
                 with suppress(Exception):
                     async with begin() as connection:
-                        await join(connection).run(self._store.unmark(standing.mark))
+                        await join(connection).run(self._store.unmark(guard.mark))
             raise
 
     def first(self, connection: SyncConnection, message_id: str) -> bool:
@@ -158,7 +158,7 @@ class Inbox:
 
     async def _first(self, transaction: JoinedTransaction, message_id: str) -> bool:
         await transaction.require(self._driver)
-        return await transaction.run(self._marking(message_id)) == 1
+        return await transaction.run(self._mark_statement(message_id)) == 1
 
     async def mark(
         self, transaction: JoinedTransaction, message_id: str, *, key: str | None = None
@@ -170,8 +170,10 @@ class Inbox:
         key is stored in this inbox.
         """
         await transaction.require(self._driver)
-        again = partial(self._marking, message_id)
-        return await marked(transaction, self._marking(message_id, key), again, self._driver)
+        repeat_insert = partial(self._mark_statement, message_id)
+        return await mark_and_guard(
+            transaction, self._mark_statement(message_id, key), repeat_insert, self._driver
+        )
 
     async def mark_many(
         self, transaction: JoinedTransaction, messages: Sequence[Message], *, in_turn: bool = True
@@ -182,24 +184,24 @@ class Inbox:
         of one of their keys is stored in this inbox. The caller must then roll back.
         """
         await transaction.require(self._driver)
-        ids = [_known(message.id) for message in messages]
+        ids = [_checked_id(message.id) for message in messages]
         keys = {} if in_turn else {one.id: one.key for one in messages if one.key is not None}
         mark = self._store.mark_many(self._consumer, ids, keys=keys)
         if await transaction.run(mark) < len(messages):
             raise SeenBefore
-        again = partial(self._marking, messages[0].id)
-        return await watched(transaction, mark, again, self._driver)
+        repeat_insert = partial(self._mark_statement, messages[0].id)
+        return await guard_transaction(transaction, mark, repeat_insert, self._driver)
 
     async def keep(self, transaction: JoinedTransaction, message: Message) -> bool:
         """Store the message for later; return False if it was handled or stored before."""
         kept = Kept(self._consumer, message)
         return await transaction.run(self._store.keep([kept])) == 1
 
-    def _marking(self, message_id: str, key: str | None = None) -> Statement:
-        return self._store.mark(self._consumer, _known(message_id), key=key)
+    def _mark_statement(self, message_id: str, key: str | None = None) -> Statement:
+        return self._store.mark(self._consumer, _checked_id(message_id), key=key)
 
 
-def _known(message_id: str) -> str:
+def _checked_id(message_id: str) -> str:
     if not message_id:
         raise ValueError("a missing id is no id: every message without one would be the same")
     if not isinstance(message_id, str):

@@ -16,7 +16,7 @@ from postroom.errors import SettingsError
 
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})
 _VERSION = 7
-_NOISE = 0x0FFF_3FFF_FFFF_FFFF_FFFF
+_RANDOM_BITS = 0x0FFF_3FFF_FFFF_FFFF_FFFF
 _VERSION_AND_VARIANT = 0x7000_8000_0000_0000_0000
 """The random bits and the fixed bits among the last 80 bits of a UUIDv7."""
 
@@ -44,7 +44,7 @@ def new_id_text() -> str:
 
 def _new_id_number() -> int:
     millis = time.time_ns() // 1_000_000 & 0xFFFF_FFFF_FFFF
-    noise = int.from_bytes(os.urandom(10)) & _NOISE
+    noise = int.from_bytes(os.urandom(10)) & _RANDOM_BITS
     return millis << 80 | noise | _VERSION_AND_VARIANT
 
 
@@ -141,7 +141,7 @@ Upcaster = Callable[[Any], Any]
 """Takes the plain data of one revision and returns that of the next."""
 U = TypeVar("U", bound=Upcaster)
 
-_STAMP = "__postroom_type__"
+_TYPE_ATTRIBUTE = "__postroom_type__"
 _UPCASTERS = "__postroom_upcasters__"
 
 
@@ -189,12 +189,12 @@ def message(
     )
     if type(revision) is not int or revision < 1:
         raise SettingsError(f"revision of {name} is {revision!r}; revisions are 1, 2, 3 and so on")
-    stamp = MessageType(
+    declared = MessageType(
         name=name, aliases=aliases, key=key, version=version, topic=topic, revision=revision
     )
 
     def mark(cls: type[T]) -> type[T]:
-        setattr(cls, _STAMP, stamp)
+        setattr(cls, _TYPE_ATTRIBUTE, declared)
         return cls
 
     return mark
@@ -202,8 +202,8 @@ def message(
 
 def message_type(cls: type) -> MessageType | None:
     """Return the `@message` metadata of this exact class; subclasses do not inherit it."""
-    stamp = cls.__dict__.get(_STAMP)
-    return stamp if isinstance(stamp, MessageType) else None
+    declared = cls.__dict__.get(_TYPE_ATTRIBUTE)
+    return declared if isinstance(declared, MessageType) else None
 
 
 def upcast(cls: type, /, *, from_revision: int) -> Callable[[U], U]:
@@ -216,12 +216,12 @@ def upcast(cls: type, /, *, from_revision: int) -> Callable[[U], U]:
         def add_currency(order: dict[str, Any]) -> dict[str, Any]:
             return {**order, "currency": "EUR"}
     """
-    stamp = message_type(cls)
-    if stamp is None:
+    declared = message_type(cls)
+    if declared is None:
         raise SettingsError(f"{cls.__qualname__} has no stable name; put @message above it first")
-    if from_revision not in range(1, stamp.revision):
+    if from_revision not in range(1, declared.revision):
         raise SettingsError(
-            f"{cls.__qualname__} is of revision {stamp.revision}, so nothing leads on from "
+            f"{cls.__qualname__} is of revision {declared.revision}, so nothing leads on from "
             f"{from_revision}; say @message(..., revision={from_revision + 1}), or more"
         )
     if from_revision in upcasters(cls):

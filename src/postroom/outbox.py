@@ -46,7 +46,7 @@ class SyncOutbox:
         self, store: Writer, *, routes: Routes | None = None, limits: Limits | None = None
     ) -> None:
         """Write to this store's outbox; the store need not be open."""
-        self._packing = _Packing(store, routes or Routes(), limits or Limits())
+        self._encoder = _Encoder(store, routes or Routes(), limits or Limits())
 
     def put(
         self, connection: SyncConnection, *events: object, **options: Unpack[PutOptions]
@@ -65,10 +65,10 @@ class SyncOutbox:
             sync_client(type(unwrapped(connection)))
             return ()
         self._check(connection)
-        messages, statement = self._packing.pack(events, options)
+        messages, statement = self._encoder.insert(events, options)
         run(connection, statement)
-        if (here := self._packing.unsure()) is not None:
-            self._packing.learn(run(connection, here))
+        if (here := self._encoder.database_check()) is not None:
+            self._encoder.warn_if_elsewhere(run(connection, here))
         return messages
 
     def cancel(self, connection: SyncConnection, *message_ids: str) -> int:
@@ -78,7 +78,7 @@ class SyncOutbox:
         the caller's transaction, and no relay sends the messages until that ends.
         """
         self._check(connection)
-        return run(connection, self._packing.store.cancel(_texts(message_ids)))
+        return run(connection, self._encoder.store.cancel(_checked_ids(message_ids)))
 
     def move(self, connection: SyncConnection, *message_ids: str, deliver_at: datetime) -> int:
         """Reschedule scheduled messages; return how many of them had not become due yet.
@@ -88,19 +88,19 @@ class SyncOutbox:
         """
         check_moment("deliver_at", deliver_at)
         self._check(connection)
-        return run(connection, self._packing.store.move(_texts(message_ids), deliver_at))
+        return run(connection, self._encoder.store.move(_checked_ids(message_ids), deliver_at))
 
     def prepare(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         """Return the events as messages, checked as `put` would, without writing them.
 
         Pass the messages to `put` to write them later.
         """
-        messages = self._packing.messages(events, options)
-        self._packing.require_routes(messages)
+        messages = self._encoder.messages(events, options)
+        self._encoder.require_routes(messages)
         return messages
 
     def _check(self, connection: SyncConnection) -> None:
-        require_transaction(connection, self._packing.driver)
+        require_transaction(connection, self._encoder.driver)
 
 
 class Outbox:
@@ -115,7 +115,7 @@ class Outbox:
         self, store: Writer, *, routes: Routes | None = None, limits: Limits | None = None
     ) -> None:
         """Write to this store's outbox; the store need not be open."""
-        self._packing = _Packing(store, routes or Routes(), limits or Limits())
+        self._encoder = _Encoder(store, routes or Routes(), limits or Limits())
 
     @must_await
     async def put(
@@ -129,10 +129,10 @@ class Outbox:
             async_client(type(unwrapped(connection)))
             return ()
         await self._check(connection)
-        messages, statement = self._packing.pack(events, options)
+        messages, statement = self._encoder.insert(events, options)
         await run_async(connection, statement)
-        if (here := self._packing.unsure()) is not None:
-            self._packing.learn(await run_async(connection, here))
+        if (here := self._encoder.database_check()) is not None:
+            self._encoder.warn_if_elsewhere(await run_async(connection, here))
         return messages
 
     @must_await
@@ -142,7 +142,7 @@ class Outbox:
         The same as `SyncOutbox.cancel`, awaited.
         """
         await self._check(connection)
-        return await run_async(connection, self._packing.store.cancel(_texts(message_ids)))
+        return await run_async(connection, self._encoder.store.cancel(_checked_ids(message_ids)))
 
     @must_await
     async def move(
@@ -154,25 +154,25 @@ class Outbox:
         """
         check_moment("deliver_at", deliver_at)
         await self._check(connection)
-        moving = self._packing.store.move(_texts(message_ids), deliver_at)
+        moving = self._encoder.store.move(_checked_ids(message_ids), deliver_at)
         return await run_async(connection, moving)
 
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
-        return require_transaction_async(connection, self._packing.driver)
+        return require_transaction_async(connection, self._encoder.driver)
 
 
-class _Packing:
+class _Encoder:
     """The part of `put` that does no I/O."""
 
     def __init__(self, store: Writer, routes: Routes, limits: Limits) -> None:
-        check_arguments(_Packing.__init__, SettingsError, store=store, routes=routes, limits=limits)
+        check_arguments(_Encoder.__init__, SettingsError, store=store, routes=routes, limits=limits)
         self.store = store
         self.driver = driver_of(store)
         self._limits = limits
-        self._way_of = _by_type(routes)
+        self._destination_of = _by_type(routes)
         self._local = store if isinstance(store, Local) else None
 
-    def unsure(self) -> Statement | None:
+    def database_check(self) -> Statement | None:
         """On the first call only, return a statement that checks for the store's database.
 
         Run it after the insert, whose own error is more informative.
@@ -180,19 +180,23 @@ class _Packing:
         local, self._local = self._local, None
         return None if local is None else local.here()
 
-    def learn(self, affected: int) -> None:
+    def warn_if_elsewhere(self, affected: int) -> None:
         """Warn if the messages went to a database that this store's relays do not read."""
         if affected == 0 and isinstance(self.store, Local):
             _log.warning(_ELSEWHERE, self.store.path)
 
-    def pack(
+    def insert(
         self, events: tuple[object, ...], options: PutOptions
     ) -> tuple[tuple[Message, ...], Statement]:
         """Return the messages with their topics, and the statement that writes them."""
         messages = self.messages(events, options)
-        way_of = self._way_of
+        destination_of = self._destination_of
         return messages, self.store.insert(
-            [Addressed(place, each) for each in messages for place in way_of(each.type).places]
+            [
+                Addressed(place, each)
+                for each in messages
+                for place in destination_of(each.type).places
+            ]
         )
 
     def messages(self, events: tuple[object, ...], options: PutOptions) -> tuple[Message, ...]:
@@ -206,7 +210,7 @@ class _Packing:
     def require_routes(self, messages: tuple[Message, ...]) -> None:
         """Raise PutRefused if one of the messages matches no route."""
         for each in messages:
-            self._way_of(each.type)
+            self._destination_of(each.type)
 
     def _message(self, event: object, options: PutOptions) -> Message:
         if not isinstance(event, Message):
@@ -220,10 +224,10 @@ class _Packing:
         return event if event.topic else replace(event, topic=self._topic_of(event.type))
 
     def _topic_of(self, name: str) -> str:
-        return self._way_of(name).topic
+        return self._destination_of(name).topic
 
 
-def _texts(message_ids: tuple[str, ...]) -> tuple[str, ...]:
+def _checked_ids(message_ids: tuple[str, ...]) -> tuple[str, ...]:
     """Return the ids, or raise TypeError if one is not a string."""
     for one in message_ids:
         if not isinstance(one, str):
@@ -234,24 +238,24 @@ def _texts(message_ids: tuple[str, ...]) -> tuple[str, ...]:
     return message_ids
 
 
-class _Way(NamedTuple):
+class _Destination(NamedTuple):
     """The topic and outbox routes of a message type."""
 
     topic: str
     places: tuple[str, ...]
 
 
-def _by_type(routes: Routes) -> Callable[[str], _Way]:
+def _by_type(routes: Routes) -> Callable[[str], _Destination]:
     """Return a cached lookup from type name to destination; a process puts few types."""
 
     @lru_cache(maxsize=1024)
-    def way_of(name: str) -> _Way:
+    def destination_of(name: str) -> _Destination:
         route = routes.of(Message(type=name, payload=b"", id=""))
         if route is None:
             raise PutRefused(
                 f"no route takes messages of type {name}; add the type to a route, or let the "
                 "route `default` take '*'"
             )
-        return _Way(route.topic or name, route.places)
+        return _Destination(route.topic or name, route.places)
 
-    return way_of
+    return destination_of

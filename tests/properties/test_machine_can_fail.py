@@ -14,11 +14,11 @@ from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, Refu
 from postroom.lane import Lane
 from postroom.message import Entry, State
 from postroom.outcome import Sent, Settled
-from postroom.relay.dispatcher import Dispatch
-from postroom.relay.in_flight import Batch, Hands
-from postroom.relay.leases import Tenure
-from postroom.relay.publisher import Answered, Flight
-from postroom.relay.results import Judge, Step
+from postroom.relay.dispatcher import Dispatcher
+from postroom.relay.in_flight import Batch, InFlight
+from postroom.relay.leases import LaneLeases
+from postroom.relay.publisher import BatchPublisher, EntryResult
+from postroom.relay.results import ResultClassifier, Step
 from postroom.stores.memory import lanes as memory_lanes
 from postroom.stores.memory import store as memory_store
 from postroom.stores.memory.tables import Tables, applied
@@ -77,27 +77,27 @@ def release_that_leaves_the_mark_on_postgresql(patch: pytest.MonkeyPatch) -> Non
 
 
 def mark_first(patch: pytest.MonkeyPatch) -> None:
-    planned = Dispatch._planned
+    planned = Dispatcher._plan_round
 
-    async def marking(self: Dispatch, batch: Batch, done: Step) -> Any:
+    async def marking(self: Dispatcher, batch: Batch, done: Step) -> Any:
         going = [Settled(entry, Sent()) for entry in batch.entries if not entry.behind]
         await self._store.settle(tuple(batch.lanes.values()), going, keep=True)
         return await planned(self, batch, done)
 
-    patch.setattr(Dispatch, "_planned", marking)
+    patch.setattr(Dispatcher, "_plan_round", marking)
 
 
 def owner_that_trusts_its_lease_for_ever(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Tenure, "remaining", property(lambda _self: 100.0))
+    patch.setattr(LaneLeases, "remaining", property(lambda _self: 100.0))
 
 
 def several_of_a_key_in_flight(patch: pytest.MonkeyPatch) -> None:
     async def send(
-        self: Flight, entries: Sequence[Entry], lanes: Mapping[int, Lane]
-    ) -> list[Answered]:
+        self: BatchPublisher, entries: Sequence[Entry], lanes: Mapping[int, Lane]
+    ) -> list[EntryResult]:
         return await self._call(entries, lanes)
 
-    patch.setattr(Flight, "send", send)
+    patch.setattr(BatchPublisher, "send", send)
 
 
 def outage_that_costs_an_attempt(patch: pytest.MonkeyPatch) -> None:
@@ -129,21 +129,21 @@ def held_rows_that_nobody_frees(patch: pytest.MonkeyPatch) -> None:
 
 def lane_in_two_rounds(patch: pytest.MonkeyPatch) -> None:
     """A successor goes out before it is known what became of its head."""
-    patch.setattr(Hands, "free", lambda _self, lanes: lanes)
+    patch.setattr(InFlight, "free", lambda _self, lanes: lanes)
 
 
 def rows_in_flight_read_again(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(Hands, "rows", lambda _self: ())
+    patch.setattr(InFlight, "rows", lambda _self: ())
 
 
 def batch_let_go_before_it_is_settled(patch: pytest.MonkeyPatch) -> None:
-    settle = Dispatch._settle
+    settle = Dispatcher._settle
 
-    async def letting_go(self: Dispatch, batch: Batch, settled: Sequence[Settled]) -> None:
-        self._let_go(batch)
+    async def letting_go(self: Dispatcher, batch: Batch, settled: Sequence[Settled]) -> None:
+        self._release(batch)
         await settle(self, batch, settled)
 
-    patch.setattr(Dispatch, "_settle", letting_go)
+    patch.setattr(Dispatcher, "_settle", letting_go)
 
 
 ON_MEMORY: list[Plant] = [
@@ -239,12 +239,12 @@ def _querying(patch: pytest.MonkeyPatch, name: str, part: str, instead: str) -> 
 def _judging(
     patch: pytest.MonkeyPatch, kind: type[BrokerError], instead: BrokerError | None
 ) -> None:
-    judge = Judge.judge
+    judge = ResultClassifier.classify
 
-    def judging(self: Judge, answers: Iterable[Answered]) -> list[Settled]:
+    def judging(self: ResultClassifier, answers: Iterable[EntryResult]) -> list[Settled]:
         return judge(
             self,
             [(entry, instead if isinstance(error, kind) else error) for entry, error in answers],
         )
 
-    patch.setattr(Judge, "judge", judging)
+    patch.setattr(ResultClassifier, "classify", judging)

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from postroom.errors import OutcomeUnknown
-from postroom.relay.results import Suspects
+from postroom.relay.results import SuspectTracker
 
 LOST = OutcomeUnknown("connection lost")
 HUNG = OutcomeUnknown("no answer", timed_out=True)
@@ -19,7 +19,7 @@ steps = st.lists(
 def test_who_is_a_suspect_has_been_unknown_often_enough(
     happened: list[tuple[str, int]], after: int
 ) -> None:
-    suspects = Suspects(after)
+    suspects = SuspectTracker(after)
     unknown = dict.fromkeys(range(1, 5), 0)
     for what, seq in happened:
         match what:
@@ -27,7 +27,7 @@ def test_who_is_a_suspect_has_been_unknown_often_enough(
                 unknown[seq] += 1
                 assert suspects.note(seq) == (unknown[seq] == after)
             case "alone" if seq in suspects.alone:
-                suspects.convict(seq, HUNG, held=True)
+                suspects.counts_as_refused(seq, HUNG, probes_passed=True)
             case "clear":
                 suspects.clear(seq)
                 unknown[seq] = 0
@@ -40,20 +40,25 @@ def test_who_is_a_suspect_has_been_unknown_often_enough(
 
 
 @given(st.integers(1, 50), st.booleans())
-def test_a_time_out_convicts_nobody(times: int, held: bool) -> None:
+def test_a_time_out_convicts_nobody(times: int, probes_passed: bool) -> None:
     suspects = _suspecting(1)
 
-    assert not any(suspects.convict(1, HUNG, held=held) for _ in range(times))
+    assert not any(
+        suspects.counts_as_refused(1, HUNG, probes_passed=probes_passed) for _ in range(times)
+    )
 
 
 def test_a_reply_that_names_the_error_convicts_at_once() -> None:
-    assert _suspecting(1).convict(1, REPLIED, held=False)
+    assert _suspecting(1).counts_as_refused(1, REPLIED, probes_passed=False)
 
 
 def test_a_loss_alone_convicts_the_second_time_and_only_between_two_probes() -> None:
     suspects = _suspecting(1)
 
-    outcomes = [suspects.convict(1, LOST, held=held) for held in (False, True, False, True)]
+    outcomes = [
+        suspects.counts_as_refused(1, LOST, probes_passed=probes_passed)
+        for probes_passed in (False, True, False, True)
+    ]
 
     assert outcomes == [False, False, False, True]
 
@@ -61,16 +66,20 @@ def test_a_loss_alone_convicts_the_second_time_and_only_between_two_probes() -> 
 def test_losses_beside_each_other_look_like_a_flapping_broker() -> None:
     suspects = _suspecting(1, 2)
 
-    outcomes = [suspects.convict(seq, LOST, held=True) for _ in range(4) for seq in (1, 2)]
+    outcomes = [
+        suspects.counts_as_refused(seq, LOST, probes_passed=True)
+        for _ in range(4)
+        for seq in (1, 2)
+    ]
 
     assert outcomes == [False] * 8
-    assert suspects.convict(1, LOST, held=True)
+    assert suspects.counts_as_refused(1, LOST, probes_passed=True)
 
 
 def test_the_one_tried_longest_ago_goes_first() -> None:
     suspects = _suspecting(1, 2, 3)
-    suspects.convict(2, HUNG, held=True)
-    suspects.convict(1, HUNG, held=True)
+    suspects.counts_as_refused(2, HUNG, probes_passed=True)
+    suspects.counts_as_refused(1, HUNG, probes_passed=True)
 
     assert sorted([1, 2, 3], key=suspects.turn) == [3, 2, 1]
 
@@ -82,11 +91,11 @@ def test_a_suspect_that_was_forgotten_has_a_turn_like_anybody_new() -> None:
     suspects.forget()
 
     assert suspects.turn(1) == 0
-    assert not suspects.convict(1, OutcomeUnknown("lost"), held=True)
+    assert not suspects.counts_as_refused(1, OutcomeUnknown("lost"), probes_passed=True)
 
 
-def _suspecting(*suspected: int) -> Suspects:
-    suspects = Suspects(1)
+def _suspecting(*suspected: int) -> SuspectTracker:
+    suspects = SuspectTracker(1)
     for seq in suspected:
         suspects.note(seq)
     return suspects

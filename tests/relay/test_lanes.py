@@ -75,7 +75,7 @@ async def test_what_is_read_during_a_renewal_is_not_sent_by_two(
     lease, read, was_read = stage.store.lease, stage.store.read, asyncio.Event()
 
     async def slow_lease(*arguments: Any, **options: Any) -> Sequence[Lane]:
-        rounds.append(asyncio.ensure_future(one._dispatches[0].step()))
+        rounds.append(asyncio.ensure_future(one._dispatchers[0].step()))
         await was_read.wait()
         for _ in range(10):
             await asyncio.sleep(0)
@@ -89,7 +89,7 @@ async def test_what_is_read_during_a_renewal_is_not_sent_by_two(
     with monkeypatch.context() as patch:
         patch.setattr(stage.store, "lease", slow_lease)
         patch.setattr(stage.store, "read", watched_read)
-        await one._tenure.renew()
+        await one._leases.renew()
     clock.advance(stage.options.share)
     rounds.append(asyncio.ensure_future(two.step()))
     gate.opened.set()
@@ -143,7 +143,7 @@ async def test_an_owner_whose_lease_ran_out_by_its_own_clock_sends_nothing(stage
     stage.commit(*notes(3, "a"))
 
     stage.clock.advance(stage.options.lease)
-    ours = relay._tenure.lanes("default")
+    ours = relay._leases.lanes("default")
 
     assert ours == ()
 
@@ -174,7 +174,7 @@ async def test_a_relay_without_a_broker_gives_its_lanes_to_one_that_has_it(
 ) -> None:
     """One that says nothing of it keeps its share, and what is in it."""
     if silent:
-        monkeypatch.setattr(Relay, "_able", lambda _self: {"default": True})
+        monkeypatch.setattr(Relay, "_reachable", lambda _self: {"default": True})
     cut_off = stage.relay("cut-off")
     await cut_off.step()
     stage.commit(*notes(3, "a"))
@@ -226,5 +226,5 @@ async def test_a_relay_without_lanes_rests(stage: Stage) -> None:
 
     await relays[1].step()
 
-    assert relays[1]._dispatches[0].next_in == math.inf
-    assert relays[0]._dispatches[0].next_in <= stage.options.sweep.total_seconds()
+    assert relays[1]._dispatchers[0].next_in == math.inf
+    assert relays[0]._dispatchers[0].next_in <= stage.options.sweep.total_seconds()

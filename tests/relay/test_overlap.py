@@ -61,7 +61,7 @@ async def warmed(stage: Stage, *, pipelined: bool = False, batch: int = 20) -> R
     relay = stage.relay()
     await relay.step()
     stage.broker = turnstile = Turnstile(stage)
-    relay._dispatches[0]._flight._carrier = carrier_of(turnstile, stage.route)
+    relay._dispatchers[0]._publisher._carrier = carrier_of(turnstile, stage.route)
     return relay
 
 
@@ -102,7 +102,7 @@ async def test_a_backlog_found_after_a_rest_is_shared_at_once(stage: Stage) -> N
     stage.options = replace(stage.options, batch=20)
     relay = stage.relay()
     stage.broker = broker = Turnstile(stage)
-    relay._dispatches[0]._flight._carrier = carrier_of(broker, stage.route)
+    relay._dispatchers[0]._publisher._carrier = carrier_of(broker, stage.route)
 
     first, second = await keys_of_two_rounds(relay, broker)
 
@@ -205,10 +205,10 @@ async def test_a_lane_is_kept_while_any_round_has_it(stage: Stage) -> None:
     await until(lambda: len(stage.seen(events.Sent)) == before + 10)
     other = stage.relay("other")
     for _ in range(4):
-        await other._tenure.renew()
+        await other._leases.renew()
         stage.clock.advance(stage.options.share)
-        await relay._tenure.renew()
-    kept = {lane.number for lane in relay._tenure.lanes("default")}
+        await relay._leases.renew()
+    kept = {lane.number for lane in relay._leases.lanes("default")}
     (flying,) = broker.inside
     (row,) = {entry.lane for entry in await stage.rows() if entry.message.id == flying[0].id}
     broker.opened.set()
@@ -241,9 +241,9 @@ async def test_what_the_store_did_not_take_stays_ours_until_it_does(
             await relay.step()
     other = stage.relay("other")
     for _ in range(4):
-        await other._tenure.renew()
+        await other._leases.renew()
         stage.clock.advance(stage.options.share)
-        await relay._tenure.renew()
+        await relay._leases.renew()
     away = False
     await stage.settle_down(relay)
     await stage.settle_down(other)
@@ -264,7 +264,7 @@ async def test_two_rounds_that_meet_one_outage_pause_once(stage: Stage) -> None:
     stage.commit(*(message for key in range(20) for message in notes(10, f"k{key}")))
     relay = await warmed(stage)
     broker = Cut(stage)
-    relay._dispatches[0]._flight._carrier = carrier_of(broker, stage.route)
+    relay._dispatchers[0]._publisher._carrier = carrier_of(broker, stage.route)
 
     step = asyncio.ensure_future(relay.step())
     await until(lambda: len(broker.inside) == 2)
@@ -313,7 +313,7 @@ async def test_no_round_begins_after_the_word_to_stop(stage: Stage) -> None:
     await until(lambda: len(broker.inside) == 2)
 
     stop.set()
-    await until(lambda: relay._tenure._closing)
+    await until(lambda: relay._leases._closing)
     calls = len(broker.calls)
     broker.opened.set()
     async with asyncio.timeout(10):

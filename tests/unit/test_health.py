@@ -242,7 +242,7 @@ async def test_other_requests_are_refused(request_line: str, status: int) -> Non
 
 
 async def test_a_client_that_says_nothing_holds_nobody_up(monkeypatch) -> None:
-    monkeypatch.setattr("postroom.observe.probe_server._PATIENCE", 3600)
+    monkeypatch.setattr("postroom.observe.probe_server._TIMEOUT", 3600)
     async with Health().served("127.0.0.1:0") as url:
         port = int(url.rpartition(":")[2])
         reader, writer = await asyncio.open_connection("127.0.0.1", port)

@@ -11,8 +11,8 @@ from postroom.codecs.foreign import (
     plain_json,
     without_rounding,
 )
-from postroom.codecs.revisions import known_revision, revision_of, upcasted
-from postroom.codecs.serializers import UNFIT, reader
+from postroom.codecs.revisions import known_revision, revision_of, upcast_payload
+from postroom.codecs.serializers import JSON_ERRORS, reader
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import Message
 
@@ -38,30 +38,32 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
             f"{message.type} has content type {message.content_type!r}, not {JSON}; handle it as "
             "bytes"
         )
-    said, known = revision_of(message), known_revision(message, cls)
+    received, known = revision_of(message), known_revision(message, cls)
 
     def read(payload: bytes) -> T:
         if not payload:
             raise ValueError(
                 "the payload is empty, as in a Kafka tombstone; handle it as bytes or as a Message"
             )
-        if said < known:
-            payload = upcasted(replace(message, payload=payload), cls, since=said, until=known)
+        if received < known:
+            payload = upcast_payload(
+                replace(message, payload=payload), cls, since=received, until=known
+            )
         return cast("T", reader(cast("Any", cls))(without_rounding(payload, cls)))
 
     try:
         first, *others = candidates(plain_json(message, max_bytes), message.content_type, cls)
         try:
             return read(first)
-        except UNFIT:
+        except JSON_ERRORS:
             for other in others:
-                with suppress(*UNFIT):
+                with suppress(*JSON_ERRORS):
                     return read(other)
             raise
-    except UNFIT as error:
-        if said > known:
+    except JSON_ERRORS as error:
+        if received > known:
             raise UnknownType(
-                f"{message.type} is of revision {said}, and {cls.__qualname__} knows {known}: "
+                f"{message.type} is of revision {received}, and {cls.__qualname__} knows {known}: "
                 f"{error}"
             ) from error
         raise Undecodable(f"{message.type} as {cls.__qualname__}: {error}") from error

@@ -41,7 +41,7 @@ def encode(event: object, **options: Unpack[PutOptions]) -> Message:
     Raises `InvalidMessage`, naming the field and the fix, for values that would not round-trip:
     NaN, lone surrogates, naive datetimes, and values that do not match their annotations.
     """
-    return encode_to(event, options, _undecided)
+    return encode_to(event, options, _no_topic)
 
 
 def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]) -> Message:
@@ -50,23 +50,23 @@ def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]
         raise TypeError(f"put() has no option {', '.join(sorted(unknown))}")
     named = options.get("type")
     cls: Any = type(event)
-    stamp = _stamp_of(cls) if named is None else None
-    if stamp is None:
-        stamp, cls = _described(event, named)
+    declared = _declared_type(cls) if named is None else None
+    if declared is None:
+        declared, cls = _described(event, named)
     key, version = options.get("key"), options.get("version")
-    if key is None and stamp.key is not None:
-        key = _field(event, stamp.key)
-    if version is None and stamp.version is not None:
-        version = _field(event, stamp.version)
+    if key is None and declared.key is not None:
+        key = _field(event, declared.key)
+    if version is None and declared.version is not None:
+        version = _field(event, declared.version)
     message = _draft()
-    message.type = stamp.name
+    message.type = declared.name
     message.payload = payload_of(event, cls)
     message.id = new_id_text()
     message.content_type = "application/json"
     message.key = key if type(key) is str else _key(key)
     message.version = version
-    message.headers = _headers(options.get("headers"), stamp.revision)
-    message.topic = options.get("topic") or stamp.topic or topic_of(stamp.name)
+    message.headers = _headers(options.get("headers"), declared.revision)
+    message.topic = options.get("topic") or declared.topic or topic_of(declared.name)
     message.deliver_at = options.get("deliver_at")
     message.expires_at = options.get("expires_at")
     message.__class__ = Message
@@ -77,35 +77,35 @@ def encode_to(event: object, options: PutOptions, topic_of: Callable[[str], str]
 _draft = draft_of(Message)
 
 
-def _undecided(_name: str) -> str:
+def _no_topic(_name: str) -> str:
     return ""
 
 
-_stamp_of = lru_cache(maxsize=1024)(message_type)
+_declared_type = lru_cache(maxsize=1024)(message_type)
 
 
 def _described(event: object, named: "type | str | None") -> tuple[MessageType, Any]:
     """Return the type's description, and what to decode the payload as."""
     if isinstance(named, str):
-        stamp = message_type(type(event))
-        cls = type(event) if stamp is not None or not isinstance(event, dict) else Any
-        return MessageType(name=named) if stamp is None else _renamed(stamp, named), cls
+        declared = message_type(type(event))
+        cls = type(event) if declared is not None or not isinstance(event, dict) else Any
+        return MessageType(name=named) if declared is None else _renamed(declared, named), cls
     cls = type(event) if named is None else named
     if isinstance(event, type):
         raise InvalidMessage(f"{event.__qualname__} is a class; put an object of it")
-    stamp = message_type(cls)
-    if stamp is None:
+    declared = message_type(cls)
+    if declared is None:
         raise InvalidMessage(
             f'{cls.__qualname__} has no message type; put @message("your.name") above the class, '
             "or name it: put(..., type=...)"
         )
-    return stamp, cls
+    return declared, cls
 
 
-def _renamed(stamp: MessageType, name: str) -> MessageType:
+def _renamed(declared: MessageType, name: str) -> MessageType:
     """Describe a class under another name; it keeps its revision only under its own names."""
-    revision = stamp.revision if name in stamp.names else 1
-    return replace(stamp, name=name, aliases=(), revision=revision)
+    revision = declared.revision if name in declared.names else 1
+    return replace(declared, name=name, aliases=(), revision=revision)
 
 
 def _field(event: object, name: str) -> Any:

@@ -16,14 +16,14 @@ from postroom.codecs.foreign import (
     media_type,
     plain_json,
 )
-from postroom.codecs.serializers import UNFIT
+from postroom.codecs.serializers import JSON_ERRORS
 from postroom.message import Message
 
 ENVELOPE = "application/cloudevents+json"
 """The content type of one event in structured mode."""
 _BATCH = "application/cloudevents-batch+json"
 
-_NEEDED = ("specversion", "id", "source", "type")
+_REQUIRED = ("specversion", "id", "source", "type")
 _VERSION = "1."
 _NULL = b"null"
 _OF_ENVELOPE = {"content-type", CONTENT_ENCODING}
@@ -44,8 +44,8 @@ def received(message: Message, *, typed: bool) -> Message:
         # An envelope in another format may have its attributes in the headers too.
         return understood(message)
     try:
-        return understood(_opened(message, media))
-    except _UNFIT:
+        return understood(_unwrap(message, media))
+    except _ENVELOPE_ERRORS:
         return replace(message, id="")
 
 
@@ -55,31 +55,35 @@ def flaw(message: Message) -> str | None:
     if media not in {ENVELOPE, _BATCH}:
         return None
     try:
-        _opened(message, media)
-    except _UNFIT as error:
+        _unwrap(message, media)
+    except _ENVELOPE_ERRORS as error:
         return str(error)
     return None
 
 
-class _UnfitError(Exception):
+class _InvalidEnvelopeError(Exception):
     """The envelope violates the CloudEvents specification."""
 
 
-_UNFIT = (_UnfitError, LookupError, *UNFIT)
+_ENVELOPE_ERRORS = (_InvalidEnvelopeError, LookupError, *JSON_ERRORS)
 
 
-def _opened(message: Message, media: str) -> Message:
-    """Return the event in binary mode. Raises one of `_UNFIT`."""
+def _unwrap(message: Message, media: str) -> Message:
+    """Return the event in binary mode. Raises one of `_ENVELOPE_ERRORS`."""
     if media == _BATCH:
-        raise _UnfitError("a batch of CloudEvents is not taken apart; send each event by itself")
+        raise _InvalidEnvelopeError(
+            "a batch of CloudEvents is not taken apart; send each event by itself"
+        )
     envelope = plain_json(message, MAX_DECOMPRESSED)
     members = {name: bytes(value) for name, value in _members(envelope).items()}
     encoded, data = members.pop("data_base64", _NULL), members.pop("data", None)
     attributes = {name: _attribute(value) for name, value in members.items() if value != _NULL}
-    if missing := [name for name in _NEEDED if not attributes.get(name)]:
-        raise _UnfitError(f"a CloudEvent without {', '.join(missing)}")
+    if missing := [name for name in _REQUIRED if not attributes.get(name)]:
+        raise _InvalidEnvelopeError(f"a CloudEvent without {', '.join(missing)}")
     if not attributes["specversion"].startswith(_VERSION):
-        raise _UnfitError(f"a CloudEvent of version {attributes['specversion']:.20}, not 1.0")
+        raise _InvalidEnvelopeError(
+            f"a CloudEvent of version {attributes['specversion']:.20}, not 1.0"
+        )
     content_type = attributes.pop("datacontenttype", "") or "application/json"
     beside = {
         name: text for name, text in message.headers.items() if name.lower() not in _OF_ENVELOPE

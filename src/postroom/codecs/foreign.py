@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-from postroom.codecs.serializers import UNFIT
+from postroom.codecs.serializers import JSON_ERRORS
 from postroom.limits import Limits
 from postroom.message import Message
 
@@ -167,7 +167,7 @@ def candidates(payload: bytes, content_type: str, cls: Any) -> Iterator[bytes]:
 def envelope_types(message: Message) -> list[str]:
     """Return the types that MassTransit lists: in its envelope, or for raw JSON in a header."""
     if media_type(message.content_type) == _MASSTRANSIT:
-        with suppress(KeyError, *UNFIT):
+        with suppress(KeyError, *JSON_ERRORS):
             return _strings(_members(plain_json(message, MAX_DECOMPRESSED))["messageType"])
     names = (name.strip() for name in _header(message, "mt-messagetype").split(";"))
     return [name for name in names if name]
@@ -187,7 +187,7 @@ def without_rounding(payload: bytes, cls: Any) -> bytes:
         return payload
     try:
         return _truncated(payload.strip(), types.type_info(cls))
-    except UNFIT:
+    except JSON_ERRORS:
         return payload  # the decoder reports it, with the path
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from postroom.codecs.serializers import UNFIT
+from postroom.codecs.serializers import JSON_ERRORS
 
 _Schema = Mapping[str, Any]
 
@@ -24,32 +24,32 @@ _items = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
 @dataclass(slots=True, kw_only=True)
-class Places:
+class DecimalPaths:
     """The Decimal positions in a JSON value. Mutable, because a recursive model forms a cycle."""
 
     here: bool = False
-    members: dict[str, "Places"] = field(default_factory=dict)
-    values: "Places | None" = None
-    items: "Places | None" = None
+    members: dict[str, "DecimalPaths"] = field(default_factory=dict)
+    values: "DecimalPaths | None" = None
+    items: "DecimalPaths | None" = None
 
 
-def places_in(schema: _Schema) -> Places | None:
+def decimal_paths(schema: _Schema) -> DecimalPaths | None:
     """Return the Decimal positions in a pydantic core schema; None if it has none."""
     search = _Search(schema)
     places = search.visit(schema, {})
     return places if search.found else None
 
 
-def quoted(payload: bytes, places: Places) -> bytes:
+def quoted(payload: bytes, places: DecimalPaths) -> bytes:
     """Return the payload with the floats at these positions quoted as strings."""
     try:
         return _quoted(payload.strip(), places)
-    except UNFIT:
+    except JSON_ERRORS:
         return payload  # pydantic accepts or reports it
 
 
-def _quoted(data: bytes, places: Places) -> bytes:
-    def part(raw: msgspec.Raw, inner: Places | None) -> msgspec.Raw:
+def _quoted(data: bytes, places: DecimalPaths) -> bytes:
+    def part(raw: msgspec.Raw, inner: DecimalPaths | None) -> msgspec.Raw:
         return raw if inner is None else msgspec.Raw(_quoted(bytes(raw), inner))
 
     if places.here:
@@ -68,13 +68,13 @@ class _Search:
     def __init__(self, root: _Schema) -> None:
         self.found = False
         self._definitions = {each["ref"]: each for each in root.get("definitions", ())}
-        self._visited: dict[str, Places] = {}
+        self._visited: dict[str, DecimalPaths] = {}
 
-    def visit(self, schema: _Schema, config: _Schema) -> Places | None:
+    def visit(self, schema: _Schema, config: _Schema) -> DecimalPaths | None:
         kind, config = schema.get("type"), schema.get("config", config)
         if kind == "decimal":
             self.found = True
-            return Places(here=True)
+            return DecimalPaths(here=True)
         if kind in _WRAPPERS and not schema.get("custom_init"):
             return self.visit(schema["schema"], config)
         if kind == "definition-ref":
@@ -83,27 +83,27 @@ class _Search:
             return self._object(schema["fields"], config)
         return self._collection(schema, config)
 
-    def _referred(self, ref: str, config: _Schema) -> Places:
+    def _referred(self, ref: str, config: _Schema) -> DecimalPaths:
         if ref not in self._visited:
-            places = self._visited[ref] = Places()
+            places = self._visited[ref] = DecimalPaths()
             if found := self.visit(self._definitions.get(ref, {}), config):
                 places.here, places.members = found.here, found.members
                 places.values, places.items = found.values, found.items
         return self._visited[ref]
 
-    def _collection(self, schema: _Schema, config: _Schema) -> Places | None:
+    def _collection(self, schema: _Schema, config: _Schema) -> DecimalPaths | None:
         kind, item = schema.get("type"), schema.get("items_schema", {})
         if kind == "dict":
             values = self.visit(schema.get("values_schema", {}), config)
-            return Places(values=values) if values else None
+            return DecimalPaths(values=values) if values else None
         if kind == "tuple" and len(item) == 1:
             item = item[0]
         elif kind not in {"list", "set", "frozenset"}:
             return None
         items = self.visit(item, config)
-        return Places(items=items) if items else None
+        return DecimalPaths(items=items) if items else None
 
-    def _object(self, fields: Any, config: _Schema) -> Places | None:
+    def _object(self, fields: Any, config: _Schema) -> DecimalPaths | None:
         named = fields if isinstance(fields, dict) else {each["name"]: each for each in fields}
         paths = {name: _paths(name, each, config) for name, each in named.items()}
         readers = Counter(key for each in paths.values() for key in {path[0] for path in each})
@@ -116,7 +116,7 @@ class _Search:
             for path in paths[name][:most]
             if len(path) == 1 and readers[path[0]] == 1
         }
-        return Places(members=members) if members else None
+        return DecimalPaths(members=members) if members else None
 
 
 def _paths(name: str, schema: _Schema, config: _Schema) -> list[list[Any]]:

@@ -10,9 +10,9 @@ from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
 
-from postroom.codecs.pydantic_decimals import Places, places_in, quoted
+from postroom.codecs.pydantic_decimals import DecimalPaths, decimal_paths, quoted
 
-_SAID = 3
+_MAX_ERRORS = 3
 """The maximum number of validation errors to report; a wrong class fails on every field."""
 
 
@@ -36,7 +36,7 @@ def reader(cls: type) -> Callable[[bytes], object]:
             return validate(payload)
         except ValidationError as error:
             # No chaining: the traceback would show payload values.
-            raise ValueError("; ".join(_faults(error))) from None
+            raise ValueError("; ".join(_error_lines(error))) from None
 
     return read
 
@@ -47,16 +47,16 @@ def _adapter(cls: type) -> TypeAdapter[Any]:
 
 
 @cache
-def _decimals(cls: type) -> Places | None:
+def _decimals(cls: type) -> DecimalPaths | None:
     """Find the Decimals on first read; forward references may be unresolved before that."""
-    return places_in(_adapter(cls).core_schema)
+    return decimal_paths(_adapter(cls).core_schema)
 
 
-def _faults(error: ValidationError) -> Iterator[str]:
+def _error_lines(error: ValidationError) -> Iterator[str]:
     """Yield each error with its path, in msgspec's format."""
     found = error.errors(include_url=False, include_context=False, include_input=False)
-    for fault in found[:_SAID]:
+    for fault in found[:_MAX_ERRORS]:
         steps = (f"[{step}]" if isinstance(step, int) else f".{step}" for step in fault["loc"])
         yield f"{fault['msg']} - at `${''.join(steps)}`"
-    if len(found) > _SAID:
-        yield f"and {len(found) - _SAID} more"
+    if len(found) > _MAX_ERRORS:
+        yield f"and {len(found) - _MAX_ERRORS} more"

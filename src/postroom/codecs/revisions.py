@@ -3,7 +3,7 @@
 import re
 from typing import Any
 
-from postroom.codecs.serializers import reader, written
+from postroom.codecs.serializers import reader, to_json
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import Message, Upcaster, message_type, upcasters
 
@@ -14,12 +14,12 @@ _NUMBER = re.compile(r"[1-9][0-9]{0,8}", re.ASCII)
 
 def revision_of(message: Message) -> int:
     """Return the revision of the message's payload."""
-    said = message.headers.get(REVISION)
-    if said is None:
+    header = message.headers.get(REVISION)
+    if header is None:
         return 1
-    if not _NUMBER.fullmatch(said):
-        raise Undecodable(f"header {REVISION} is {said!r:.80}; revisions are 1, 2, 3 and so on")
-    return int(said)
+    if not _NUMBER.fullmatch(header):
+        raise Undecodable(f"header {REVISION} is {header!r:.80}; revisions are 1, 2, 3 and so on")
+    return int(header)
 
 
 def known_revision(message: Message, cls: type) -> int:
@@ -27,17 +27,17 @@ def known_revision(message: Message, cls: type) -> int:
 
     Revisions apply only to the class's own type names; any other type is not upcast.
     """
-    stamp = message_type(cls) if isinstance(cls, type) else None
-    if stamp is None or stamp.revision == 1 or message.type not in stamp.names:
+    declared = message_type(cls) if isinstance(cls, type) else None
+    if declared is None or declared.revision == 1 or message.type not in declared.names:
         return 1
-    return stamp.revision
+    return declared.revision
 
 
-def upcasted(message: Message, cls: type, *, since: int, until: int) -> bytes:
+def upcast_payload(message: Message, cls: type, *, since: int, until: int) -> bytes:
     """Return the payload upcast from revision `since` to revision `until`.
 
-    Raises one of `UNFIT` if an upcaster rejects the data. Raises `UnknownType` if an upcaster is
-    missing, because another worker may have it.
+    Raises one of `JSON_ERRORS` if an upcaster rejects the data. Raises `UnknownType` if an
+    upcaster is missing, because another worker may have it.
     """
     steps = upcasters(cls)
     data = reader(Any)(message.payload)
@@ -49,11 +49,11 @@ def upcasted(message: Message, cls: type, *, since: int, until: int) -> bytes:
                 f"upcaster leads on from {revision}; write one: "
                 f"@upcast({cls.__qualname__}, from_revision={revision})"
             )
-        data = _stepped(step, data)
-    return written(data)
+        data = _apply_upcaster(step, data)
+    return to_json(data)
 
 
-def _stepped(step: Upcaster, data: object) -> object:
+def _apply_upcaster(step: Upcaster, data: object) -> object:
     name = getattr(step, "__qualname__", repr(step))
     try:
         data = step(data)

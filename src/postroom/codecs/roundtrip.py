@@ -10,11 +10,11 @@ from uuid import UUID
 
 import msgspec
 
-from postroom.codecs.serializers import UNFIT, plain, reader, writer, written
+from postroom.codecs.serializers import JSON_ERRORS, plain, reader, to_json, writer
 from postroom.errors import InvalidMessage
 
 
-class _Form(NamedTuple):
+class _Codec(NamedTuple):
     """The cached encoder and decoder for the events of one class."""
 
     write: Callable[[object], bytes]
@@ -25,33 +25,33 @@ class _Form(NamedTuple):
 
 def payload_of(event: object, cls: Any) -> bytes:
     """Return the event as JSON. Raises `InvalidMessage` unless it decodes to an equal value."""
-    made: Any = type(event)
+    actual: Any = type(event)
     try:
-        write, read, comparable = _form(made, cls)
+        write, read, comparable = _codec(actual, cls)
         payload = write(event)
         back = read(payload)
-    except UNFIT as error:
-        raise InvalidMessage(cause(event, error)) from error
+    except JSON_ERRORS as error:
+        raise InvalidMessage(_explain(event, error)) from error
     try:
         same = event == back if comparable else plain(event) == plain(back)
     except (ArithmeticError, TypeError, ValueError):  # a signaling NaN cannot even be compared
         same = False
     if not same:
-        raise InvalidMessage(cause(event, None))
+        raise InvalidMessage(_explain(event, None))
     if cls is not Any:
         _refuse_naive(event, cls)
     return payload
 
 
 @cache
-def _form(made: Any, cls: Any) -> _Form:
-    config = getattr(made, "__struct_config__", None)
-    comparable = made.__eq__ is not object.__eq__ and (config is None or config.eq)
-    return _Form(writer(made), reader(cls), comparable)
+def _codec(actual: Any, cls: Any) -> _Codec:
+    config = getattr(actual, "__struct_config__", None)
+    comparable = actual.__eq__ is not object.__eq__ and (config is None or config.eq)
+    return _Codec(writer(actual), reader(cls), comparable)
 
 
 def _refuse_naive(event: object, cls: Any) -> None:
-    fields = timed_fields(cls)
+    fields = _datetime_fields(cls)
     if fields is None or type(event) is not cls:
         _refuse_naive_in(event, "")
         return
@@ -62,13 +62,13 @@ def _refuse_naive(event: object, cls: Any) -> None:
 
 
 def _refuse_naive_in(whole: object, path: str) -> None:
-    for place, value in walk(whole, path):
+    for place, value in _walk(whole, path):
         if isinstance(value, datetime) and value.utcoffset() is None:
-            raise InvalidMessage(f"{place} {NAIVE}")
+            raise InvalidMessage(f"{place} {_NAIVE}")
 
 
 @cache
-def timed_fields(cls: Any) -> Collection[str] | None:
+def _datetime_fields(cls: Any) -> Collection[str] | None:
     """Return the fields of the class that can contain a value that decodes as a datetime.
 
     Returns None if the class is not a dataclass or struct but may contain datetimes.
@@ -103,16 +103,16 @@ def _kinds(kind: msgspec.inspect.Type) -> Iterator[msgspec.inspect.Type]:
             waiting.append(item.type)
 
 
-NAIVE = "is a time without a zone; use datetime.now(UTC)"
+_NAIVE = "is a time without a zone; use datetime.now(UTC)"
 
 
-def cause(event: object, error: Exception | None) -> str:
+def _explain(event: object, error: Exception | None) -> str:
     """Return an error message that names the field that does not round-trip, and the fix."""
     name, private = type(event).__qualname__, ""
     try:
-        for path, value in walk(event, ""):
-            if said := _wrong(value):
-                return f"{name}{path} {said}"
+        for path, value in _walk(event, ""):
+            if problem := _problem_of(value):
+                return f"{name}{path} {problem}"
             if path.rpartition(".")[2].startswith("_"):
                 private = private or path
     except RecursionError:
@@ -126,7 +126,7 @@ def cause(event: object, error: Exception | None) -> str:
     )
 
 
-def _wrong(value: object) -> str | None:
+def _problem_of(value: object) -> str | None:
     lost = isinstance(value, float) and not math.isfinite(value)
     if lost or (isinstance(value, Decimal) and not value.is_finite()):
         return f"is {value}, which does not come back unchanged; use None or text"
@@ -136,11 +136,11 @@ def _wrong(value: object) -> str | None:
         except UnicodeEncodeError as error:
             return surrogate(error)
     if isinstance(value, datetime) and value.utcoffset() is None:
-        return NAIVE
+        return _NAIVE
     if not list(_parts(value)):
         try:
-            written(value)
-        except UNFIT as error:
+            to_json(value)
+        except JSON_ERRORS as error:
             return f"is a {type(value).__qualname__}, which JSON cannot hold ({error})"
     return None
 
@@ -153,12 +153,12 @@ def surrogate(error: UnicodeEncodeError) -> str:
     )
 
 
-def walk(value: object, path: str) -> Iterator[tuple[str, object]]:
+def _walk(value: object, path: str) -> Iterator[tuple[str, object]]:
     """Yield a value and all its nested values, each with its path."""
     yield path, value
     if type(value) not in _LEAVES:
         for step, part in _parts(value):
-            yield from walk(part, path + step)
+            yield from _walk(part, path + step)
 
 
 _LEAVES = frozenset({str, int, float, bool, bytes, type(None), Decimal, UUID, datetime})

@@ -6,19 +6,19 @@ from typing import Any
 
 import msgspec
 
-UNFIT = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError)
+JSON_ERRORS = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError)
 """The exceptions raised for a value that cannot be encoded or bytes that cannot be decoded."""
 
 
-def written(value: object) -> bytes:
-    """Return the value as JSON; raises one of `UNFIT` on failure."""
+def to_json(value: object) -> bytes:
+    """Return the value as JSON; raises one of `JSON_ERRORS` on failure."""
     cls: Any = type(value)
     return writer(cls)(value)
 
 
 @cache
 def writer(cls: Any) -> Callable[[object], bytes]:
-    """Return a JSON encoder for the class; it raises one of `UNFIT` on failure."""
+    """Return a JSON encoder for the class; it raises one of `JSON_ERRORS` on failure."""
     if _is_model(cls):
         from postroom.codecs import pydantic_models
 
@@ -28,7 +28,7 @@ def writer(cls: Any) -> Callable[[object], bytes]:
 
 @cache
 def reader(cls: Any) -> Callable[[bytes], object]:
-    """Return a JSON decoder for the class; it raises one of `UNFIT`, with the failing path."""
+    """Return a JSON decoder for the class; it raises one of `JSON_ERRORS`, with the path."""
     if _is_model(cls):
         from postroom.codecs import pydantic_models
 
@@ -52,7 +52,7 @@ def _write_part(value: object) -> msgspec.Raw:
     cls: Any = type(value)
     if not _is_model(cls):
         raise TypeError(f"Encoding objects of type {cls.__qualname__} is unsupported")
-    return msgspec.Raw(written(value))
+    return msgspec.Raw(to_json(value))
 
 
 def _read_part(cls: type, value: object) -> object:

@@ -33,7 +33,7 @@ def check_fields(message: Message) -> None:
     """Check all fields except payload and id, which are valid when Postroom creates them."""
     names = message.type, message.content_type, message.topic
     try:
-        _remembered(*names)
+        _check_names_cached(*names)
     except TypeError:  # an unhashable value is not a string; report it uncached
         _check_names(*names)
     if message.key is not None:
@@ -60,7 +60,7 @@ def _check_names(type_: object, content_type: object, topic: object) -> None:
         _check_text("topic", topic, MAX_TOPIC_BYTES)
 
 
-_remembered = lru_cache(maxsize=1024)(_check_names)
+_check_names_cached = lru_cache(maxsize=1024)(_check_names)
 """Caches the combinations that passed."""
 
 

@@ -78,19 +78,19 @@ def aiosqlite_transactions(
 
     # No connection is cached, but a fork must wait for running transactions.
     file = Forkable(path)
-    turns: WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
+    locks: WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock] = WeakKeyDictionary()
     owners: WeakKeyDictionary[asyncio.Lock, asyncio.Task[object] | None] = WeakKeyDictionary()
 
     @asynccontextmanager
     async def begin() -> AsyncIterator[aiosqlite.Connection]:
         # Writers queue on this lock, which is fairer and faster than SQLite's busy wait. A nested
         # `begin` in one task skips the lock, so it gets SQLite's error instead of a deadlock.
-        turn = turns.setdefault(asyncio.get_running_loop(), asyncio.Lock())
+        lock = locks.setdefault(asyncio.get_running_loop(), asyncio.Lock())
         me = asyncio.current_task()
-        queued = owners.get(turn) is not me
+        queued = owners.get(lock) is not me
         if queued:
-            await turn.acquire()
-            owners[turn] = me
+            await lock.acquire()
+            owners[lock] = me
         try:
             with file.using():
                 check(path)
@@ -98,8 +98,8 @@ def aiosqlite_transactions(
                     yield connection
         finally:
             if queued:
-                owners[turn] = None
-                turn.release()
+                owners[lock] = None
+                lock.release()
 
     @asynccontextmanager
     async def transaction() -> AsyncIterator[aiosqlite.Connection]:

@@ -20,8 +20,8 @@ _NOT_BEGUN = (
     "the asyncpg connection is not in a transaction, so the message would be committed alone; "
     "use `async with connection.transaction():`"
 )
-_PATIENCE = timedelta(seconds=30)
-_FAREWELL = 5.0
+_ACQUIRE_TIMEOUT = timedelta(seconds=30)
+_CLOSE_TIMEOUT = 5.0
 """Timeout in seconds for a rollback or release, after which the connection counts as lost."""
 
 
@@ -41,7 +41,7 @@ class AsyncpgConnection(Protocol):
         ...
 
 
-_HEARD: set[Any] = set()
+_CHECKED: set[Any] = set()
 """Connections in a transaction whose commit result is checked by `_commit`."""
 
 
@@ -94,14 +94,14 @@ async def require(connection: AsyncpgConnection) -> None:
         raise NoTransaction(_NOT_BEGUN, opening="async with connection.transaction():")
 
 
-def told(connection: Any, setting: str) -> str | None:
+def reported_setting(connection: Any, setting: str) -> str | None:
     """Return the last value of a setting reported by the server; None outside of a transaction.
 
     asyncpg cannot distinguish a failed transaction from a healthy one, so the result is also None
     unless `_commit` will check the commit.
     """
     bare = _bare(connection)
-    if bare not in _HEARD or not bare.is_in_transaction():
+    if bare not in _CHECKED or not bare.is_in_transaction():
         return None
     return getattr(bare.get_settings(), setting, None)
 
@@ -109,7 +109,7 @@ def told(connection: Any, setting: str) -> str | None:
 def asyncpg_transactions(
     pool: AsyncpgPool | Callable[[], AsyncpgPool],
     *,
-    patience: timedelta = _PATIENCE,
+    patience: timedelta = _ACQUIRE_TIMEOUT,
     **options: Any,
 ) -> "Callable[[], AbstractAsyncContextManager[asyncpg.Connection]]":
     """Return a function that opens a transaction on a pooled connection, for `async with`.
@@ -143,8 +143,8 @@ class _Pools:
 
     def __init__(self, pool: AsyncpgPool | Callable[[], AsyncpgPool]) -> None:
         self._pool = pool
-        self._turns: WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock]
-        self._turns = WeakKeyDictionary()
+        self._locks: WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock]
+        self._locks = WeakKeyDictionary()
         self._opened: WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncpgPool]
         self._opened = WeakKeyDictionary()
 
@@ -152,7 +152,7 @@ class _Pools:
         loop = asyncio.get_running_loop()
         if (found := self._opened.get(loop)) is not None:
             return found
-        async with self._turns.setdefault(loop, asyncio.Lock()):
+        async with self._locks.setdefault(loop, asyncio.Lock()):
             if (found := self._opened.get(loop)) is None:
                 found = self._pool() if callable(self._pool) else self._pool
                 await _open(found, loop)
@@ -179,14 +179,14 @@ async def _open(pool: Any, loop: asyncio.AbstractEventLoop) -> None:
             raise StoreUnavailable(f"the pool gives no connection: {error}") from error
 
 
-async def _acquired(pool: AsyncpgPool, patience: timedelta) -> Any:
+async def _acquired(pool: AsyncpgPool, timeout: timedelta) -> Any:
     from asyncpg import InterfaceError
 
     try:
-        return await pool.acquire(timeout=patience.total_seconds())
+        return await pool.acquire(timeout=timeout.total_seconds())
     except TimeoutError as error:
         raise StoreUnavailable(
-            f"the pool gave no connection within {patience.total_seconds():g} s"
+            f"the pool gave no connection within {timeout.total_seconds():g} s"
         ) from error
     except (OSError, InterfaceError) as error:
         raise StoreUnavailable(f"the pool gives no connection: {error}") from error
@@ -197,7 +197,7 @@ async def _released(pool: AsyncpgPool, connection: Any) -> None:
 
     # The transaction has ended, so errors from a lost connection no longer matter.
     with suppress(OSError, InterfaceError, InternalClientError, PostgresError):
-        await pool.release(connection, timeout=_FAREWELL)
+        await pool.release(connection, timeout=_CLOSE_TIMEOUT)
 
 
 @asynccontextmanager
@@ -207,7 +207,7 @@ async def _transaction(connection: Any, options: dict[str, Any]) -> AsyncIterato
     transaction = connection.transaction(**options)
     await transaction.start()
     bare = _bare(connection)
-    _HEARD.add(bare)
+    _CHECKED.add(bare)
     try:
         yield
     except BaseException as error:
@@ -217,7 +217,7 @@ async def _transaction(connection: Any, options: dict[str, Any]) -> AsyncIterato
             raise StoreUnavailable("the connection to the database was lost") from error
         raise
     finally:
-        _HEARD.discard(bare)
+        _CHECKED.discard(bare)
     await _commit(connection, transaction)
 
 
@@ -250,7 +250,7 @@ async def _rolled_back(connection: Any, transaction: Any) -> bool:
     try:
         if connection.is_closed():
             return False
-        async with asyncio.timeout(_FAREWELL):
+        async with asyncio.timeout(_CLOSE_TIMEOUT):
             await transaction.rollback()
     except (OSError, InterfaceError, InternalClientError, PostgresError):
         # The pool detaches a lost connection from its proxy, which then rejects every call.

@@ -34,7 +34,7 @@ class OwnTransaction(Protocol):
         ...
 
 
-Told = Callable[[Any, str], str | None]
+SettingReader = Callable[[Any, str], str | None]
 """Returns the last value of a setting reported by the server, without a round trip."""
 
 
@@ -50,7 +50,7 @@ def _postgresql(_connection: object) -> str:
     return "postgresql"
 
 
-def untold(_connection: object, _setting: str) -> str | None:
+def no_reported_setting(_connection: object, _setting: str) -> str | None:
     """Return None, for clients that do not receive or expose the server's settings."""
     return None
 
@@ -61,7 +61,7 @@ class SyncClient(NamedTuple):
     run: Callable[[Any, Statement], int]
     require: Callable[[Any], None]
     own_savepoint: Callable[[Any], AbstractContextManager[object]] | None = None
-    told: Told = untold
+    reported_setting: SettingReader = no_reported_setting
     """Returns a setting as last reported by the server, if the transaction is known healthy."""
     database: Callable[[Any], str] = _unknown
     """Returns the kind of database, as the name of a store driver; empty if unknown."""
@@ -80,7 +80,7 @@ class SyncClient(NamedTuple):
             run,
             require,
             None if own is None else lambda connection: Awaited(own(connection)),
-            self.told,
+            self.reported_setting,
             self.database,
         )
 
@@ -91,7 +91,7 @@ class AsyncClient(NamedTuple):
     run: Callable[[Any, Statement], Awaitable[int]]
     require: Callable[[Any], Awaitable[None]]
     own_savepoint: Callable[[Any], AbstractAsyncContextManager[object]] | None = None
-    told: Told = untold
+    reported_setting: SettingReader = no_reported_setting
     """Returns a setting as last reported by the server, if the transaction is known healthy."""
     database: Callable[[Any], str] = _unknown
     """Returns the kind of database, as the name of a store driver; empty if unknown."""
@@ -118,18 +118,26 @@ def sync_client(cls: type) -> SyncClient:
                 sqlalchemy.run,
                 sqlalchemy.require,
                 sqlalchemy.savepoint,
-                sqlalchemy.told,
+                sqlalchemy.reported_setting,
                 sqlalchemy.database(cls),
             )
         case "psycopg":
             from postroom.connections import psycopg
 
-            return SyncClient(psycopg.run, psycopg.require, told=psycopg.told, database=_postgresql)
+            return SyncClient(
+                psycopg.run,
+                psycopg.require,
+                reported_setting=psycopg.reported_setting,
+                database=_postgresql,
+            )
         case "psycopg2":
             from postroom.connections import psycopg2
 
             return SyncClient(
-                psycopg2.run, psycopg2.require, told=psycopg2.told, database=_postgresql
+                psycopg2.run,
+                psycopg2.require,
+                reported_setting=psycopg2.reported_setting,
+                database=_postgresql,
             )
         case "own":
             return SyncClient(_run_own, _require_own, _savepoint_own)
@@ -162,7 +170,10 @@ def async_client(cls: type) -> AsyncClient:
             from postroom.connections import asyncpg
 
             return AsyncClient(
-                asyncpg.run, asyncpg.require, told=asyncpg.told, database=_postgresql
+                asyncpg.run,
+                asyncpg.require,
+                reported_setting=asyncpg.reported_setting,
+                database=_postgresql,
             )
         case "psycopg, awaited":
             from postroom.connections import psycopg
@@ -170,7 +181,7 @@ def async_client(cls: type) -> AsyncClient:
             return AsyncClient(
                 psycopg.run_async,
                 psycopg.require_async,
-                told=psycopg.told,
+                reported_setting=psycopg.reported_setting,
                 database=_postgresql,
             )
         case "own":
@@ -239,8 +250,8 @@ def _target(proxy: object) -> object:
 def client_name(cls: type) -> str:
     """Return which client library a connection's class, or a base of it, comes from."""
     modules = [f"{base.__module__}." for base in cls.__mro__]
-    for client, telling in _CLIENTS.items():
-        if hasattr(cls, telling) and any(module.startswith(f"{client}.") for module in modules):
+    for client, attribute in _CLIENTS.items():
+        if hasattr(cls, attribute) and any(module.startswith(f"{client}.") for module in modules):
             awaited = client == "psycopg" and inspect.iscoroutinefunction(
                 getattr(cls, "commit", None)
             )

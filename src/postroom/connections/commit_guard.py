@@ -38,9 +38,9 @@ class CommitGuard:
     joined: JoinedTransaction
     mark: Statement
     """The statement that inserted it."""
-    again: Callable[[], Statement]
+    repeat_insert: Callable[[], Statement]
     """Returns the same INSERT, which affects no rows while the row exists."""
-    sign: str | None = None
+    expected: str | None = None
     """The value that the server reports for the setting during the transaction, if it does."""
     marker: Statement | None = None
     """Tests for the marker."""
@@ -59,13 +59,13 @@ class CommitGuard:
         """Note whether a handler that raised has left the transaction intact."""
         if kind is not None:
             with suppress(Exception):  # the connection may be closed or lost
-                self.exposed = not self._is_signed()
+                self.exposed = not self._has_setting()
 
     async def require(self) -> None:
         """Raise NoTransaction unless a transaction is open and the inbox row exists."""
         try:
-            intact = self._is_signed() or await self._has_marker()
-            gone = not intact and await self.joined.run(self.again())
+            intact = self._has_setting() or await self._has_marker()
+            gone = not intact and await self.joined.run(self.repeat_insert())
         except NoTransaction as error:
             # With no transaction open, the handler has left no uncommitted writes behind.
             self.exposed = isinstance(error, FailedTransaction)
@@ -74,9 +74,9 @@ class CommitGuard:
         if gone:
             raise NoTransaction(ENDED)
 
-    def _is_signed(self) -> bool:
+    def _has_setting(self) -> bool:
         """Whether the client sees the setting; a pooler may not forward it."""
-        return self.sign is not None and _told(self.joined) == self.sign
+        return self.expected is not None and _reported_value(self.joined) == self.expected
 
     async def _has_marker(self) -> bool | None:
         """Return whether this is still the same transaction; None if that cannot be tested."""
@@ -96,49 +96,57 @@ class CommitGuard:
         return True
 
 
-async def marked(
-    joined: JoinedTransaction, statement: Statement, again: Callable[[], Statement], driver: str
+async def mark_and_guard(
+    joined: JoinedTransaction,
+    statement: Statement,
+    repeat_insert: Callable[[], Statement],
+    driver: str,
 ) -> CommitGuard | None:
     """Run the INSERT of one inbox row and mark the transaction; None if the row existed."""
     if driver != "postgresql":
         inserted = await joined.run(statement)
-        return await watched(joined, statement, again, driver) if inserted else None
-    outside = _told(joined)
-    sign = None if outside is None else str(int(outside) + 1)
-    sql = _with_settings(statement.sql, sign)
+        return (
+            await guard_transaction(joined, statement, repeat_insert, driver) if inserted else None
+        )
+    outside = _reported_value(joined)
+    expected = None if outside is None else str(int(outside) + 1)
+    sql = _with_settings(statement.sql, expected)
     if not await joined.run(Statement(sql, statement.rows, statement.name, statement.place)):
         return None
-    return CommitGuard(joined, statement, again, sign, _IS_MARKED)
+    return CommitGuard(joined, statement, repeat_insert, expected, _IS_MARKED)
 
 
-async def watched(
-    joined: JoinedTransaction, statement: Statement, again: Callable[[], Statement], driver: str
+async def guard_transaction(
+    joined: JoinedTransaction,
+    statement: Statement,
+    repeat_insert: Callable[[], Statement],
+    driver: str,
 ) -> CommitGuard:
     """Mark a transaction that has run the statement; only SQLite needs that for batches."""
     if driver != "sqlite":
-        return CommitGuard(joined, statement, again)
+        return CommitGuard(joined, statement, repeat_insert)
     await joined.run(_SAVEPOINT)
-    return CommitGuard(joined, statement, again, marker=_RELEASE)
+    return CommitGuard(joined, statement, repeat_insert, marker=_RELEASE)
 
 
-def _told(joined: JoinedTransaction) -> str | None:
-    return joined.client.told(joined.connection, _SETTING)
+def _reported_value(joined: JoinedTransaction) -> str | None:
+    return joined.client.reported_setting(joined.connection, _SETTING)
 
 
 @cache
-def _with_settings(sql: str, sign: str | None) -> str:
+def _with_settings(sql: str, expected: str | None) -> str:
     # A literal: reading the setting and adding to it would double the server's time for this.
-    reported = "" if sign is None else f", set_config('{_SETTING}', '{sign}', true)"
+    reported = "" if expected is None else f", set_config('{_SETTING}', '{expected}', true)"
     return f"{sql} returning set_config('postroom.marked', 'on', true){reported}"
 
 
-_SEAL = Statement(
+_BLOCK_COMMITS = Statement(
     "declare postroom_seal cursor with hold for select cast("
     # Not a constant, which PostgreSQL would evaluate immediately.
     "case when random() < 2 then 'leave the commit to the consumer' end as integer)",
     [{}],
 )
-_BREAK = Statement("close postroom_seal", [{}])
+_ALLOW_COMMITS = Statement("close postroom_seal", [{}])
 _NO_CURSOR = "34000"
 
 
@@ -151,10 +159,10 @@ async def commits_blocked(joined: JoinedTransaction) -> AsyncIterator[bool]:
     if joined.client.database(joined.connection) != "postgresql":
         yield False
         return
-    await joined.run(_SEAL)
+    await joined.run(_BLOCK_COMMITS)
     yield True
     try:
-        await joined.run(_BREAK)
+        await joined.run(_ALLOW_COMMITS)
     except Exception as error:
         if _is_gone(error):
             raise NoTransaction(ENDED) from error

@@ -11,10 +11,12 @@ from postroom.retry import Backoff
 
 R = TypeVar("R")
 
-_TIMES = 8
-_PATIENCE = timedelta(seconds=3)
+_MAX_TRIES = 8
+_TIME_LIMIT = timedelta(seconds=3)
 """Time limit for retries. Each try may wait for a lock timeout; such conflicts are not brief."""
-_PAUSE = Backoff(initial=timedelta(milliseconds=5), maximum=timedelta(milliseconds=500), jitter=0.9)
+_BACKOFF = Backoff(
+    initial=timedelta(milliseconds=5), maximum=timedelta(milliseconds=500), jitter=0.9
+)
 
 
 class _Tries:
@@ -28,10 +30,10 @@ class _Tries:
     def pause(self, error: Exception) -> float | None:
         """Return the seconds to wait before the next try, or None if there must be none."""
         self._times += 1
-        late = self._clock.elapsed() - self._began >= _PATIENCE.total_seconds()
-        if late or self._times >= _TIMES or not conflict(error):
+        late = self._clock.elapsed() - self._began >= _TIME_LIMIT.total_seconds()
+        if late or self._times >= _MAX_TRIES or not conflict(error):
             return None
-        return _PAUSE.delay(self._times).total_seconds()
+        return _BACKOFF.delay(self._times).total_seconds()
 
 
 async def persistently_async(work: Callable[[], Awaitable[R]], clock: Clock) -> R:

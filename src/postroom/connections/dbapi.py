@@ -77,13 +77,13 @@ def run(connection: SqliteConnection, statement: Statement) -> int:
     return affected
 
 
-def begin_writing(connection: sqlite3.Connection, *, patience: float, waited: float = 0.0) -> None:
-    """Run BEGIN IMMEDIATE, waiting up to `patience - waited` seconds for the write lock.
+def begin_writing(connection: sqlite3.Connection, *, timeout: float, waited: float = 0.0) -> None:
+    """Run BEGIN IMMEDIATE, waiting up to `timeout - waited` seconds for the write lock.
 
     SQLite's busy handler sleeps up to 100 ms between tries, so against a writer that rarely pauses
     it takes seconds to get the lock. This function retries about every millisecond.
     """
-    deadline = time.monotonic() + patience - waited
+    deadline = time.monotonic() + timeout - waited
     connection.execute("PRAGMA busy_timeout = 0")
     try:
         while True:
@@ -96,7 +96,7 @@ def begin_writing(connection: sqlite3.Connection, *, patience: float, waited: fl
                 return
             time.sleep(_PAUSE)
     finally:
-        connection.execute(f"PRAGMA busy_timeout = {int(patience * 1000)}")
+        connection.execute(f"PRAGMA busy_timeout = {int(timeout * 1000)}")
 
 
 def _is_busy(error: sqlite3.Error) -> bool:
@@ -121,7 +121,7 @@ _RELEASES: dict[int, Callable[[], None]] = {}
 """Callbacks that let the next thread begin a transaction, by `id` of the connection in use."""
 
 
-def release_writer_turn(connection: sqlite3.Connection) -> None:
+def release_writer_lock(connection: sqlite3.Connection) -> None:
     """Let other threads begin, after this transaction was rolled back from outside its thread."""
     if (release := _RELEASES.get(id(connection))) is not None:
         release()
@@ -134,14 +134,14 @@ class SqliteTransactions(Forkable):
         super().__init__(path)
         self._path = path
         self._arguments = arguments
-        self._idle: list[_Kept] = []
+        self._idle: list[_Pooled] = []
         self._place: Place = None
-        self._patience = max(float(arguments.get("timeout", DEFAULT_TIMEOUT)), 0.0)
+        self._timeout = max(float(arguments.get("timeout", DEFAULT_TIMEOUT)), 0.0)
         self._locked_since: float | None = None
         """When the current series of failed lock waits began; None after a successful one."""
-        self._turn = threading.Lock()
+        self._writer_lock = threading.Lock()
         self._owner = os.getpid(), 0
-        """The process and thread that hold `_turn`."""
+        """The process and thread that hold `_writer_lock`."""
         # This also runs at exit: Python 3.13 warns about every unclosed connection.
         weakref.finalize(self, _close_all, self._idle)
 
@@ -154,17 +154,17 @@ class SqliteTransactions(Forkable):
         # a deadlock.
         asked, me = time.monotonic(), (os.getpid(), threading.get_ident())
         if self._owner[0] != me[0]:
-            self._turn, self._owner = threading.Lock(), (me[0], 0)
+            self._writer_lock, self._owner = threading.Lock(), (me[0], 0)
         queued = self._owner != me
         if queued:
-            self._turn.acquire()
+            self._writer_lock.acquire()
             self._owner = me
 
         def release() -> None:
             nonlocal queued
             if queued:
                 queued, self._owner = False, (me[0], 0)
-                self._turn.release()
+                self._writer_lock.release()
 
         try:
             with self.using(), self._transaction(asked) as connection:
@@ -179,24 +179,24 @@ class SqliteTransactions(Forkable):
 
     @contextmanager
     def _transaction(self, asked: float) -> Iterator[sqlite3.Connection]:
-        kept = self._take()
-        connection = kept.connection
+        pooled = self._take()
+        connection = pooled.connection
         healthy = False
         try:
             self._begin(connection, asked)
             try:
                 yield connection
-                self._commit(kept)
+                self._commit(pooled)
                 healthy = True
             except BaseException as error:
                 failed = isinstance(error, sqlite3.Error)
-                healthy = kept.ours and _rolled_back(connection) and not failed
+                healthy = pooled.ours and _rolled_back(connection) and not failed
                 raise
         finally:
             if healthy:
-                self._idle.append(kept)
+                self._idle.append(pooled)
             else:
-                kept.close()
+                pooled.close()
 
     def _begin(self, connection: sqlite3.Connection, asked: float) -> None:
         """Wait for SQLite's write lock, counting time queued behind failed waits as waited.
@@ -206,16 +206,16 @@ class SqliteTransactions(Forkable):
         now = time.monotonic()
         since = now if self._locked_since is None else max(self._locked_since, asked)
         try:
-            begin_writing(connection, patience=self._patience, waited=now - since)
+            begin_writing(connection, timeout=self._timeout, waited=now - since)
         except sqlite3.OperationalError:
             self._locked_since = self._locked_since or now
             raise
         self._locked_since = None
 
-    def _commit(self, kept: "_Kept") -> None:
-        if not kept.ours:  # a forked child is leaving a block that its parent entered
+    def _commit(self, pooled: "_Pooled") -> None:
+        if not pooled.ours:  # a forked child is leaving a block that its parent entered
             raise InheritedTransaction(self._path)
-        kept.connection.execute("COMMIT")
+        pooled.connection.execute("COMMIT")
 
     def close(self) -> None:
         """Close the idle connections; new ones are opened on demand."""
@@ -223,35 +223,35 @@ class SqliteTransactions(Forkable):
 
     def let_go(self) -> None:
         """Close the idle connections to files, before a fork."""
-        for kept in tuple(self._idle):
-            if kept.has_file():
-                self._idle.remove(kept)
-                kept.close()
+        for pooled in tuple(self._idle):
+            if pooled.has_file():
+                self._idle.remove(pooled)
+                pooled.close()
 
-    def _take(self) -> "_Kept":
+    def _take(self) -> "_Pooled":
         """Return an idle connection to the file currently at the path, or open a new one."""
         place = place_of(self._path)
         if place is None and self._place is not None:
             raise _gone(self._path)
         while self._idle:
-            kept = self._idle.pop()
-            if kept.ours and kept.place == place:
-                return kept
-            kept.close()
+            pooled = self._idle.pop()
+            if pooled.ours and pooled.place == place:
+                return pooled
+            pooled.close()
         check(self._path)
         # One thread at a time uses a connection, not always the one that opened it.
         connection = sqlite3.connect(
             self._path, isolation_level=None, check_same_thread=False, **self._arguments
         )
         self._place = place_of(self._path)
-        return _Kept(connection, os.getpid(), self._place)
+        return _Pooled(connection, os.getpid(), self._place)
 
 
-_FOREIGN: list[sqlite3.Connection] = []
+_INHERITED: list[sqlite3.Connection] = []
 
 
 @dataclass(frozen=True, slots=True)
-class _Kept:
+class _Pooled:
     connection: sqlite3.Connection
     pid: int
     place: Place
@@ -269,7 +269,7 @@ class _Kept:
             self.connection.close()
         else:
             # Opened before a fork: closing it here could harm the parent's connection.
-            _FOREIGN.append(self.connection)
+            _INHERITED.append(self.connection)
 
 
 def _gone(path: str | PathLike[str]) -> sqlite3.OperationalError:
@@ -289,9 +289,9 @@ def _rolled_back(connection: sqlite3.Connection) -> bool:
     return True
 
 
-def _close_all(kept: list[_Kept]) -> None:
-    while kept:
-        kept.pop().close()
+def _close_all(pooled: list[_Pooled]) -> None:
+    while pooled:
+        pooled.pop().close()
 
 
 def sqlite3_transactions(path: str | PathLike[str], **arguments: Any) -> SqliteTransactions:

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from postroom.connections.clients import client_name, unwrapped
-from postroom.connections.dbapi import release_writer_turn
+from postroom.connections.dbapi import release_writer_lock
 from postroom.connections.outages import read_only
 
 _BLOCKED = 0.1
@@ -69,7 +69,7 @@ class Interruption:
                     self._write_protect(driver)
                     if driver.in_transaction:
                         driver.execute("ROLLBACK")
-                    release_writer_turn(driver)
+                    release_writer_lock(driver)
                 else:
                     # Closing the connection would free memory that the other thread uses.
                     with socket.socket(fileno=socket.dup(driver.fileno())) as duplicate:

@@ -5,7 +5,14 @@ from collections.abc import Iterator
 from typing import Any
 
 from postroom.connections.paramstyle import STYLES, translate
-from postroom.connections.sqlstates import away, conflicting, failed, full, missing, sqlstate
+from postroom.connections.sqlstates import (
+    conflicting,
+    failed,
+    full,
+    missing,
+    outage_reason,
+    sqlstate,
+)
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.statement import Statement
 
@@ -130,7 +137,7 @@ def _reason(error: BaseException) -> str | None:
         code = getattr(error, "sqlite_errorcode", None)
         return None if code is None else _SQLITE.get(code & 0xFF)
     if (state := sqlstate(error)) is not None:
-        return away(state)
+        return outage_reason(state)
     return _without_code(error)
 
 
@@ -151,7 +158,7 @@ def _sqlalchemy(error: Any) -> str | None:
     original = getattr(error, "orig", None)
     if isinstance(original, BaseException):
         if (state := sqlstate(original)) is not None:
-            return away(state)
+            return outage_reason(state)
         if error.connection_invalidated:
             return _LOST
         return _reason(original)

@@ -96,7 +96,7 @@ def run(connection: Any, statement: Statement) -> int:
         cursor.execute(cast("Any", sql), rows[0])
     else:
         cursor.executemany(cast("Any", sql), rows)
-    _settle(connection)
+    _sync_pipeline(connection)
     return cursor.rowcount
 
 
@@ -112,23 +112,23 @@ async def run_async(connection: Any, statement: Statement) -> int:
         await cursor.execute(cast("Any", sql), rows[0])
     else:
         await cursor.executemany(cast("Any", sql), rows)
-    await _settle_async(connection)
+    await _sync_pipeline_async(connection)
     return cursor.rowcount
 
 
 def require(connection: PsycopgConnection) -> None:
     """Raise `NoTransaction` unless a transaction is open and has not failed."""
-    _settle(connection)
+    _sync_pipeline(connection)
     _check(connection.pgconn, "")
 
 
 async def require_async(connection: AsyncPsycopgConnection) -> None:
     """Raise `NoTransaction` unless a transaction is open and has not failed."""
-    await _settle_async(connection)
+    await _sync_pipeline_async(connection)
     _check(connection.pgconn, "async ")
 
 
-def told(connection: Any, setting: str) -> str | None:
+def reported_setting(connection: Any, setting: str) -> str | None:
     """Return a setting as last reported by the server; None outside of a healthy transaction."""
     pgconn = connection.pgconn
     if pgconn.pipeline_status or pgconn.transaction_status != IN_TRANSACTION:
@@ -159,20 +159,24 @@ def psycopg_transactions(pool: Any) -> Callable[[], Any]:
     """
 
     def begin() -> Any:
-        lent = pool.connection()
-        return _awaited(pool, lent) if hasattr(lent, "__aenter__") else _plain(pool, lent)
+        checkout = pool.connection()
+        return (
+            _transaction_async(pool, checkout)
+            if hasattr(checkout, "__aenter__")
+            else _transaction(pool, checkout)
+        )
 
     return begin
 
 
 @contextmanager
-def _plain(pool: Any, lent: AbstractContextManager[Any]) -> Iterator[Any]:
+def _transaction(pool: Any, checkout: AbstractContextManager[Any]) -> Iterator[Any]:
     connection: Any = None
     if getattr(pool, "closed", False) is True:
         # Opens a pool that was never opened; a closed pool raises PoolClosed.
         pool.open()
     try:
-        with lent as connection, connection.transaction():
+        with checkout as connection, connection.transaction():
             try:
                 yield connection
                 require(connection)
@@ -186,12 +190,14 @@ def _plain(pool: Any, lent: AbstractContextManager[Any]) -> Iterator[Any]:
 
 
 @asynccontextmanager
-async def _awaited(pool: Any, lent: AbstractAsyncContextManager[Any]) -> AsyncIterator[Any]:
+async def _transaction_async(
+    pool: Any, checkout: AbstractAsyncContextManager[Any]
+) -> AsyncIterator[Any]:
     connection: Any = None
     if getattr(pool, "closed", False) is True:
         await pool.open()
     try:
-        async with lent as connection, connection.transaction():
+        async with checkout as connection, connection.transaction():
             try:
                 yield connection
                 await require_async(connection)
@@ -204,14 +210,14 @@ async def _awaited(pool: Any, lent: AbstractAsyncContextManager[Any]) -> AsyncIt
             await pool.check()
 
 
-def _settle(connection: PsycopgConnection) -> None:
+def _sync_pipeline(connection: PsycopgConnection) -> None:
     """Wait for pending pipeline results; until then, status and row counts are unknown."""
     if connection.pgconn.pipeline_status:
         with connection.pipeline():
             pass
 
 
-async def _settle_async(connection: AsyncPsycopgConnection) -> None:
+async def _sync_pipeline_async(connection: AsyncPsycopgConnection) -> None:
     if connection.pgconn.pipeline_status:
         async with connection.pipeline():
             pass

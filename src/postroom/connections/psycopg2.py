@@ -78,7 +78,7 @@ def require(connection: Any) -> None:
         raise NoTransaction(_NOT_BEGUN, opening=_OPENING)
 
 
-def told(connection: Any, setting: str) -> str | None:
+def reported_setting(connection: Any, setting: str) -> str | None:
     """Return a setting as last reported by the server; None outside of a healthy transaction."""
     if connection.closed or connection.get_transaction_status() != IN_TRANSACTION:
         return None

@@ -9,7 +9,7 @@ from typing import Any
 
 from postroom.connections.sqlstates import sqlstate
 
-_WITHHELD = "(not shown)"
+_HIDDEN = "(not shown)"
 
 
 def error_text(error: BaseException) -> str:
@@ -24,7 +24,7 @@ def error_text(error: BaseException) -> str:
     except Exception:  # noqa: BLE001 - a third-party `__str__` may raise anything
         return "(its text cannot be had)"
     for values in _values(error):
-        text = text.replace(values, _WITHHELD)
+        text = text.replace(values, _HIDDEN)
     return text
 
 
@@ -33,7 +33,7 @@ def redact_error(error: BaseException) -> BaseException:
 
     Returns the error itself if there is nothing to redact.
     """
-    return _shown(error, set())
+    return _redacted(error, set())
 
 
 def _values(error: BaseException) -> Iterator[str]:
@@ -41,31 +41,31 @@ def _values(error: BaseException) -> Iterator[str]:
         return
     # SQLAlchemy 2.0 copies the text of asyncpg's error, but the fields stay on the cause.
     for source in (error, error.__cause__):
-        told: Any = getattr(source, "diag", source)
+        fields: Any = getattr(source, "diag", source)
         for name in ("message_detail", "detail", "context"):
-            value = getattr(told, name, None)
+            value = getattr(fields, name, None)
             if value and isinstance(value, str):
                 yield value
 
 
-def _shown(error: BaseException, seen: set[int]) -> BaseException:
+def _redacted(error: BaseException, seen: set[int]) -> BaseException:
     if id(error) in seen:  # a cycle, which Python also prints only once
         return error
     seen.add(id(error))
     before = error.__cause__, error.__context__
-    cause, context = (None if one is None else _shown(one, seen) for one in before)
-    shown: BaseException
+    cause, context = (None if one is None else _redacted(one, seen) for one in before)
+    copy: BaseException
     if isinstance(error, BaseExceptionGroup):
-        shown = error.derive([_shown(one, seen) for one in error.exceptions])
-    elif (cause, context) == before and not _tells(error):
+        copy = error.derive([_redacted(one, seen) for one in error.exceptions])
+    elif (cause, context) == before and not _has_values(error):
         return error
     else:
-        shown = _named_like(type(error))(error_text(error))
-    shown.__cause__, shown.__context__ = cause, context
-    shown.__suppress_context__ = error.__suppress_context__
+        copy = _named_like(type(error))(error_text(error))
+    copy.__cause__, copy.__context__ = cause, context
+    copy.__suppress_context__ = error.__suppress_context__
     for note in getattr(error, "__notes__", ()):
-        shown.add_note(note)
-    return shown.with_traceback(error.__traceback__)
+        copy.add_note(note)
+    return copy.with_traceback(error.__traceback__)
 
 
 def _named_like(kind: type[BaseException]) -> type[Exception]:
@@ -76,6 +76,6 @@ def _named_like(kind: type[BaseException]) -> type[Exception]:
     )
 
 
-def _tells(error: BaseException) -> bool:
+def _has_values(error: BaseException) -> bool:
     """Return whether the error's own text contains values."""
     return getattr(error, "params", None) is not None or any(_values(error))

@@ -121,7 +121,7 @@ async def savepoint_async(caller: AsyncCaller) -> AsyncIterator[None]:
         await _joined(caller).run_sync(_require_healthy)
 
 
-def told(caller: Caller, setting: str) -> str | None:
+def reported_setting(caller: Caller, setting: str) -> str | None:
     """Return a setting as last reported by the server, if the underlying driver exposes it.
 
     Returns None outside of a healthy transaction, and with asyncpg, which cannot detect a failed
@@ -135,8 +135,12 @@ def told(caller: Caller, setting: str) -> str | None:
         return None
     driver: Any = connection.connection.driver_connection
     if hasattr(driver, "pgconn"):
-        return psycopg.told(driver, setting)
-    return psycopg2.told(driver, setting) if hasattr(driver, "get_parameter_status") else None
+        return psycopg.reported_setting(driver, setting)
+    return (
+        psycopg2.reported_setting(driver, setting)
+        if hasattr(driver, "get_parameter_status")
+        else None
+    )
 
 
 def database(cls: type[Caller | AsyncCaller]) -> Callable[[Any], str]:

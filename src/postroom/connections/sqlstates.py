@@ -3,7 +3,7 @@
 _FAILED = "25P02"
 _FULL = "53100"
 _SERIALIZATION = "40001"
-_TAKEN = "23505"
+_UNIQUE_VIOLATION = "23505"
 _CONFLICTS = {
     _SERIALIZATION: "the transaction came in the way of another and was rolled back",
     "40P01": "the transaction waited for another in a circle and was rolled back",
@@ -24,7 +24,7 @@ _OUTAGES = {
     "57P04": "the database was dropped",
     "57P05": "the connection was idle for too long, and the database ended it",
 }
-_FAMILIES = {
+_CLASSES = {
     "08": "the connection to the database failed or was lost",
     "57P": "the database is not in service",
     "58": "the system or the disk of the database failed",
@@ -39,7 +39,7 @@ def sqlstate(error: BaseException) -> str | None:
         if isinstance(code, str) and len(code) == len(_FAILED):
             # Concurrent `CREATE TABLE IF NOT EXISTS` can cause a unique violation in the catalog.
             # Treat it as a conflict, because a retry succeeds.
-            return _SERIALIZATION if code == _TAKEN and _of_the_catalog(error) else code
+            return _SERIALIZATION if code == _UNIQUE_VIOLATION and _of_the_catalog(error) else code
     return None
 
 
@@ -49,14 +49,14 @@ def _of_the_catalog(error: BaseException) -> bool:
     return getattr(getattr(error, "diag", error), "schema_name", None) == "pg_catalog"
 
 
-def away(code: str) -> str | None:
+def outage_reason(code: str) -> str | None:
     """Return a reason if the code means that the database is unavailable, otherwise None."""
     if code in _OUTAGES:
         return _OUTAGES[code]
-    return next((words for family, words in _FAMILIES.items() if code.startswith(family)), None)
+    return next((reason for prefix, reason in _CLASSES.items() if code.startswith(prefix)), None)
 
 
-def comes_back(error: BaseException | None) -> bool:
+def is_transient(error: BaseException | None) -> bool:
     """Return whether this error at startup is likely to resolve without intervention.
 
     True if the server is starting, out of resources or unreachable. False if it rejects the

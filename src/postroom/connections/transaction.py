@@ -16,7 +16,7 @@ from postroom.connections.outages import explain
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 
-_OPEN = (
+_NOT_BEGUN = (
     "no transaction is open in which the effect could be committed together with the sight of its "
     "message; before you ask for that, open one: "
 )
@@ -49,7 +49,7 @@ class JoinedTransaction(NamedTuple):
         except NoTransaction as error:
             if error.opening is None:
                 raise
-            raise NoTransaction(_OPEN + error.opening, opening=error.opening) from None
+            raise NoTransaction(_NOT_BEGUN + error.opening, opening=error.opening) from None
 
     def savepoint(self) -> AbstractAsyncContextManager[object]:
         """Return a context manager that rolls back only the block's changes if it raises."""

@@ -10,9 +10,9 @@ from typing import Any
 
 from postroom import events
 from postroom._redact import redacted
-from postroom.observe.probe_server import Page, served
+from postroom.observe.probe_server import Response, served
 
-_LOST = 3
+_HUNG_FACTOR = 3
 """A loop that takes this many times its expected interval counts as permanently hung."""
 
 _SLOW = 3.0
@@ -68,10 +68,10 @@ class Report:
 
 
 @dataclass(slots=True)
-class _Part:
+class _Component:
     """The state of a relay, a route or a consumer."""
 
-    trouble: dict[str, str] = field(default_factory=dict)
+    problems: dict[str, str] = field(default_factory=dict)
     """Current problems, by subject."""
     routes: tuple[str, ...] = ()
     lease: tuple[float, float] | None = None
@@ -85,7 +85,7 @@ class _Part:
 
     def reasons(self, now: float, longest_handler: float) -> Iterator[str]:
         """Yield the current problems."""
-        yield from self.trouble.values()
+        yield from self.problems.values()
         if self.lease is not None and now > self.lease[1]:
             ago = f"{now - self.lease[0]:.0f} s"
             yield f"last renewed its lease {ago} ago: other relays may take its lanes"
@@ -112,10 +112,10 @@ class _Part:
         for running in self.slow_handlers(now, _SLOW):
             yield f"a handler is still running: {running}"
 
-    def is_lost(self, now: float) -> bool:
+    def needs_restart(self, now: float) -> bool:
         """Return whether it cannot recover without a restart."""
         return self.failed or any(
-            now - since > _LOST * within for since, within in self.loops.values()
+            now - since > _HUNG_FACTOR * within for since, within in self.loops.values()
         )
 
 
@@ -146,7 +146,7 @@ class Health:
         self.longest_handler = longest_handler
         self._elapsed = elapsed
         self._lock = Lock()
-        self._parts: dict[str, _Part] = {}
+        self._parts: dict[str, _Component] = {}
         self._stopping = False
         self._notes: dict[type[events.Event], Callable[[Any], None]] = {
             **dict.fromkeys(_OF_RELAYS, self._note_relay),
@@ -168,7 +168,7 @@ class Health:
         with self._lock:
             self._parts.pop("start", None)
             if reason is not None:
-                self._parts["start"] = _Part({"store": f"waits for a database: {reason}"})
+                self._parts["start"] = _Component({"store": f"waits for a database: {reason}"})
 
     def report(self) -> Report:
         """Return the current health."""
@@ -181,7 +181,7 @@ class Health:
                     for name, part in self._parts.items()
                 },
                 stopping=self._stopping,
-                live=not any(part.is_lost(now) for part in self._parts.values()),
+                live=not any(part.needs_restart(now) for part in self._parts.values()),
                 warnings=tuple(
                     redacted(f"{name}: {note}")
                     for name, part in self._parts.items()
@@ -197,26 +197,26 @@ class Health:
         """
         return served(address, {"/ready": self._ready, "/live": self._live})
 
-    def _ready(self) -> Page:
+    def _ready(self) -> Response:
         report = self.report()
         return report.ready, report.document()
 
-    def _live(self) -> Page:
+    def _live(self) -> Response:
         report = self.report()
         return report.live, report.document()
 
-    def _part(self, name: str) -> _Part:
+    def _part(self, name: str) -> _Component:
         """Return the component's state, or a throwaway one if it was not started here."""
-        return self._parts.get(name) or _Part()
+        return self._parts.get(name) or _Component()
 
     def _note_relay(self, event: events.Event) -> None:
         match event:
             case events.RelayStarted(relay=name, routes=routes):
                 # A new relay has a new name, and replaces the one that failed.
                 self._parts = {key: one for key, one in self._parts.items() if not one.failed}
-                self._parts[f"relay {name}"] = _Part({"lease": "has no lease yet"}, routes)
+                self._parts[f"relay {name}"] = _Component({"lease": "has no lease yet"}, routes)
                 for route in routes:
-                    self._parts[f"route {route}"] = _Part({"broker": "has no answer yet"})
+                    self._parts[f"route {route}"] = _Component({"broker": "has no answer yet"})
             case events.RelayStopped(relay=name, error=error):
                 for route in self._part(f"relay {name}").routes:
                     self._parts.pop(f"route {route}", None)
@@ -224,7 +224,7 @@ class Health:
             case events.Renewed(relay=name, remaining=remaining):
                 now, part = self._elapsed(), self._part(f"relay {name}")
                 part.lease = now, now + remaining.total_seconds()
-                part.trouble.pop("lease", None)
+                part.problems.pop("lease", None)
             case events.Turned(relay=name, loop=loop, within=within):
                 part = self._part(f"relay {name}")
                 part.loops[loop] = self._elapsed(), within.total_seconds()
@@ -233,31 +233,31 @@ class Health:
         match event:
             case events.StoreLost(relay=name, error=error):
                 part = self._part(f"relay {name}")
-                part.trouble["store"] = f"cannot use its database: {error}"
+                part.problems["store"] = f"cannot use its database: {error}"
             case events.StoreBack(relay=name):
-                self._part(f"relay {name}").trouble.pop("store", None)
+                self._part(f"relay {name}").problems.pop("store", None)
             case events.Paused(route=name, error=error):
                 part = self._part(f"route {name}")
-                part.trouble["broker"] = f"cannot use its broker: {error}"
+                part.problems["broker"] = f"cannot use its broker: {error}"
             case events.Reached(route=name) | events.Resumed(route=name):
-                self._part(f"route {name}").trouble.pop("broker", None)
+                self._part(f"route {name}").problems.pop("broker", None)
 
     def _note_consumer(self, event: events.Event) -> None:
         match event:
             case events.ConsumerStarted(consumer=name):
-                self._parts[f"consumer {name}"] = _Part({"broker": "has not subscribed yet"})
+                self._parts[f"consumer {name}"] = _Component({"broker": "has not subscribed yet"})
             case events.Subscribed(consumer=name, warnings=warnings):
                 part = self._part(f"consumer {name}")
-                part.trouble.pop("broker", None)
+                part.problems.pop("broker", None)
                 part.warnings = warnings
             case events.ConsumerPaused(consumer=name, error=error, stored=True):
                 part = self._part(f"consumer {name}")
-                part.trouble["inbox"] = f"cannot work off its inbox: {error}"
+                part.problems["inbox"] = f"cannot work off its inbox: {error}"
             case events.ConsumerResumed(consumer=name, stored=True):
-                self._part(f"consumer {name}").trouble.pop("inbox", None)
+                self._part(f"consumer {name}").problems.pop("inbox", None)
             case events.ConsumerPaused(consumer=name, error=error):
                 part = self._part(f"consumer {name}")
-                part.trouble["broker"] = f"is paused: {error}"
+                part.problems["broker"] = f"is paused: {error}"
             case events.ConsumerStopped(consumer=name, error=error):
                 self._end(f"consumer {name}", error)
 
@@ -275,4 +275,4 @@ class Health:
         if error is None:
             self._parts.pop(name, None)
         elif name in self._parts:
-            self._parts[name] = _Part({"end": f"has failed: {error}"}, failed=True)
+            self._parts[name] = _Component({"end": f"has failed: {error}"}, failed=True)

@@ -86,8 +86,8 @@ class _Window:
     """The logged and suppressed counts of one kind of event in the current window."""
 
     began: float
-    told: int = 0
-    untold: int = 0
+    logged: int = 0
+    suppressed: int = 0
     level: int = _INFO
 
 
@@ -132,7 +132,7 @@ class LogObserver:
         """Write the event, or count it."""
         kind = type(event)
         with self._lock:
-            self._tell_due()
+            self._log_due()
             if kind in _SUMMED:
                 self._add(event)
             level = _LEVELS.get(kind, _DEBUG)
@@ -141,17 +141,17 @@ class LogObserver:
                 shown = redact_error(raised) if isinstance(raised, BaseException) else None
                 self._logger.log(level, Line(name_of(kind), fields_of(event)), exc_info=shown)
             if isinstance(event, _LAST):
-                self._tell_due(everything=True)
+                self._log_due(everything=True)
 
     def tick(self) -> None:
         """Log the summaries of the windows that have ended; call it periodically while idle."""
         with self._lock:
-            self._tell_due()
+            self._log_due()
 
     def flush(self) -> None:
         """Log all pending summaries now, for example before the process exits."""
         with self._lock:
-            self._tell_due(everything=True)
+            self._log_due(everything=True)
 
     def _add(self, event: events.Event) -> None:
         group, count = _group_of(event)
@@ -166,10 +166,10 @@ class LogObserver:
         window = self._windows.get(kind)
         if window is None:
             window = self._windows[kind] = _Window(self._begin(), level=level)
-        if window.told < self._burst:
-            window.told += 1
+        if window.logged < self._burst:
+            window.logged += 1
             return True
-        window.untold += 1
+        window.suppressed += 1
         return False
 
     def _begin(self) -> float:
@@ -178,28 +178,28 @@ class LogObserver:
         self._due_at = min(self._due_at, now + self._window)
         return now
 
-    def _tell_due(self, *, everything: bool = False) -> None:
+    def _log_due(self, *, everything: bool = False) -> None:
         now = self._elapsed()
         if now < self._due_at and not everything:
             return
         for kind, sums in list(self._sums.items()):
             if everything or now - sums.began >= self._window:
                 del self._sums[kind]
-                self._tell_sums(_SUMMED[kind], sums, now - sums.began)
+                self._log_sums(_SUMMED[kind], sums, now - sums.began)
         for kind, window in list(self._windows.items()):
             if everything or now - window.began >= self._window:
                 del self._windows[kind]
-                if window.untold:
-                    more = {"more": window.untold, "seconds": round(now - window.began, 1)}
+                if window.suppressed:
+                    more = {"more": window.suppressed, "seconds": round(now - window.began, 1)}
                     self._logger.log(window.level, Line(name_of(kind), more))
         began = [one.began for one in self._sums.values()]
         began += [one.began for one in self._windows.values()]
         self._due_at = min(began, default=math.inf) + self._window
 
-    def _tell_sums(self, name: str, sums: _Sums, seconds: float) -> None:
+    def _log_sums(self, name: str, sums: _Sums, seconds: float) -> None:
         for group, count in sums.by_group.items():
-            told = {**dict(group), "count": count, "seconds": round(seconds, 1)}
-            self._logger.log(_INFO, Line(name, told))
+            logged = {**dict(group), "count": count, "seconds": round(seconds, 1)}
+            self._logger.log(_INFO, Line(name, logged))
 
 
 def handler(

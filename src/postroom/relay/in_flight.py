@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from postroom.lane import Lane
 from postroom.message import Entry
 
-_UNKNOWN = 8
+_ASSUMED_BUSY = 8
 """When nothing is known about the lanes, assume that one in this many is busy."""
 
 
@@ -22,7 +22,7 @@ class Batch:
     """The lanes of the entries by number, as they were owned when the batch was read."""
 
 
-class Hands:
+class InFlight:
     """Keeps the concurrent rounds of one route from reading the same rows.
 
     A lane belongs to one round from before the read until after the settle, so order per key holds
@@ -33,18 +33,18 @@ class Hands:
     which give up order when a message is refused.
     """
 
-    def __init__(self, *, most: int, by_row: bool) -> None:
-        """Divide the work among at most `most` concurrent rounds."""
-        self._most = most
+    def __init__(self, *, max_rounds: int, by_row: bool) -> None:
+        """Divide the work among at most `max_rounds` concurrent rounds."""
+        self._max_rounds = max_rounds
         self._by_row = by_row
         self._lanes: Counter[int] = Counter()
         self._rows: set[int] = set()
-        self._under_way = 0
-        self._empty = asyncio.Event()
-        self._empty.set()
+        self._rounds = 0
+        self._idle = asyncio.Event()
+        self._idle.set()
         self._busy: dict[int, int] = {}
         """Lanes that had rows at their last read, mapped to the number of that read."""
-        self._turn = 0
+        self._reads = 0
 
     def rows(self) -> Collection[int]:
         """Return a snapshot of the seqs that the next read must skip."""
@@ -61,19 +61,19 @@ class Hands:
 
         These are all lanes that were empty, plus a share of the busy ones, longest waiting first.
         """
-        if self._by_row or self._most == 1:
+        if self._by_row or self._max_rounds == 1:
             return free
-        part = -(-sum(lane.number in self._busy for lane in owned) // self._most)
+        part = -(-sum(lane.number in self._busy for lane in owned) // self._max_rounds)
         busy = sorted((self._busy[lane.number], lane) for lane in free if lane.number in self._busy)
         left = {lane for _, lane in busy[part:]}
         return [lane for lane in free if lane not in left] if left else free
 
-    def leaves(self, share: Sequence[Lane], free: Sequence[Lane], *, full: bool) -> bool:
+    def leaves_work(self, share: Sequence[Lane], free: Sequence[Lane], *, full: bool) -> bool:
         """Return whether a read left work for another round; `full` means a large result."""
         return full if self._by_row else len(share) < len(free)
 
     @property
-    def rested(self) -> bool:
+    def was_idle(self) -> bool:
         """Whether every lane was empty at its last read."""
         return not self._busy
 
@@ -84,7 +84,7 @@ class Hands:
         """
         if self._by_row:
             return entries
-        mine = set(sorted({entry.lane for entry in entries})[:: self._most])
+        mine = set(sorted({entry.lane for entry in entries})[:: self._max_rounds])
         return [entry for entry in entries if entry.lane in mine]
 
     def busy(self, lanes: Sequence[Lane]) -> int:
@@ -93,19 +93,19 @@ class Hands:
         If none had, assume a few rather than one. A store that is asked for a whole batch per lane
         takes half a second to choose the rows when all lanes have a backlog.
         """
-        return sum(lane.number in self._busy for lane in lanes) or -(-len(lanes) // _UNKNOWN)
+        return sum(lane.number in self._busy for lane in lanes) or -(-len(lanes) // _ASSUMED_BUSY)
 
-    def saw(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
+    def record_read(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
         """Record which of these lanes had rows in a read."""
-        self._turn += 1
+        self._reads += 1
         found = {entry.lane for entry in entries}
         for lane in lanes:
             if lane.number in found:
-                self._busy[lane.number] = self._turn
+                self._busy[lane.number] = self._reads
             else:
                 self._busy.pop(lane.number, None)
 
-    def take(self, batch: Batch) -> None:
+    def add(self, batch: Batch) -> None:
         """Mark a batch as in flight."""
         self._lanes.update(batch.lanes.keys())
         if self._by_row:
@@ -123,29 +123,29 @@ class Hands:
         self._rows -= gone
         return Batch(tuple(one for one in batch.entries if one.seq not in gone), batch.lanes)
 
-    def put(self, batch: Batch) -> None:
+    def remove(self, batch: Batch) -> None:
         """Stop tracking a batch that has nothing left to settle."""
         self._lanes -= Counter(batch.lanes.keys())
         if self._by_row:
             self._rows.difference_update(entry.seq for entry in batch.entries)
 
     @contextmanager
-    def under_way(self) -> Iterator[None]:
+    def round_in_flight(self) -> Iterator[None]:
         """Count a round as in flight for the duration of the block."""
-        self._under_way += 1
-        self._empty.clear()
+        self._rounds += 1
+        self._idle.clear()
         try:
             yield
         finally:
-            self._under_way -= 1
-            if not self._under_way:
-                self._empty.set()
+            self._rounds -= 1
+            if not self._rounds:
+                self._idle.set()
 
-    async def empty(self) -> None:
+    async def wait_idle(self) -> None:
         """Wait until no round is in flight."""
-        await self._empty.wait()
+        await self._idle.wait()
 
     @property
     def idle(self) -> bool:
         """Whether no round is in flight."""
-        return not self._under_way
+        return not self._rounds

@@ -13,7 +13,7 @@ from postroom.relay.options import RelayOptions
 from postroom.store import Store
 
 
-class Tenure:
+class LaneLeases:
     """Renews the lease and tracks the owned lanes.
 
     The database decides who may take a lane. The owner measures the lease on its own clock, from
@@ -28,19 +28,19 @@ class Tenure:
         options: RelayOptions,
         clock: Clock,
         observers: Observers,
-        able: Callable[[], Mapping[str, bool]],
+        reachable: Callable[[], Mapping[str, bool]],
     ) -> None:
-        """Lease lanes as `relay`; `able` returns, per route, whether its broker is reachable."""
+        """Lease lanes as `relay`; `reachable` returns, per route, whether its broker is up."""
         self._store = store
         self._relay = relay
         self._options = options
         self._clock = clock
         self._observers = observers
-        self._able = able
+        self._reachable = reachable
         self._lanes: dict[tuple[str, int], Lane] = {}
         self._valid_until = 0.0
-        self._look_at: float | None = None
-        self._told: Mapping[str, bool] = {}
+        self._renew_at: float | None = None
+        self._reported: Mapping[str, bool] = {}
         self._lock = asyncio.Lock()
         self._closing = False
         self._busy: Counter[Lane] = Counter()
@@ -51,13 +51,13 @@ class Tenure:
         """Whether a renewal is due, or the reachability of a broker has changed since the last."""
         if self._closing:
             return False
-        late = self._look_at is None or self._clock.elapsed() >= self._look_at
-        return late or self._told != self._able()
+        late = self._renew_at is None or self._clock.elapsed() >= self._renew_at
+        return late or self._reported != self._reachable()
 
     @property
     def due_in(self) -> float:
         """Seconds until it is time to renew."""
-        return 0.0 if self._look_at is None else self._look_at - self._clock.elapsed()
+        return 0.0 if self._renew_at is None else self._renew_at - self._clock.elapsed()
 
     @property
     def remaining(self) -> float:
@@ -91,20 +91,20 @@ class Tenure:
     async def renew(self) -> bool:
         """Renew the lease and rebalance lanes; return whether any lanes were acquired."""
         async with self._lock:
-            able = dict(self._able())
+            reachable = dict(self._reachable())
             sent_at = self._clock.elapsed()
             lapsed = self._valid_until <= sent_at
             lanes = await self._store.lease(
                 self._relay,
-                routes=able,
+                routes=reachable,
                 lease=self._options.lease,
                 renewal=self._options.renewal,
                 busy=tuple(self._busy),
             )
             self._valid_until = sent_at + self._options.lease.total_seconds()
             pause = min(self._options.renewal, self._options.share).total_seconds()
-            self._look_at = sent_at + pause
-            self._told = able
+            self._renew_at = sent_at + pause
+            self._reported = reachable
             remaining = timedelta(seconds=max(self.remaining, 0))
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
             return self._replace(lanes, lapsed=lapsed)
@@ -115,7 +115,7 @@ class Tenure:
             given = tuple(self._lanes.values())
             self._lanes.clear()
             self._valid_until = 0.0
-            self._look_at = None
+            self._renew_at = None
             self._closing = False
             if silently:
                 return
@@ -123,7 +123,7 @@ class Tenure:
         if given:
             self._observers.emit(LanesGiven(relay=self._relay, lanes=given))
 
-    async def give_idle(self) -> None:
+    async def give_up_idle(self) -> None:
         """Give up every lane with nothing in flight, and stop acquiring lanes."""
         async with self._lock:
             idle = tuple(lane for lane in self._lanes.values() if lane not in self._busy)
@@ -135,10 +135,10 @@ class Tenure:
         if idle:
             self._observers.emit(LanesGiven(relay=self._relay, lanes=idle))
 
-    def doubt(self) -> None:
+    def invalidate(self) -> None:
         """Treat the lease as expired until the next renewal confirms which lanes are owned."""
         self._valid_until = 0.0
-        self._look_at = None
+        self._renew_at = None
 
     def _replace(self, lanes: Sequence[Lane], *, lapsed: bool) -> bool:
         before = set(self._lanes.values())

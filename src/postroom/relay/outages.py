@@ -20,7 +20,7 @@ class Outage:
 
     def __init__(self, probe: Backoff, clock: Clock) -> None:
         """Start with no outage."""
-        self._probe = probe
+        self._backoff = probe
         self._clock = clock
         self._failures = 0
         self._since: float | None = None
@@ -36,19 +36,19 @@ class Outage:
         """Seconds until the next probe; 0 or less when it is due."""
         return self._next - self._clock.elapsed()
 
-    def fail(self, *, at_once: bool) -> timedelta:
-        """Record a failure and return the backoff; with `at_once`, the first failure has none."""
+    def fail(self, *, immediately: bool) -> timedelta:
+        """Record a failure and return the backoff; with `immediately`, the first has none."""
         now = self._clock.elapsed()
         if self._since is None:
             self._since = now
         self._failures += 1
-        pause = self._probe.delay(self._failures)
-        if at_once and self._failures == 1:
+        pause = self._backoff.delay(self._failures)
+        if immediately and self._failures == 1:
             pause = timedelta(0)
         self._next = now + pause.total_seconds()
         return pause
 
-    def answer(self) -> timedelta:
+    def end(self) -> timedelta:
         """End the outage after a successful probe, and return its duration."""
         since = self._clock.elapsed() if self._since is None else self._since
         self._since = None
@@ -59,25 +59,29 @@ class Outage:
         self._failures = 0
 
 
-class Absence:
+class StoreOutageGuard:
     """Pauses all loops of a relay during a database outage.
 
     The backoff grows with each failed probe, regardless of the number of loops.
     """
 
     def __init__(
-        self, relay: str, ask: Callable[[], Awaitable[None]], outage: Outage, observers: Observers
+        self,
+        relay: str,
+        probe_store: Callable[[], Awaitable[None]],
+        outage: Outage,
+        observers: Observers,
     ) -> None:
-        """Use `ask` as the probe; it raises StoreError on failure.
+        """Use `probe_store` as the probe; it raises StoreError on failure.
 
         The probe must write, because a locked database can still be read.
         """
         self._relay = relay
-        self._ask = ask
+        self._probe_store = probe_store
         self._observers = observers
         self._outage = outage
-        self._asking = asyncio.Lock()
-        self._questions = 0
+        self._probing = asyncio.Lock()
+        self._probes = 0
         self._failed_route: str | None = None
         self.started = False
         """Whether the database has worked once. Before that, most errors mean a wrong setup."""
@@ -98,53 +102,53 @@ class Absence:
         lease can be renewed while the outbox table is locked or missing.
         """
         if self._outage.active and not stop.is_set():
-            await self._answer(stop)
+            await self._await_probe(stop)
             return None
-        questions = self._questions
+        probes = self._probes
         try:
             result = await work()
         except StoreError as error:
             if not self.tolerates(error):
                 raise
             # Another loop may already have recorded this outage, or even its end.
-            if not self._outage.active and self._questions == questions:
+            if not self._outage.active and self._probes == probes:
                 self._failed_route = route or self._failed_route
-                self._lose(error)
+                self._record_failure(error)
             return None
-        current = not self._outage.active and self._questions == questions
+        current = not self._outage.active and self._probes == probes
         if current and route is not None and route == self._failed_route:
             self._failed_route = None
             self._observers.emit(StoreBack(relay=self._relay))
         return result
 
-    def passed(self) -> None:
+    def succeeded(self) -> None:
         """Record a successful round, so that the next outage starts with a short backoff."""
         if self._failed_route is None:
             self._outage.confirmed()
 
-    async def _answer(self, stop: asyncio.Event) -> None:
+    async def _await_probe(self, stop: asyncio.Event) -> None:
         """Wait for the next probe's result; the first caller runs the probe after the backoff."""
-        questions = self._questions
-        async with self._asking:
-            if self._questions != questions or not self._outage.active:
+        probes = self._probes
+        async with self._probing:
+            if self._probes != probes or not self._outage.active:
                 return
             with suppress(TimeoutError):
                 async with asyncio.timeout(max(self._outage.next_in, 0)):
                     await stop.wait()
             if stop.is_set():
                 return
-            self._questions += 1
+            self._probes += 1
             try:
-                await self._ask()
+                await self._probe_store()
             except StoreError as error:
                 if not self.tolerates(error):
                     raise
-                self._lose(error)
+                self._record_failure(error)
             else:
-                self._outage.answer()
+                self._outage.end()
                 if self._failed_route is None:
                     self._observers.emit(StoreBack(relay=self._relay))
 
-    def _lose(self, error: StoreError) -> None:
-        delay = self._outage.fail(at_once=False)
+    def _record_failure(self, error: StoreError) -> None:
+        delay = self._outage.fail(immediately=False)
         self._observers.emit(StoreLost(relay=self._relay, error=error.reason, delay=delay))

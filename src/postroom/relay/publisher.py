@@ -18,7 +18,7 @@ from postroom.lane import Lane
 from postroom.message import Entry, Message
 from postroom.observers import Observers
 from postroom.outcome import Dead, Retry
-from postroom.relay.leases import Tenure
+from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
 from postroom.route import Route
 
@@ -60,7 +60,7 @@ class RelayBroker(Publisher, Protocol):
         ...
 
 
-class ToBroker:
+class BrokerCarrier:
     """A carrier that publishes to a broker."""
 
     def __init__(self, broker: RelayBroker, route: Route) -> None:
@@ -84,7 +84,7 @@ class ToBroker:
     ) -> Sequence[Answer]:
         """Publish the messages."""
         epochs = {number: str(lane.epoch) for number, lane in lanes.items()}
-        messages = [_labelled(entry, epochs[entry.lane]) for entry in entries]
+        messages = [_with_debug_headers(entry, epochs[entry.lane]) for entry in entries]
         if self._source is not None:
             messages = [event_of(message, self._source) for message in messages]
         return await self._publish(messages, timeout=timeout)
@@ -94,35 +94,35 @@ class ToBroker:
         await self._broker.ping()
 
 
-def carrier_of(taker: RelayBroker | Carrier, route: Route) -> Carrier:
-    """Return `taker` if it is a carrier; otherwise wrap the broker in one."""
-    return taker if isinstance(taker, Carrier) else ToBroker(taker, route)
+def carrier_of(destination: RelayBroker | Carrier, route: Route) -> Carrier:
+    """Return `destination` if it is a carrier; otherwise wrap the broker in one."""
+    return destination if isinstance(destination, Carrier) else BrokerCarrier(destination, route)
 
 
-def why(answer: BrokerError | Retry | Dead) -> str:
+def error_of(answer: BrokerError | Retry | Dead) -> str:
     """Return the error text of a failed result."""
     return answer.reason if isinstance(answer, BrokerError) else answer.error
 
 
-def _labelled(entry: Entry, epoch: str) -> Message:
+def _with_debug_headers(entry: Entry, epoch: str) -> Message:
     """Add the seq and epoch headers. They are for debugging only; nothing may depend on them."""
     message = entry.message
     labels = {"postroom-seq": str(entry.seq), "postroom-epoch": epoch}
     return message.with_headers({**message.headers, **labels} if message.headers else labels)
 
 
-Answered = tuple[Entry, Answer]
+EntryResult = tuple[Entry, Answer]
 """An entry that was passed to the carrier, and its result."""
 
 
-class Flight:
+class BatchPublisher:
     """Publishes the batches of one route, only while the lease is known to be valid."""
 
     def __init__(
         self,
         carrier: Carrier,
         route: Route,
-        tenure: Tenure,
+        leases: LaneLeases,
         *,
         options: RelayOptions,
         clock: Clock,
@@ -131,12 +131,12 @@ class Flight:
         """Publish through `carrier` with the settings of `route`."""
         self._carrier = carrier
         self._route = route
-        self._tenure = tenure
+        self._leases = leases
         self._options = options
         self._clock = clock
         self._observers = observers
 
-    async def send(self, entries: Sequence[Entry], lanes: Mapping[int, Lane]) -> list[Answered]:
+    async def send(self, entries: Sequence[Entry], lanes: Mapping[int, Lane]) -> list[EntryResult]:
         """Publish in order; return the results of the entries that were passed to the broker.
 
         Only one message per key is in flight at a time, because of two the first could be refused
@@ -148,14 +148,14 @@ class Flight:
         """
         if self._route.pipelined_keys or self._route.at_most_once or self._carrier.stops_key:
             return await self._call(entries, lanes)
-        answers: list[Answered] = []
+        answers: list[EntryResult] = []
         until = self._clock.elapsed() + self._options.renewal.total_seconds()
         queues = _by_key(entries)
         while queues and self._clock.elapsed() < until:
             heads = [queue.popleft() for queue in queues]
             wave = await self._call(heads, lanes)
             answers += wave
-            if any(_is_trouble(error) for _, error in wave):
+            if any(_is_broker_failure(error) for _, error in wave):
                 break
             passed = {entry.seq for entry, error in wave if error is None}
             queues = [
@@ -163,14 +163,14 @@ class Flight:
                 for queue, head in zip(queues, heads, strict=True)
                 if queue and head.seq in passed
             ]
-            if _better_read_again(queues, len(heads)):
+            if _only_few_remain(queues, len(heads)):
                 break
         return answers
 
     @property
-    def too_late(self) -> bool:
+    def lease_expired(self) -> bool:
         """Whether the lease has expired, so that nothing may be sent."""
-        return self._tenure.remaining <= 0
+        return self._leases.remaining <= 0
 
     async def ping(self) -> BrokerError | None:
         """Probe the broker; return None if a publish can succeed now, otherwise the error."""
@@ -185,10 +185,10 @@ class Flight:
             return BrokerUnavailable(f"the probe failed: {error!r}")
         return None
 
-    async def _call(self, entries: Iterable[Entry], lanes: Mapping[int, Lane]) -> list[Answered]:
-        remaining = self._tenure.remaining
+    async def _call(self, entries: Iterable[Entry], lanes: Mapping[int, Lane]) -> list[EntryResult]:
+        remaining = self._leases.remaining
         timeout = min(self._options.publish_timeout.total_seconds(), remaining)
-        owned = {number for number, lane in lanes.items() if self._tenure.owns(lane)}
+        owned = {number for number, lane in lanes.items() if self._leases.owns(lane)}
         ours = tuple(entry for entry in entries if entry.lane in owned)
         if not ours or timeout <= 0:
             return []
@@ -235,7 +235,7 @@ _SHORT = 3
 """The most messages per key to defer to later rounds; more would need too many rounds."""
 
 
-def _better_read_again(queues: Sequence[deque[Entry]], sent: int) -> bool:
+def _only_few_remain(queues: Sequence[deque[Entry]], sent: int) -> bool:
     """Return whether only a few messages remain after a large call.
 
     A durable broker takes almost as long for a few messages as for many, and all lanes of the round
@@ -249,7 +249,7 @@ def _has_no_subscribers(answer: Answer) -> bool:
     return isinstance(answer, RefusedForNow) and answer.no_subscribers
 
 
-def _is_trouble(error: Answer) -> bool:
+def _is_broker_failure(error: Answer) -> bool:
     return isinstance(error, BrokerUnavailable | OutcomeUnknown)
 
 

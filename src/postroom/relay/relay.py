@@ -16,10 +16,10 @@ from postroom._tasks import task_group
 from postroom.errors import PostroomError, SettingsError, StoreError, printable
 from postroom.events import Observer
 from postroom.observers import Observers
-from postroom.relay.dispatcher import Dispatch
-from postroom.relay.leases import Tenure
+from postroom.relay.dispatcher import Dispatcher
+from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
-from postroom.relay.outages import Absence, Outage
+from postroom.relay.outages import Outage, StoreOutageGuard
 from postroom.relay.publisher import Carrier, RelayBroker
 from postroom.relay.results import Step
 from postroom.route import DEFAULT_BROKER, Route, Routes
@@ -27,11 +27,11 @@ from postroom.store import Store
 
 T = TypeVar("T")
 
-_SIGN = 1.0
+_HEARTBEAT = 1.0
 """Seconds between two heartbeat events of a loop."""
 _FINAL_SWEEP = 2.0
 """Seconds by which the last sweep may delay a stop."""
-_WAITED = 0.5
+_SLOW_FAILURE = 0.5
 """Seconds after which a database call that failed at shutdown is not followed by another."""
 
 
@@ -80,24 +80,24 @@ class Relay:
         self._options = options or RelayOptions()
         self._clock = clock or SystemClock()
         self._observers = Observers(observers)
-        self._tenure = Tenure(
+        self._leases = LaneLeases(
             store,
             self.name,
             options=self._options,
             clock=self._clock,
             observers=self._observers,
-            able=self._able,
+            reachable=self._reachable,
         )
         every = {DEFAULT_BROKER: broker, **(brokers or {})}
-        self._dispatches = [
-            self._dispatch(route, _broker_of(route, every))
+        self._dispatchers = [
+            self._dispatcher(route, _broker_of(route, every))
             for route in (Routes() if routes is None else routes)
             if not route.consumers
         ]
         outage = Outage(self._options.probe, self._clock)
-        self._absence = Absence(self.name, self._renew, outage, self._observers)
+        self._store_outage = StoreOutageGuard(self.name, self._renew, outage, self._observers)
         self._stopping = asyncio.Event()
-        self._someone_idle = asyncio.Event()
+        self._route_idle = asyncio.Event()
         self._loop: asyncio.AbstractEventLoop | None = None
 
     async def step(self) -> Step:
@@ -106,11 +106,11 @@ class Relay:
         Each route processes up to `overlap` batches concurrently, and all finish before the call
         returns. Raises StoreUnavailable while the database is unavailable.
         """
-        if self._tenure.due:
-            await self._tenure.renew()
+        if self._leases.due:
+            await self._leases.renew()
         total = Step()
-        for dispatch in self._dispatches:
-            total += await dispatch.step()
+        for dispatcher in self._dispatchers:
+            total += await dispatcher.step()
         return total
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -121,21 +121,24 @@ class Relay:
         """
         self._loop = asyncio.get_running_loop()
         self._stopping = asyncio.Event()
-        self._observers.emit(events.RelayStarted(relay=self.name, routes=tuple(self._able())))
+        self._observers.emit(events.RelayStarted(relay=self.name, routes=tuple(self._reachable())))
         failure: str | None = None
-        unheard = False
+        store_hangs = False
         try:
             async with task_group() as group:
-                background = [group.create_task(self._keep()), group.create_task(self._listen())]
+                background = [
+                    group.create_task(self._renew_loop()),
+                    group.create_task(self._listen()),
+                ]
                 loops = [
-                    group.create_task(self._serve(dispatch, number))
-                    for dispatch in self._dispatches
+                    group.create_task(self._serve(dispatcher, number))
+                    for dispatcher in self._dispatchers
                     for number in range(self._options.overlap)
                 ]
                 await stop.wait()
                 self._stopping.set()
-                self._nudge()
-                unheard = await self._wind_down()
+                self._wake_all()
+                store_hangs = await self._shut_down()
                 if loops:
                     await asyncio.wait(loops)
                 for task in background:
@@ -145,12 +148,12 @@ class Relay:
             raise
         finally:
             self._loop = None
-            await self._leave(silently=unheard)
+            await self._leave(silently=store_hangs)
             self._observers.emit(events.RelayStopped(relay=self.name, error=failure))
 
     async def leave(self) -> None:
         """Give up all lanes. Call this at shutdown if you drive the relay with `step`."""
-        await self._tenure.leave()
+        await self._leases.leave()
 
     def wake(self, *, due: bool = False) -> None:
         """Poll the outbox now. Call it after a commit in the same process, from any thread.
@@ -162,50 +165,52 @@ class Relay:
         if loop is not None:
             # The loop may have closed; that must not make the caller's commit look failed.
             with suppress(RuntimeError):
-                loop.call_soon_threadsafe(self._look_for_due if due else self._nudge)
+                loop.call_soon_threadsafe(self._sweep_now if due else self._wake_all)
 
-    def _dispatch(self, route: Route, broker: RelayBroker | Carrier) -> Dispatch:
-        return Dispatch(
+    def _dispatcher(self, route: Route, broker: RelayBroker | Carrier) -> Dispatcher:
+        return Dispatcher(
             route,
             self._store,
             broker,
-            self._tenure,
+            self._leases,
             options=self._options,
             clock=self._clock,
             observers=self._observers,
         )
 
-    def _able(self) -> Mapping[str, bool]:
-        return {dispatch.route.name: dispatch.able for dispatch in self._dispatches}
+    def _reachable(self) -> Mapping[str, bool]:
+        return {dispatcher.route.name: dispatcher.reachable for dispatcher in self._dispatchers}
 
-    def _look_for_due(self) -> None:
-        for dispatch in self._dispatches:
-            dispatch.sweeping.at_once()
-        self._nudge()
+    def _sweep_now(self) -> None:
+        for dispatcher in self._dispatchers:
+            dispatcher.sweeper.immediately()
+        self._wake_all()
 
-    def _nudge(self) -> None:
-        for dispatch in self._dispatches:
-            dispatch.nudge.set()
+    def _wake_all(self) -> None:
+        for dispatcher in self._dispatchers:
+            dispatcher.wakeup.set()
 
-    async def _serve(self, dispatch: Dispatch, number: int) -> None:
+    async def _serve(self, dispatcher: Dispatcher, number: int) -> None:
         """Run rounds until stopped; the first loop of a route also probes its broker."""
-        told = looked = -math.inf
+        last_heartbeat = last_probe = -math.inf
         while not self._stopping.is_set():
             now = self._clock.elapsed()
-            if number == 0 and now - looked >= self._options.probe.maximum.total_seconds():
-                await dispatch.look()
-                looked = now
-            if now - told >= _SIGN:
-                self._tell_turn(f"{dispatch.route.name}-{number}")
-                told = now
-            step = await self._absence.guard(dispatch.round, self._stopping, dispatch.route.name)
+            if number == 0 and now - last_probe >= self._options.probe.maximum.total_seconds():
+                await dispatcher.check_broker()
+                last_probe = now
+            if now - last_heartbeat >= _HEARTBEAT:
+                self._emit_heartbeat(f"{dispatcher.route.name}-{number}")
+                last_heartbeat = now
+            step = await self._store_outage.guard(
+                dispatcher.round, self._stopping, dispatcher.route.name
+            )
             if step is None:
                 continue
-            self._absence.passed()
+            self._store_outage.succeeded()
             if step.idle and not self._stopping.is_set():
-                await self._rest(dispatch)
+                await self._wait_for_work(dispatcher)
 
-    def _tell_turn(self, loop: str) -> None:
+    def _emit_heartbeat(self, loop: str) -> None:
         """Emit the loop's heartbeat, with the deadline for the next one.
 
         The deadline allows for a round (less than a lease to publish, plus the settle), for idle
@@ -215,64 +220,64 @@ class Relay:
         within = 2 * options.lease + options.probe.maximum + (1 + options.overlap) * options.poll
         self._observers.emit(events.Turned(relay=self.name, loop=loop, within=within))
 
-    async def _rest(self, dispatch: Dispatch) -> None:
+    async def _wait_for_work(self, dispatcher: Dispatcher) -> None:
         # Listen for commits only if we own a lane and no round is in flight: a round that ends
         # polls again anyway.
-        if dispatch.idle and math.isfinite(dispatch.next_in):
-            self._someone_idle.set()
-        await dispatch.rest(self._options.poll)
+        if dispatcher.idle and math.isfinite(dispatcher.next_in):
+            self._route_idle.set()
+        await dispatcher.wait_for_work(self._options.poll)
 
-    async def _keep(self) -> None:
+    async def _renew_loop(self) -> None:
         while True:
-            self._tell_turn("lease")
-            if self._tenure.due:
+            self._emit_heartbeat("lease")
+            if self._leases.due:
                 await self._guarded(self._renew)
-            await asyncio.sleep(max(self._tenure.due_in, 0.01))
+            await asyncio.sleep(max(self._leases.due_in, 0.01))
 
     async def _renew(self) -> None:
-        if await self._tenure.renew():
-            self._nudge()
-        self._absence.started = True
+        if await self._leases.renew():
+            self._wake_all()
+        self._store_outage.started = True
 
     async def _listen(self) -> None:
         """Wait for commits, but only while a route is idle; a busy route polls anyway."""
         while True:
-            await self._someone_idle.wait()
+            await self._route_idle.wait()
             await self._guarded(lambda: self._store.wait(self._options.poll))
-            self._someone_idle.clear()
-            self._nudge()
+            self._route_idle.clear()
+            self._wake_all()
 
     async def _guarded(self, work: Callable[[], Awaitable[T]]) -> T | None:
-        return await self._absence.guard(work, self._stopping)
+        return await self._store_outage.guard(work, self._stopping)
 
-    async def _wind_down(self) -> bool:
+    async def _shut_down(self) -> bool:
         """Give up idle lanes, and retry the settles that failed during an outage.
 
         Returns True if a database call failed after a long wait.
         """
         with suppress(StoreError, TimeoutError):  # the next owner of the lanes sweeps too
             async with asyncio.timeout(_FINAL_SWEEP):
-                for dispatch in self._dispatches:
-                    await dispatch.final_sweep()
+                for dispatcher in self._dispatchers:
+                    await dispatcher.final_sweep()
         began = self._clock.elapsed()
         try:
-            await self._tenure.give_idle()
-            for dispatch in self._dispatches:
-                await dispatch.flush()
+            await self._leases.give_up_idle()
+            for dispatcher in self._dispatchers:
+                await dispatcher.flush()
         except StoreError as error:
-            self._tell_unheard(error)
-            return self._clock.elapsed() - began >= _WAITED
+            self._report_shutdown_error(error)
+            return self._clock.elapsed() - began >= _SLOW_FAILURE
         return False
 
     async def _leave(self, *, silently: bool) -> None:
         """Give up the lanes; `silently` skips the database, where a call has just failed slowly."""
         try:
-            await self._tenure.leave(silently=silently)
+            await self._leases.leave(silently=silently)
         except StoreError as error:
-            self._tell_unheard(error)
+            self._report_shutdown_error(error)
 
-    def _tell_unheard(self, error: StoreError) -> None:
-        if not self._absence.tolerates(error):
+    def _report_shutdown_error(self, error: StoreError) -> None:
+        if not self._store_outage.tolerates(error):
             raise error
         # Harmless: other relays take the lanes when the lease expires.
         self._observers.emit(

@@ -15,7 +15,7 @@ from postroom.message import Entry
 from postroom.observers import Observers
 from postroom.outcome import Dead, Retry, Sent, Settled, sent
 from postroom.relay.outages import Outage
-from postroom.relay.publisher import Answered
+from postroom.relay.publisher import EntryResult
 from postroom.route import Route
 
 
@@ -61,19 +61,26 @@ def counted(settled: Iterable[Settled]) -> Step:
     return Step(sent=sent, refused=refused)
 
 
-_STRIKES = 2
-_STRIKES_IN_COMPANY = 5
+_MAX_FAILURES = 2
+_MAX_FAILURES_IF_FLAPPING = 5
 
 
 @dataclass(slots=True)
 class _Record:
     unknown: int = 0
-    strikes: int = 0
+    failures: int = 0
     tried: int = 0
 
 
-class Suspects:
-    """Tracks unknown outcomes by seq, in memory only."""
+class SuspectTracker:
+    """Tracks messages that may be breaking the broker connection, by seq and in memory only.
+
+    When a connection is lost after a send, it is unknown which message in flight caused it, if any.
+    After `suspect_after` consecutive unknown outcomes, a message is published alone. It counts as
+    temporarily refused only if the broker closed the connection with an error reply to it, or if
+    the connection was repeatedly lost with it alone in flight while the probes before and after
+    succeeded.
+    """
 
     def __init__(self, after: int) -> None:
         """Treat a message as a suspect after `after` consecutive unknown outcomes."""
@@ -111,10 +118,10 @@ class Suspects:
         record.unknown += 1
         return record.unknown == self._after
 
-    def convict(self, seq: int, error: OutcomeUnknown, *, held: bool) -> bool:
+    def counts_as_refused(self, seq: int, error: OutcomeUnknown, *, probes_passed: bool) -> bool:
         """Return whether a suspect that was published alone and not confirmed counts as refused.
 
-        `held` means that the probes before and after succeeded. A timeout never counts against a
+        `probes_passed` refers to the probes before and after. A timeout never counts against a
         message. If another suspect also failed alone and nothing was confirmed since, the broker is
         probably flapping, so more failures are required.
         """
@@ -123,12 +130,12 @@ class Suspects:
         record.tried = self._turn
         if error.error_reply is not None:
             return True
-        if error.timed_out or not held:
+        if error.timed_out or not probes_passed:
             return False
         self._failed_alone.add(seq)
-        record.strikes += 1
+        record.failures += 1
         alone = self._failed_alone == {seq}
-        return record.strikes >= (_STRIKES if alone else _STRIKES_IN_COMPANY)
+        return record.failures >= (_MAX_FAILURES if alone else _MAX_FAILURES_IF_FLAPPING)
 
     def clear(self, seq: int) -> None:
         """Stop tracking a message that is confirmed, refused or dead."""
@@ -151,11 +158,11 @@ class Suspects:
         self._failed_alone.clear()
 
 
-class Judge:
+class ResultClassifier:
     """Attributes a failure to the message or to the broker, and applies the route's policy."""
 
     def __init__(
-        self, route: Route, suspects: Suspects, outage: Outage, observers: Observers
+        self, route: Route, suspects: SuspectTracker, outage: Outage, observers: Observers
     ) -> None:
         """Record suspects in `suspects` and broker outages in `outage`."""
         self._route = route
@@ -163,11 +170,11 @@ class Judge:
         self._outage = outage
         self._observers = observers
 
-    def judge(self, answers: Iterable[Answered]) -> list[Settled]:
+    def classify(self, answers: Iterable[EntryResult]) -> list[Settled]:
         """Map results to outcomes; rows that failed through no fault of their own stay ready."""
         settled = []
-        trouble: BrokerError | None = None
-        at_once = True
+        failure: BrokerError | None = None
+        immediately = True
         for entry, error in answers:
             match error:
                 case None:
@@ -182,34 +189,36 @@ class Judge:
                 case NotAttempted():
                     pass
                 case OutcomeUnknown():
-                    trouble = error
-                    at_once = at_once and not error.timed_out
+                    failure = error
+                    immediately = immediately and not error.timed_out
                     self._suspect(entry, error)
                 case _:
-                    trouble = error
-                    at_once = False
+                    failure = error
+                    immediately = False
         self._suspects.clear_all(one.entry.seq for one in settled)
         if any(isinstance(one.outcome, Sent) for one in settled):
             self._outage.confirmed()
             self._suspects.confirmed()
-        if trouble is not None and not self._outage.active:
+        if failure is not None and not self._outage.active:
             # If it is active, another round has already reported the same outage.
-            self.pause(trouble, at_once=at_once)
+            self.pause(failure, immediately=immediately)
         return settled
 
-    def alone(
-        self, entry: Entry, answers: Sequence[Answered], after: BrokerError | None
+    def classify_alone(
+        self, entry: Entry, answers: Sequence[EntryResult], after: BrokerError | None
     ) -> list[Settled]:
         """Map the result of a suspect published alone; `after` is the next probe's error."""
         match answers:
             case [(_, OutcomeUnknown() as error)]:
-                if not self._suspects.convict(entry.seq, error, held=after is None):
-                    self.pause(after or error, at_once=not error.timed_out)
+                if not self._suspects.counts_as_refused(
+                    entry.seq, error, probes_passed=after is None
+                ):
+                    self.pause(after or error, immediately=not error.timed_out)
                     return []
                 self._suspects.clear(entry.seq)
                 return [self.refused(entry, error.error_reply or error.reason)]
             case _:
-                return self.judge(answers)
+                return self.classify(answers)
 
     def refused(self, entry: Entry, error: str) -> Settled:
         """Apply the retry policy to a message that the broker refused temporarily."""
@@ -218,9 +227,9 @@ class Judge:
         )
         return Settled(entry=entry, outcome=outcome)
 
-    def pause(self, error: BrokerError, *, at_once: bool) -> None:
+    def pause(self, error: BrokerError, *, immediately: bool) -> None:
         """Pause the route with backoff."""
-        delay = self._outage.fail(at_once=at_once)
+        delay = self._outage.fail(immediately=immediately)
         self._observers.emit(events.Paused(route=self._route.name, error=error.reason, delay=delay))
 
     def _suspect(self, entry: Entry, error: OutcomeUnknown) -> None:

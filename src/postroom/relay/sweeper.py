@@ -12,7 +12,7 @@ from postroom.relay.options import RelayOptions
 from postroom.store import Store
 
 
-class Sweeping:
+class Sweeper:
     """Sweeps when a row is due, and periodically to free held rows that nothing blocks."""
 
     def __init__(
@@ -28,7 +28,7 @@ class Sweeping:
         """How far the store's clock is ahead of the local clock."""
         self._next_at = 0.0
         self._orphans_at = 0.0
-        self._at_once = False
+        self._immediately = False
 
     @property
     def next_in(self) -> float:
@@ -43,10 +43,10 @@ class Sweeping:
         """Schedule the next sweep no later than `delay` from now."""
         self._next_at = min(self._next_at, self._clock.elapsed() + delay.total_seconds())
 
-    def at_once(self) -> None:
+    def immediately(self) -> None:
         """Sweep in the next round, because a row is due earlier than the last sweep found."""
         # A separate flag, because a running sweep overwrites `_next_at` when it ends.
-        self._at_once = True
+        self._immediately = True
 
     def restart(self) -> None:
         """Make the next sweep immediate and complete."""
@@ -58,9 +58,9 @@ class Sweeping:
         if set(lanes) != set(self._lanes):
             self._lanes = lanes
             self._next_at = self._orphans_at = now
-        if now < self._next_at and not self._at_once:
+        if now < self._next_at and not self._immediately:
             return 0
-        self._at_once = False
+        self._immediately = False
         orphans = now >= self._orphans_at
         try:
             swept = await self._store.sweep(lanes, limit=self._options.batch, orphans=orphans)

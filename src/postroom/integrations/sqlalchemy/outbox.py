@@ -11,7 +11,12 @@ from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
 from postroom.connections.sqlalchemy_sessions import UNBOUND, join, write_bind
 from postroom.errors import NoTransaction, PutRefused
-from postroom.integrations.sqlalchemy.pending import Kept, Ledger, boundary, current
+from postroom.integrations.sqlalchemy.pending import (
+    PendingMessage,
+    PendingMessages,
+    boundary,
+    current,
+)
 from postroom.integrations.sqlalchemy.sessions import AnySession, Sessions, sync_session, target_of
 from postroom.limits import Limits
 from postroom.message import Message
@@ -93,31 +98,31 @@ class SessionOutbox:
         inner = sync_session(session)
         if not events:
             return ()
-        ledger, owner = self._open(inner)
+        pending, owner = self._open(inner)
         messages = self._outbox.prepare(*events, **options)
-        ledger.keep(messages, owner)
-        if ledger.writing:
-            self._write(inner, ledger)
+        pending.add(messages, owner)
+        if pending.writing:
+            self._write(inner, pending)
         return messages
 
-    def _open(self, session: Session) -> tuple[Ledger, SessionTransaction]:
+    def _open(self, session: Session) -> tuple[PendingMessages, SessionTransaction]:
         owner = current(session)
         if owner is None:
             raise NoTransaction(
                 "the session has no open transaction (it is new, committed, rolled back or "
                 "closed); add the business data first, or use `with session.begin():`"
             )
-        ledger = session.info.get(self)
-        if ledger is None:
+        pending = session.info.get(self)
+        if pending is None:
             raise PutRefused(
                 "nobody would write the message: call outbox.bind(Sessions) once, with the "
                 "factory that makes your sessions, before they are used"
             )
         if not session.is_active:
             raise NoTransaction("the session's transaction has failed; roll it back first")
-        if ledger.refusal is not None:
-            raise type(ledger.refusal)(*ledger.refusal.args)
-        return ledger, owner
+        if pending.refusal is not None:
+            raise type(pending.refusal)(*pending.refusal.args)
+        return pending, owner
 
     # Session events
 
@@ -137,58 +142,58 @@ class SessionOutbox:
             self._begin(session)
         elif transaction.nested:
             # Events recorded before the savepoint survive its rollback.
-            self._pull(session, self._ledger(session), boundary(transaction.parent))
+            self._pull(session, self._pending(session), boundary(transaction.parent))
 
     def _connected(
         self, session: Session, transaction: SessionTransaction, connection: Connection
     ) -> None:
         if transaction.nested:
             return
-        ledger = self._ledger(session)
+        pending = self._pending(session)
         try:
             require_transaction(connection, self._driver)
         except PutRefused as refusal:
             # Checked late: after a write bind lookup, a router may send all reads to the primary.
             if not self._is_ours(session, connection):
                 return
-            ledger.refusal = refusal
-            if ledger.unwritten():
+            pending.refusal = refusal
+            if pending.unwritten():
                 raise
 
     def _committing(self, session: Session) -> None:
-        ledger = self._ledger(session)
-        ledger.committing += 1
+        pending = self._pending(session)
+        pending.committing += 1
         session.flush()
         savepoint = session.get_nested_transaction()
         if savepoint is not None:
-            self._pull(session, ledger, savepoint)
+            self._pull(session, pending, savepoint)
         else:
-            self._write(session, ledger)
+            self._write(session, pending)
 
     def _committed(self, session: Session) -> None:
-        ledger = self._ledger(session)
-        ledger.committing -= 1
+        pending = self._pending(session)
+        pending.committing -= 1
         savepoint = session.get_nested_transaction()
         if savepoint is not None:
-            ledger.promote(savepoint)
+            pending.promote(savepoint)
         else:
-            ledger.clear()
+            pending.clear()
 
     def _rolled_back(self, session: Session) -> None:
-        ledger = self._ledger(session)
-        ledger.committing = 0
-        ledger.restoring = True
+        pending = self._pending(session)
+        pending.committing = 0
+        pending.restoring = True
         if (transaction := current(session)) is not None:
-            ledger.undo(transaction)
-            ledger.writing = ledger.writing and transaction.nested
+            pending.undo(transaction)
+            pending.writing = pending.writing and transaction.nested
 
     def _restored(self, session: Session, _previous: SessionTransaction) -> None:
-        ledger = session.info.get(self)
-        if ledger is None or not ledger.restoring:
+        pending = session.info.get(self)
+        if pending is None or not pending.restoring:
             return
-        ledger.restoring = False
-        ledger.resolve()
-        for instance in ledger.tracked(session):
+        pending.restoring = False
+        pending.resolve()
+        for instance in pending.tracked(session):
             for _, pull in self._collectors_of(instance):
                 list(pull(instance))
         if not session.in_transaction():
@@ -197,58 +202,60 @@ class SessionOutbox:
     def _ended(self, session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is not None and not transaction.nested:
             return
-        ledger = self._ledger(session)
-        ledger.undo(transaction)
+        pending = self._pending(session)
+        pending.undo(transaction)
         if transaction.nested:
-            if ledger.committing and session.get_nested_transaction() is None:
+            if pending.committing and session.get_nested_transaction() is None:
                 # The outer commit started while the savepoint was still open.
-                self._write(session, ledger)
-        elif not ledger.restoring:
-            ledger.resolve()
+                self._write(session, pending)
+        elif not pending.restoring:
+            pending.resolve()
             session.info.pop(self, None)
 
     def _attached(self, session: Session, instance: object) -> None:
         owner = current(session)
         if owner is not None and next(self._collectors_of(instance), None) is not None:
-            self._ledger(session).track(instance, owner)
+            self._pending(session).track(instance, owner)
 
     # Collecting and writing messages
 
     def _begin(self, session: Session) -> None:
-        """Start a ledger that tracks the objects already in the session."""
-        ledger = session.info[self] = Ledger(self)
+        """Start with no messages, and track the objects already in the session."""
+        pending = session.info[self] = PendingMessages(self)
         if self._collectors:
             known = [*session.identity_map.values(), *session.new]
-            ledger.retrack(one for one in known if next(self._collectors_of(one), None))
+            pending.retrack(one for one in known if next(self._collectors_of(one), None))
 
-    def _ledger(self, session: Session) -> Ledger:
-        ledger: Ledger = session.info.get(self) or session.info.setdefault(self, Ledger(self))
-        return ledger
+    def _pending(self, session: Session) -> PendingMessages:
+        pending: PendingMessages = session.info.get(self) or session.info.setdefault(
+            self, PendingMessages(self)
+        )
+        return pending
 
-    def _pull(self, session: Session, ledger: Ledger, owner: SessionTransaction) -> None:
+    def _pull(self, session: Session, pending: PendingMessages, owner: SessionTransaction) -> None:
         """Collect the events that the session's objects have recorded."""
-        for instance in ledger.tracked(session):
+        for instance in pending.tracked(session):
             for _, pull in self._collectors_of(instance):
                 if events := tuple(pull(instance)):
-                    ledger.keep(self._outbox.prepare(*events), owner, instance)
+                    pending.add(self._outbox.prepare(*events), owner, instance)
 
-    def _write(self, session: Session, ledger: Ledger) -> None:
+    def _write(self, session: Session, pending: PendingMessages) -> None:
         """Write the queued messages, after the session's flushed changes."""
         root = session.get_transaction()
         if root is not None:
-            self._pull(session, ledger, root)
-        ledger.writing = True
-        unwritten = ledger.unwritten()
+            self._pull(session, pending, root)
+        pending.writing = True
+        unwritten = pending.unwritten()
         if not unwritten:
             return
         connection = self._connection(session)
         if session.twophase and connection.dialect.name == "postgresql":
             # A transaction that sent NOTIFY cannot be prepared; the relay's next poll finds it.
             connection.exec_driver_sql("set local postroom.quiet = 'on'")
-        for part in _parts(unwritten, self._limits):
-            self._outbox.put(connection, *(kept.message for kept in part))
-            for kept in part:
-                kept.written = True
+        for part in _chunks(unwritten, self._limits):
+            self._outbox.put(connection, *(item.message for item in part))
+            for item in part:
+                item.written = True
 
     def _connection(self, session: Session) -> Connection:
         try:
@@ -270,11 +277,11 @@ class SessionOutbox:
         return (collector for collector in self._collectors if isinstance(instance, collector[0]))
 
 
-def _parts(kept: Sequence[Kept], limits: Limits) -> Iterator[list[Kept]]:
+def _chunks(item: Sequence[PendingMessage], limits: Limits) -> Iterator[list[PendingMessage]]:
     """Split a transaction's messages into calls that stay within the limits."""
-    part: list[Kept] = []
+    part: list[PendingMessage] = []
     size = 0
-    for one in kept:
+    for one in item:
         size += len(one.message.payload)
         if part and (size > limits.max_batch_bytes or len(part) == limits.max_batch):
             yield part

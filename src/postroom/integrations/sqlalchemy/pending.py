@@ -12,7 +12,7 @@ from postroom.message import Message
 
 
 @dataclass(slots=True)
-class Kept:
+class PendingMessage:
     """A message that is written at the commit."""
 
     message: Message
@@ -23,14 +23,14 @@ class Kept:
     written: bool = False
 
 
-class Ledger:
+class PendingMessages:
     """The messages and objects of one session's transaction."""
 
     def __init__(self, key: Hashable) -> None:
-        """Start empty; `key` distinguishes the ledgers of several outboxes."""
+        """Start empty; `key` distinguishes the messages of several outboxes."""
         self._key = key
-        self._kept: list[Kept] = []
-        self._undone: list[Kept] = []
+        self._items: list[PendingMessage] = []
+        self._undone: list[PendingMessage] = []
         self._tracked: dict[InstanceState[Any], object] = {}
         self.refusal: PutRefused | None = None
         """Why nothing can be put on the session's connection."""
@@ -43,27 +43,27 @@ class Ledger:
 
     # Messages
 
-    def keep(
+    def add(
         self, messages: Iterable[Message], owner: SessionTransaction, source: object | None = None
     ) -> None:
         """Queue messages for the commit, after the earlier ones."""
-        self._kept.extend(Kept(message, owner, source) for message in messages)
+        self._items.extend(PendingMessage(message, owner, source) for message in messages)
 
-    def unwritten(self) -> list[Kept]:
+    def unwritten(self) -> list[PendingMessage]:
         """Return the unwritten messages, in order."""
-        return [kept for kept in self._kept if not kept.written]
+        return [item for item in self._items if not item.written]
 
     def promote(self, savepoint: SessionTransaction) -> None:
         """Move a released savepoint's messages to the enclosing transaction."""
         outer = boundary(savepoint.parent)
-        for kept in self._of(savepoint):
-            kept.owner = outer
+        for item in self._of(savepoint):
+            item.owner = outer
 
     def undo(self, transaction: SessionTransaction) -> None:
         """Withdraw the messages of a transaction or savepoint that is rolled back."""
         undone = self._of(transaction)
         self._undone += undone
-        self._kept = [kept for kept in self._kept if kept.owner is not transaction]
+        self._items = [item for item in self._items if item.owner is not transaction]
 
     def resolve(self) -> None:
         """Drop the withdrawn messages, once the session's objects are restored.
@@ -71,18 +71,18 @@ class Ledger:
         An object that is transient again may be added again with its current state, so it keeps its
         events.
         """
-        for kept in self._undone:
-            if kept.source is not None and (state := _state(kept.source)).transient:
-                _stash(state).setdefault(self._key, []).append(kept.message)
+        for item in self._undone:
+            if item.source is not None and (state := _state(item.source)).transient:
+                _stash(state).setdefault(self._key, []).append(item.message)
         self._undone.clear()
 
     def clear(self) -> None:
         """Drop all messages after a commit."""
-        self._kept.clear()
+        self._items.clear()
         self._undone.clear()
 
-    def _of(self, transaction: SessionTransaction) -> list[Kept]:
-        return [kept for kept in self._kept if kept.owner is transaction]
+    def _of(self, transaction: SessionTransaction) -> list[PendingMessage]:
+        return [item for item in self._items if item.owner is transaction]
 
     # Objects
 
@@ -91,7 +91,7 @@ class Ledger:
         state = _state(instance)
         self._tracked[state] = instance
         if messages := _stash(state).pop(self._key, None):
-            self.keep(messages, owner, instance)
+            self.add(messages, owner, instance)
 
     def tracked(self, session: Session) -> Iterator[object]:
         """Yield the tracked objects that are still in the session, in the order of tracking."""

@@ -22,7 +22,7 @@ Sessions = (
 AnySession = Session | scoped_session[Any] | AsyncSession | async_scoped_session[Any]
 """The session types that `put` accepts."""
 
-_made: WeakSet[type[Session]] = WeakSet()
+_subclasses: WeakSet[type[Session]] = WeakSet()
 
 
 def sync_session(session: AnySession) -> Session:
@@ -49,10 +49,10 @@ def target_of(sessions: Sessions) -> Any:
     if not isinstance(sessions, async_sessionmaker):
         return sessions
     inner: Any = sessions.kw.get("sync_session_class") or sessions.class_.sync_session_class
-    if isinstance(inner, sessionmaker) or inner in _made:
+    if isinstance(inner, sessionmaker) or inner in _subclasses:
         return inner
     # Other factories share the class, so give this one its own subclass.
     own = type(inner.__name__, (inner,), {})
-    _made.add(own)
+    _subclasses.add(own)
     sessions.configure(sync_session_class=own)
     return own
