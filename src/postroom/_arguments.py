@@ -123,7 +123,7 @@ _WORDS: Mapping[object, str] = {
     datetime: "a datetime",
     float: "a number",
     int: "a whole number",
-    str: "a text",
+    str: "a string",
     timedelta: "a timedelta",
     type: "a class",
 }

@@ -96,7 +96,7 @@ class Inbox:
         """
 
         async def call(connection: S) -> None:
-            check_run(effect(connection), "effect", "give a plain function, or use `apply_async`")
+            check_run(effect(connection), "effect", "pass a plain function, or use `apply_async`")
 
         def transaction() -> bool:
             return at_once(self._apply(lambda: Awaited(begin()), join, message_id, call))
@@ -112,7 +112,7 @@ class Inbox:
         """The async form of `apply`."""
 
         async def call(connection: A) -> None:
-            check_run(await effect(connection), "effect", "await in it whatever it calls")
+            check_run(await effect(connection), "effect", "add the missing `await` in it")
 
         return await persistently_async(
             lambda: self._apply(begin, join_async, message_id, call), SystemClock()
@@ -203,10 +203,13 @@ class Inbox:
 
 def _checked_id(message_id: str) -> str:
     if not message_id:
-        raise ValueError("a missing id is no id: every message without one would be the same")
+        raise ValueError(
+            "the message id is missing or empty; all such messages would count as duplicates of "
+            "each other"
+        )
     if not isinstance(message_id, str):
         raise TypeError(
-            f"the id of a message is a text, not {message_id!r}: write {str(message_id)!r}, "
-            "the same for every copy"
+            f"a message id must be a string, not {message_id!r}: pass {str(message_id)!r}, and the "
+            "same for every duplicate"
         )
     return message_id

@@ -51,8 +51,8 @@ class Limits:
         if len(message.payload) > self.max_payload_bytes:
             raise MessageTooLarge(
                 f"the payload of {message.type} has {len(message.payload)} bytes, "
-                f"{self.max_payload_bytes} allowed; store large data elsewhere and send where it "
-                "is, or raise Limits.max_payload_bytes if the broker takes more"
+                f"{self.max_payload_bytes} allowed; store large data elsewhere and send a "
+                "reference, or raise Limits.max_payload_bytes if the broker accepts more"
             )
         headers = message.headers
         if (

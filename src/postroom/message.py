@@ -221,11 +221,14 @@ def upcast(cls: type, /, *, from_revision: int) -> Callable[[U], U]:
         raise SettingsError(f"{cls.__qualname__} has no stable name; put @message above it first")
     if from_revision not in range(1, declared.revision):
         raise SettingsError(
-            f"{cls.__qualname__} is of revision {declared.revision}, so nothing leads on from "
-            f"{from_revision}; say @message(..., revision={from_revision + 1}), or more"
+            f"{cls.__qualname__} has revision {declared.revision}, so it cannot upcast from "
+            f"revision {from_revision}; declare @message(..., revision={from_revision + 1}) or "
+            "higher"
         )
     if from_revision in upcasters(cls):
-        raise SettingsError(f"{cls.__qualname__} has an upcaster from {from_revision} already")
+        raise SettingsError(
+            f"{cls.__qualname__} already has an upcaster from revision {from_revision}"
+        )
 
     def register(function: U) -> U:
         setattr(cls, _UPCASTERS, {**upcasters(cls), from_revision: function})

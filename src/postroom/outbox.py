@@ -29,8 +29,8 @@ from postroom.store import Addressed, Local, Writer, driver_of
 
 _log = logging.getLogger(__name__)
 _ELSEWHERE = (
-    "a message was put into another database than the store's, %s, whose relays never see it: "
-    "let the store (`store` in postroom.toml, or POSTROOM_STORE) be the database of the connection"
+    "a message was put into a different database than the store's, %s, whose relays never see it: "
+    "point the store (`store` in postroom.toml, or POSTROOM_STORE) at the connection's database"
 )
 
 
@@ -217,7 +217,8 @@ class _Encoder:
             return chained(encode_to(event, options, self._topic_of))
         if options:
             raise InvalidMessage(
-                f"a ready Message says {', '.join(sorted(options))} itself; set it on the Message"
+                f"put() does not apply {', '.join(sorted(options))} to a prebuilt Message; set it "
+                "on the Message"
             )
         event = chained(event)
         check(event)
@@ -232,8 +233,8 @@ def _checked_ids(message_ids: tuple[str, ...]) -> tuple[str, ...]:
     for one in message_ids:
         if not isinstance(one, str):
             raise TypeError(
-                f"the id of a message is a text, not a {type(one).__name__}: give `message.id`, or "
-                "`*ids` for those of a list"
+                f"a message id must be a string, not a {type(one).__name__}: pass `message.id`, or "
+                "unpack a list with `*ids`"
             )
     return message_ids
 

@@ -50,8 +50,8 @@ class Route:
         check_fields(self)
         if self.cloudevents is not None and not is_source(self.cloudevents):
             raise ValueError(
-                f"cloudevents: {self.cloudevents!r} is no source of events; write a URI without "
-                "blanks, such as https://example.com/shop"
+                f"cloudevents: {self.cloudevents!r} is not a valid event source; use a URI without "
+                "spaces, such as https://example.com/shop"
             )
 
 
@@ -69,8 +69,8 @@ class Routes:
             raise ValueError("two routes have the same name")
         if taken := [name for name in names if consumer_of(name) is not None]:
             raise ValueError(
-                f"a route cannot be called {taken[0]!r}: what consumers have stored stands under "
-                "such names; see `consumers` for a route to them"
+                f"a route cannot be called {taken[0]!r}: such names are reserved for the stored "
+                "messages of consumers; use `consumers` to route to them"
             )
         self._routes = {route.name: route for route in named}
 

@@ -239,7 +239,7 @@ async def test_first_sight_needs_a_transaction_and_an_id(shop: Any) -> None:
     with pytest.raises(NoTransaction):
         await shop.first("billing", "m1")
     await shop.begin()
-    with pytest.raises(ValueError, match="missing id"):
+    with pytest.raises(ValueError, match="id is missing"):
         await shop.first("billing", "")
     await shop.rollback()
 

@@ -56,5 +56,5 @@ async def test_sqlalchemy_that_does_not_say_whether_asyncpg_has_begun(url: str) 
 
 
 async def test_aiosqlite_that_does_not_say_how_it_commits() -> None:
-    with pytest.raises(PutRefused, match="aiosqlite does not tell"):
+    with pytest.raises(PutRefused, match="aiosqlite does not expose"):
         await sqlalchemy._read_autocommit(object())

@@ -21,7 +21,8 @@ from tests.connections.test_joining import DUPLICATE
 from tests.connections.test_sqlalchemy import Order
 
 OPENS = (
-    r'open one: (await )?(connection\.execute\("BEGIN IMMEDIATE"\)|connection\.cursor\(\)\.execute'
+    r"open one first: "
+    r'(await )?(connection\.execute\("BEGIN IMMEDIATE"\)|connection\.cursor\(\)\.execute'
     r"|(async )?with (connection\.transaction|engine\.begin|session\.begin)\(\))"
 )
 
@@ -128,7 +129,7 @@ async def test_what_an_async_session_has_still_to_write_survives(
 
 
 @pytest.mark.parametrize(
-    ("message_id", "said"), [("", "a missing id"), (None, "a missing id"), (7, "not 7: write '7'")]
+    ("message_id", "said"), [("", "id is missing"), (None, "id is missing"), (7, "not 7: pass '7'")]
 )
 def test_what_is_no_id_is_refused(message_id: Any, said: str) -> None:
     store = MemoryStore()

@@ -14,7 +14,7 @@ from postroom.stores.sqlite import SqliteStore
 
 REFUSED = (
     r"a connection to (SQLite, but the store is on PostgreSQL|PostgreSQL, but the store is on "
-    r"SQLite): connect to the database of the store, or let the store"
+    r"SQLite): connect to the database of the store, or point the store"
 )
 
 

@@ -182,7 +182,7 @@ def test_no_free_connection_in_the_pool(path: Path) -> None:
         engine.connect()
     engine.dispose()
 
-    assert outage(caught.value) == "no connection of the pool became free in time"
+    assert outage(caught.value) == "timed out waiting for a free connection of the pool"
 
 
 def test_faults_of_the_handler(path: Path) -> None:

@@ -102,7 +102,9 @@ async def test_asyncpg_that_was_closed_says_so(url: str) -> None:
     begin = asyncpg_transactions(pool)
     await pool.close()
 
-    with pytest.raises(StoreUnavailable, match="the pool gives no connection: pool is closed"):
+    with pytest.raises(
+        StoreUnavailable, match="cannot get a connection from the pool: pool is closed"
+    ):
         await backends(begin, 1)
 
 
@@ -119,7 +121,7 @@ async def test_psycopg_async_is_opened_by_the_first_transactions(url: str) -> No
     with pytest.raises(psycopg_pool.PoolClosed, match="closed") as caught:
         await one()
 
-    assert outage(caught.value) == "the pool of connections is closed"
+    assert outage(caught.value) == "the connection pool is closed"
 
 
 def test_psycopg_is_opened_by_the_first_transaction(url: str) -> None:
@@ -133,4 +135,4 @@ def test_psycopg_is_opened_by_the_first_transaction(url: str) -> None:
     with pytest.raises(psycopg_pool.PoolClosed, match="closed") as caught, begin():
         pytest.fail("lent by a closed pool")
 
-    assert outage(caught.value) == "the pool of connections is closed"
+    assert outage(caught.value) == "the connection pool is closed"

@@ -232,7 +232,7 @@ async def test_a_connection_given_back_to_its_pool(place: Ground) -> None:
         async with pool.acquire() as connection, connection.transaction():
             await Outbox(place.store).put(connection, EVENT)
 
-        with pytest.raises(NoTransaction, match="given back"):
+        with pytest.raises(NoTransaction, match="returned to its pool"):
             await Outbox(place.store).put(connection, EVENT)
 
 
@@ -292,7 +292,7 @@ async def test_asyncpg_transactions_do_not_wait_for_ever(place: Ground) -> None:
         async with AsyncExitStack() as stack:
             with paused_loop_clock():
                 await stack.enter_async_context(begin())
-            with pytest.raises(StoreUnavailable, match="no connection"):
+            with pytest.raises(StoreUnavailable, match="no free connection"):
                 async with begin():
                     pytest.fail("two have the one connection")
 

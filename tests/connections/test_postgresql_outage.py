@@ -328,7 +328,7 @@ def test_pools_that_are_exhausted(one_place: Ground) -> None:
     legacy.closeall()
 
     for error in (waited.value, refused.value):
-        assert outage(error) == "no connection of the pool became free in time"
+        assert outage(error) == "timed out waiting for a free connection of the pool"
 
 
 async def test_a_pool_that_is_closed_or_reaches_nobody(one_place: Ground) -> None:

@@ -106,8 +106,8 @@ async def test_only_a_text_is_an_id(file_shop: Any, wrong: Any) -> None:
     """The database would find nothing, or complain in its own words."""
     await file_shop.begin()
 
-    with pytest.raises(TypeError, match=f"is a text, not a {type(wrong).__name__}: give"):
+    with pytest.raises(TypeError, match=f"a string, not a {type(wrong).__name__}: pass"):
         await file_shop.cancel("a", wrong)
-    with pytest.raises(TypeError, match=f"is a text, not a {type(wrong).__name__}: give"):
+    with pytest.raises(TypeError, match=f"a string, not a {type(wrong).__name__}: pass"):
         await file_shop.move(wrong, deliver_at=LATER)
     await file_shop.rollback()

@@ -29,7 +29,7 @@ async def test_a_put_into_another_file_than_the_stores_is_warned_of_once(
 
     (record,) = caplog.records
     assert record.levelname == "WARNING"
-    assert f"another database than the store's, {tmp_path / 'other.db'}" in record.getMessage()
+    assert f"different database than the store's, {tmp_path / 'other.db'}" in record.getMessage()
 
 
 async def test_a_put_where_the_tables_are_missing_names_the_store(
@@ -46,7 +46,7 @@ async def test_a_put_where_the_tables_are_missing_names_the_store(
 
     (note,) = caught.value.__notes__
     assert f"the store, {tmp_path / 'other.db'}, run `postroom init`" in note
-    assert "write its address as `store` in postroom.toml" in note
+    assert "set its URL as `store` in postroom.toml" in note
 
 
 async def test_a_file_with_two_names_is_one(

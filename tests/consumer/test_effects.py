@@ -198,7 +198,7 @@ def test_a_handler_that_yields_is_refused(simple: Billing) -> None:
     def handle(_event: object, _context: object) -> Iterator[None]:
         yield
 
-    with pytest.raises(SettingsError, match="handle yields"):
+    with pytest.raises(SettingsError, match="handle is a generator"):
         simple.consumer().on(Invoiced)(handle)
 
 

@@ -33,7 +33,7 @@ async def test_a_message_without_an_id_is_a_dead_letter_and_the_next_goes_on(
     assert simple.effects() == [("ann", 2)]
     [dead] = [event for event in simple.events if isinstance(event, events.DeadLettered)]
     assert dead.error.startswith("it has no id")
-    assert "`ids` of the consumer" in dead.error
+    assert "`ids` on the consumer" in dead.error
 
 
 async def test_what_is_stored_first_needs_an_id_too(simple: Billing) -> None:

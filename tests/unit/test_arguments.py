@@ -110,4 +110,4 @@ def test_what_fits_is_taken_in_any_usual_form() -> None:
 
     relay = Relay(store, ScriptedBroker(), routes=iter([Route()]), observers=iter([seen.append]))
 
-    assert list(relay._able()) == ["default"]
+    assert list(relay._reachable()) == ["default"]

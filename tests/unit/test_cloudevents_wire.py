@@ -154,7 +154,7 @@ def test_values_of_nats_are_decoded_once(written: bytes, text: str) -> None:
 
 @pytest.mark.parametrize("source", ["", "my shop", "a\nb"])
 def test_a_source_that_no_event_can_have_is_refused(source: str) -> None:
-    with pytest.raises(ValueError, match="no source of events"):
+    with pytest.raises(ValueError, match="not a valid event source"):
         Route(cloudevents=source)
 
 
@@ -162,5 +162,5 @@ def test_a_wrong_source_in_the_settings_names_its_place(tmp_path: Any) -> None:
     path = tmp_path / "postroom.toml"
     path.write_text('[[routes]]\ncloudevents = "my shop"\n')
 
-    with pytest.raises(SettingsError, match=r"routes\[0\].*no source of events"):
+    with pytest.raises(SettingsError, match=r"routes\[0\].*not a valid event source"):
         Settings.load(path, {})

@@ -195,7 +195,7 @@ def test_every_message_gets_an_id_of_its_own() -> None:
 @pytest.mark.parametrize("value", [math.nan, math.inf, -math.inf, Decimal("NaN"), Decimal("sNaN")])
 @pytest.mark.parametrize("cls", [Number, Anything])
 def test_what_is_no_number_is_refused(cls: Any, value: object) -> None:
-    with pytest.raises(InvalidMessage, match=r"\.value is .* use None or text"):
+    with pytest.raises(InvalidMessage, match=r"\.value is .* use None or a string"):
         encode(cls(value))
 
 
@@ -226,26 +226,28 @@ def test_lone_surrogates_are_refused(event: object, path: str) -> None:
     ],
 )
 def test_times_without_a_zone_are_refused(event: object) -> None:
-    with pytest.raises(InvalidMessage, match=r"is a time without a zone; use datetime\.now\(UTC\)"):
+    with pytest.raises(
+        InvalidMessage, match=r"is a datetime without a time zone; use datetime\.now\(UTC\)"
+    ):
         encode(event)
 
 
 def test_the_second_time_of_an_event_is_looked_at_as_well() -> None:
     event = Span(since=NOW, until=datetime(2024, 1, 1))  # noqa: DTZ001
 
-    with pytest.raises(InvalidMessage, match=r"^\.until is a time without a zone"):
+    with pytest.raises(InvalidMessage, match=r"^\.until is a datetime without a time zone"):
         encode(event)
 
 
 def test_a_time_without_a_zone_is_refused_in_a_typed_dict() -> None:
     event = {"at": datetime(2024, 1, 1)}  # noqa: DTZ001
 
-    with pytest.raises(InvalidMessage, match="is a time without a zone"):
+    with pytest.raises(InvalidMessage, match="is a datetime without a time zone"):
         encode(event, type=Noted)
 
 
 def test_a_class_in_the_place_of_its_object_is_refused() -> None:
-    with pytest.raises(InvalidMessage, match=r"^Moment is a class; put an object of it"):
+    with pytest.raises(InvalidMessage, match=r"^Moment is a class; put an instance of it"):
         encode(Moment)
 
 
@@ -325,7 +327,7 @@ def test_the_key_field_may_be_none() -> None:
 
 @pytest.mark.parametrize("key", [1.5, True, b"a", ["a"]])
 def test_keys_of_other_types_are_refused(key: Any) -> None:
-    with pytest.raises(InvalidMessage, match="key must be text"):
+    with pytest.raises(InvalidMessage, match="key must be a string"):
         encode(Struct(1), key=key)
 
 

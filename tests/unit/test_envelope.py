@@ -117,7 +117,7 @@ def test_a_batch_is_not_taken_apart() -> None:
     found = arrived(b"[%b]" % envelope(), "application/cloudevents-batch+json")
 
     assert found.id == ""
-    assert "send each event by itself" in (flaw(found) or "")
+    assert "send each event separately" in (flaw(found) or "")
 
 
 def test_what_has_a_type_of_ours_keeps_its_payload() -> None:

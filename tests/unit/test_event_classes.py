@@ -146,9 +146,9 @@ def test_what_would_be_lost_is_refused(cls: Any, line: Any) -> None:
 
     with pytest.raises(InvalidMessage, match=r"\.ratio is nan"):
         encode(cls(**whole | {"ratio": math.nan}))
-    with pytest.raises(InvalidMessage, match=r"\.at is a time without a zone"):
+    with pytest.raises(InvalidMessage, match=r"\.at is a datetime without a time zone"):
         encode(cls(**whole | {"at": naive}))
-    with pytest.raises(InvalidMessage, match=r"\.lines\[0\]\.at is a time without a zone"):
+    with pytest.raises(InvalidMessage, match=r"\.lines\[0\]\.at is a datetime without a time zone"):
         encode(cls(**whole | {"lines": [line(price=Decimal(1), at=naive)]}))
 
 
@@ -171,7 +171,7 @@ def test_values_that_contradict_a_model_are_refused() -> None:
     event = PydanticEvent(id=UUID(int=1), lines=[])
     event.ratio = "much"  # type: ignore[assignment]
 
-    with pytest.raises(InvalidMessage, match="PydanticEvent would not come back unchanged"):
+    with pytest.raises(InvalidMessage, match="PydanticEvent would not survive a JSON round trip"):
         encode(event)
 
 
@@ -220,7 +220,7 @@ def test_models_within_other_classes(cls: Any) -> None:
     event = cls([Inner(price=Decimal("1.10"), at=datetime.now(UTC)), None])
 
     assert decode(encode(event), cls).inner == event.inner
-    with pytest.raises(InvalidMessage, match=r"\.inner\[0\]\.at is a time without a zone"):
+    with pytest.raises(InvalidMessage, match=r"\.inner\[0\]\.at is a datetime without a time zone"):
         encode(cls([Inner(price=Decimal(1), at=datetime(2024, 1, 1))]))  # noqa: DTZ001
     with pytest.raises(Undecodable, match=r"valid decimal.*\.price.*\.inner\[0\]"):
         decode(Message(type="t", payload=b'{"inner":[{"price":"much"}]}'), cls)

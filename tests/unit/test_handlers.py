@@ -83,9 +83,9 @@ def test_a_registration_that_cannot_work_is_refused_at_once(registering: str) ->
     store = MemoryStore()
     register = getattr(Consumer("billing", begin=store.begin, store=store), registering)
 
-    with pytest.raises(SettingsError, match=r"say which events it takes"):
+    with pytest.raises(SettingsError, match=r"name the event types to handle"):
         register(_alone)
-    with pytest.raises(SettingsError, match=r"say which events it takes"):
+    with pytest.raises(SettingsError, match=r"name the event types to handle"):
         register()
     with pytest.raises(SettingsError, match=r"^_alone\(order.* takes two arguments: def _alone\("):
         register(OrderPlaced)(_alone)

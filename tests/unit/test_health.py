@@ -54,11 +54,11 @@ def test_it_is_red_until_every_part_gave_a_sign_of_life() -> None:
         assert not watch.health.report().ready
         told.append(watch.see(event).reasons)
 
-    assert told[0] == ("nothing runs here",)
+    assert told[0] == ("no relay or consumer is running",)
     assert told[1] == (
         "relay r has no lease yet",
-        "route mail has no answer yet",
-        "route audit has no answer yet",
+        "route mail has not reached its broker yet",
+        "route audit has not reached its broker yet",
     )
     assert told[6] == ("consumer billing has not subscribed yet",)
     assert watch.health.report().ready
@@ -79,7 +79,7 @@ def test_it_is_red_until_every_part_gave_a_sign_of_life() -> None:
         ),
         (
             events.ConsumerPaused(consumer="billing", error="gone", delay=SECONDS, stored=True),
-            "consumer billing cannot work off its inbox: gone",
+            "consumer billing cannot process its stored messages: gone",
             events.ConsumerResumed(consumer="billing", stored=True),
         ),
         (
@@ -139,7 +139,7 @@ def test_a_loop_that_hangs_is_told_and_in_the_end_only_a_new_start_helps() -> No
     late, lost = watch.after(41, renewed), watch.after(100, renewed)
     back = watch.see(events.Turned(relay="r", loop="mail-0", within=40 * SECONDS))
 
-    assert late.reasons == ("relay r hangs: its loop mail-0 last went round 41 s ago",)
+    assert late.reasons == ("relay r hangs: its loop mail-0 last ran 41 s ago",)
     assert (late.live, lost.live) == (True, False)
     assert (back.ready, back.live) == (True, True)
 
@@ -165,7 +165,10 @@ def test_a_handler_that_does_not_end_is_told(end: events.Event) -> None:
     ended = watch.see(end, events.Subscribed(consumer="billing"), *back)
 
     assert hanging.reasons == (
-        f"consumer billing has a handler that does not end: pay began 601 s ago, on t {MESSAGE.id}",
+        (
+            "consumer billing has a handler that does not finish: "
+            f"pay began 601 s ago, on t {MESSAGE.id}"
+        ),
     )
     assert ended.ready
 
@@ -262,13 +265,13 @@ async def test_an_address_that_is_none_is_refused(address: str) -> None:
 
 async def test_a_port_that_does_not_exist_is_refused() -> None:
     """Else the system may take another one: 99999 is 34463 to it."""
-    with pytest.raises(SettingsError, match="the last port is 65535"):
+    with pytest.raises(SettingsError, match="the highest port is 65535"):
         async with Health().served("127.0.0.1:99999"):
             pass
 
 
 async def test_an_address_in_use_is_refused() -> None:
     async with Health().served("127.0.0.1:0") as url:
-        with pytest.raises(SettingsError, match="nobody can listen at"):
+        with pytest.raises(SettingsError, match="cannot listen at"):
             async with Health().served(url.removeprefix("http://")):
                 pass

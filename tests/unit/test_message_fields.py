@@ -23,7 +23,8 @@ def refused(**changes: Any) -> str:
 
 @pytest.mark.parametrize("name", ["type", "topic", "key", "content_type"])
 @pytest.mark.parametrize(
-    ("value", "reason"), [("a\0b", "NUL"), ("\ud800", "surrogate"), (1, "text"), ("x" * 513, "513")]
+    ("value", "reason"),
+    [("a\0b", "NUL"), ("\ud800", "surrogate"), (1, "string"), ("x" * 513, "513")],
 )
 def test_texts_that_are_refused(name: str, value: object, reason: str) -> None:
     said = refused(**{name: value})
@@ -70,8 +71,8 @@ def test_payloads_that_are_no_bytes(payload: object) -> None:
 @pytest.mark.parametrize(
     ("headers", "reason"),
     [
-        ({"a": 1}, "header a must be text, not int"),
-        ({"a": None}, "header a must be text"),
+        ({"a": 1}, "header a must be a string, not int"),
+        ({"a": None}, "header a must be a string"),
         ({"a": "\0"}, "NUL"),
         ({"a": "\ud800"}, "surrogate"),
         ({1: "a"}, "visible ASCII"),

@@ -79,7 +79,7 @@ async def test_a_type_without_a_route_is_refused() -> None:
 
 
 async def test_options_beside_a_ready_message_are_refused() -> None:
-    with pytest.raises(InvalidMessage, match="says headers, key itself"):
+    with pytest.raises(InvalidMessage, match="does not apply headers, key"):
         await put(Message(type="x", payload=b""), key="a", headers={})
 
 
@@ -100,11 +100,11 @@ async def test_an_event_in_the_place_of_the_connection_is_refused() -> None:
     event: Any = OrderPlaced("a")
     store = MemoryStore()
 
-    with pytest.raises(PutRefused, match="first pass a connection"):
+    with pytest.raises(PutRefused, match="first argument, pass a connection"):
         SyncOutbox(store).put(event)
-    with pytest.raises(PutRefused, match="first pass a connection"):
+    with pytest.raises(PutRefused, match="first argument, pass a connection"):
         await Outbox(store).put(event)
-    with pytest.raises(PutRefused, match="the session comes first"):
+    with pytest.raises(PutRefused, match="the session as the first argument"):
         SessionOutbox(store).put(event)
 
 

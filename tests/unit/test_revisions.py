@@ -133,7 +133,7 @@ def test_a_later_revision_is_read_if_it_fits_and_waits_for_a_newer_worker_if_not
     more = payload(3)[:-1] + b',"colour":"red"}'
 
     assert decode(of(4, more), Order) == decode(of(3), Order)
-    with pytest.raises(UnknownType, match=r"revision 4, and Order knows 3: .*`price`"):
+    with pytest.raises(UnknownType, match=r"revision 4, but Order has revision 3: .*`price`"):
         decode(of(4, b'{"order":"7","prices":[]}'), Order)
 
 
@@ -147,7 +147,7 @@ def test_a_missing_step_waits_for_a_worker_that_has_it() -> None:
     def add(data: dict[str, Any]) -> dict[str, Any]:
         return data
 
-    with pytest.raises(UnknownType, match=r"leads on from 2; write one: @upcast\("):
+    with pytest.raises(UnknownType, match=r"from revision 2; write one: @upcast\("):
         decode(Message(type="test.gap", payload=b'{"x":1}'), Gap)
 
 
@@ -191,9 +191,9 @@ def test_a_revision_that_is_none(said: str) -> None:
 
 def test_upcasters_that_could_never_run_are_refused() -> None:
     for revision in (0, 3, 4):
-        with pytest.raises(SettingsError, match="is of revision 3"):
+        with pytest.raises(SettingsError, match="has revision 3"):
             upcast(Order, from_revision=revision)
-    with pytest.raises(SettingsError, match="has an upcaster from 1"):
+    with pytest.raises(SettingsError, match="has an upcaster from revision 1"):
         upcast(Order, from_revision=1)
     with pytest.raises(SettingsError, match="no stable name"):
         upcast(Price, from_revision=1)

@@ -63,7 +63,7 @@ def decode(message: Message, cls: type[T], *, max_bytes: int = MAX_DECOMPRESSED)
     except JSON_ERRORS as error:
         if received > known:
             raise UnknownType(
-                f"{message.type} is of revision {received}, and {cls.__qualname__} knows {known}: "
-                f"{error}"
+                f"{message.type} has revision {received}, but {cls.__qualname__} has revision "
+                f"{known}: {error}"
             ) from error
         raise Undecodable(f"{message.type} as {cls.__qualname__}: {error}") from error

@@ -92,7 +92,7 @@ def _described(event: object, named: "type | str | None") -> tuple[MessageType, 
         return MessageType(name=named) if declared is None else _renamed(declared, named), cls
     cls = type(event) if named is None else named
     if isinstance(event, type):
-        raise InvalidMessage(f"{event.__qualname__} is a class; put an object of it")
+        raise InvalidMessage(f"{event.__qualname__} is a class; put an instance of it")
     declared = message_type(cls)
     if declared is None:
         raise InvalidMessage(
@@ -127,7 +127,7 @@ def _key(value: object) -> str | None:
             return str(value)
         except ValueError as error:  # exceeds Python's digit limit for int to str conversion
             raise InvalidMessage(f"key: {error}") from error
-    raise InvalidMessage(f"key must be text, a UUID or an int, not {type(value).__name__}")
+    raise InvalidMessage(f"key must be a string, a UUID or an int, not {type(value).__name__}")
 
 
 def _headers(headers: Mapping[str, str] | None, revision: int) -> Mapping[str, str]:

@@ -72,7 +72,7 @@ def _unwrap(message: Message, media: str) -> Message:
     """Return the event in binary mode. Raises one of `_ENVELOPE_ERRORS`."""
     if media == _BATCH:
         raise _InvalidEnvelopeError(
-            "a batch of CloudEvents is not taken apart; send each event by itself"
+            "CloudEvents batches are not supported; send each event separately"
         )
     envelope = plain_json(message, MAX_DECOMPRESSED)
     members = {name: bytes(value) for name, value in _members(envelope).items()}

@@ -45,8 +45,8 @@ def upcast_payload(message: Message, cls: type, *, since: int, until: int) -> by
         step = steps.get(revision)
         if step is None:
             raise UnknownType(
-                f"{message.type} is of revision {since}, {cls.__qualname__} of {until}, and no "
-                f"upcaster leads on from {revision}; write one: "
+                f"{message.type} has revision {since} and {cls.__qualname__} has revision {until}, "
+                f"but there is no upcaster from revision {revision}; write one: "
                 f"@upcast({cls.__qualname__}, from_revision={revision})"
             )
         data = _apply_upcaster(step, data)

@@ -103,7 +103,7 @@ def _kinds(kind: msgspec.inspect.Type) -> Iterator[msgspec.inspect.Type]:
             waiting.append(item.type)
 
 
-_NAIVE = "is a time without a zone; use datetime.now(UTC)"
+_NAIVE = "is a datetime without a time zone; use datetime.now(UTC)"
 
 
 def _explain(event: object, error: Exception | None) -> str:
@@ -116,20 +116,20 @@ def _explain(event: object, error: Exception | None) -> str:
             if path.rpartition(".")[2].startswith("_"):
                 private = private or path
     except RecursionError:
-        return f"{name} contains itself, or too many levels; refer to what is in it by an id"
-    hint = f"; {private} begins with _, and such fields do not travel" if private else ""
+        return f"{name} contains itself or is nested too deeply; refer to nested objects by id"
+    hint = f"; {private} begins with _, and such fields are not serialized" if private else ""
     if error is not None:
-        return f"{name} would not come back unchanged: {error}{hint}"
+        return f"{name} would not survive a JSON round trip: {error}{hint}"
     return (
-        f"{name} would come back different from what was put{hint}; annotate its fields with the "
-        "types that they hold (sets, tuples, UUIDs and times need it), and let it compare by value"
+        f"{name} would decode to a different value{hint}; annotate its fields with the types that "
+        "they hold (sets, tuples, UUIDs and times need it), and make it compare by value"
     )
 
 
 def _problem_of(value: object) -> str | None:
     lost = isinstance(value, float) and not math.isfinite(value)
     if lost or (isinstance(value, Decimal) and not value.is_finite()):
-        return f"is {value}, which does not come back unchanged; use None or text"
+        return f"is {value}, which does not survive a JSON round trip; use None or a string"
     if isinstance(value, str):
         try:
             value.encode()
@@ -141,7 +141,7 @@ def _problem_of(value: object) -> str | None:
         try:
             to_json(value)
         except JSON_ERRORS as error:
-            return f"is a {type(value).__qualname__}, which JSON cannot hold ({error})"
+            return f"is a {type(value).__qualname__}, which JSON cannot represent ({error})"
     return None
 
 
@@ -149,7 +149,7 @@ def surrogate(error: UnicodeEncodeError) -> str:
     """Return an error message that locates the lone surrogate in a string."""
     return (
         f"contains the lone surrogate U+{ord(error.object[error.start]):04X} at position "
-        f"{error.start}, which is no character; decode the text with errors='replace'"
+        f"{error.start}, which is not a valid character; decode the text with errors='replace'"
     )
 
 

@@ -66,11 +66,11 @@ _check_names_cached = lru_cache(maxsize=1024)(_check_names)
 
 def _check_text(field: str, value: object, limit: int, *, empty: str = "give it a name") -> None:
     if not isinstance(value, str):
-        raise InvalidMessage(f"{field} must be text, not {type(value).__name__}")
+        raise InvalidMessage(f"{field} must be a string, not {type(value).__name__}")
     if not value:
         raise InvalidMessage(f"{field} is empty; {empty}")
     if "\0" in value:
-        raise InvalidMessage(f"{field} contains NUL (U+0000), which databases cannot keep")
+        raise InvalidMessage(f"{field} contains NUL (U+0000), which databases cannot store")
     if value.isascii():
         size = len(value)
     else:
@@ -98,7 +98,9 @@ def _check_headers(headers: Mapping[str, str]) -> None:
         if name.lower().startswith(RESERVED) and name != REVISION:
             raise InvalidMessage(f"header {name}: names that begin with {RESERVED} are reserved")
         if not isinstance(value, str):
-            raise InvalidMessage(f"header {name} must be text, not {type(value).__name__}; use str")
+            raise InvalidMessage(
+                f"header {name} must be a string, not {type(value).__name__}; use str"
+            )
         if value:
             _check_text(f"header {name}", value, len(value) * 4)
 

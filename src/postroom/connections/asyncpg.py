@@ -86,7 +86,7 @@ async def require(connection: AsyncpgConnection) -> None:
         if not isinstance(error, InterfaceError):
             raise
         raise NoTransaction(
-            "the connection was given back to its pool, or lost; put the message before that"
+            "the connection was returned to its pool, or lost; put the message before that"
         ) from error
     if closed:
         raise NoTransaction(CLOSED)
@@ -176,7 +176,7 @@ async def _open(pool: Any, loop: asyncio.AbstractEventLoop) -> None:
         try:
             await pool
         except InterfaceError as error:
-            raise StoreUnavailable(f"the pool gives no connection: {error}") from error
+            raise StoreUnavailable(f"cannot get a connection from the pool: {error}") from error
 
 
 async def _acquired(pool: AsyncpgPool, timeout: timedelta) -> Any:
@@ -186,10 +186,10 @@ async def _acquired(pool: AsyncpgPool, timeout: timedelta) -> Any:
         return await pool.acquire(timeout=timeout.total_seconds())
     except TimeoutError as error:
         raise StoreUnavailable(
-            f"the pool gave no connection within {timeout.total_seconds():g} s"
+            f"the pool had no free connection within {timeout.total_seconds():g} s"
         ) from error
     except (OSError, InterfaceError) as error:
-        raise StoreUnavailable(f"the pool gives no connection: {error}") from error
+        raise StoreUnavailable(f"cannot get a connection from the pool: {error}") from error
 
 
 async def _released(pool: AsyncpgPool, connection: Any) -> None:

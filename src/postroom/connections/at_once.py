@@ -21,7 +21,7 @@ def at_once(work: Coroutine[Any, Any, T]) -> T:
         result: T = end.value
         return result
     work.close()
-    raise RuntimeError("a plain function cannot wait for what takes an event loop")
+    raise RuntimeError("synchronous code awaited something that needs an event loop")
 
 
 class AtOnce(AbstractContextManager[T_co], Generic[T_co]):

@@ -190,7 +190,7 @@ def async_client(cls: type) -> AsyncClient:
             raise _unsupported(cls)
     raise PutRefused(
         f"{cls.__name__} is synchronous and would block the event loop: use SyncOutbox, in a "
-        "thread of its own"
+        "separate thread"
     )
 
 
@@ -206,8 +206,8 @@ def require_database(client: SyncClient | AsyncClient, connection: object, store
     if found != store and found in _DATABASES and store in _DATABASES:
         raise PutRefused(
             f"this is a connection to {_DATABASES[found]}, but the store is on "
-            f"{_DATABASES[store]}: connect to the database of the store, or let the store (`store` "
-            "in postroom.toml, or POSTROOM_STORE) be the database of the connection"
+            f"{_DATABASES[store]}: connect to the database of the store, or point the store "
+            "(`store` in postroom.toml, or POSTROOM_STORE) at the connection's database"
         )
 
 
@@ -262,8 +262,8 @@ def client_name(cls: type) -> str:
 
 def _unsupported(cls: type) -> PutRefused:
     return PutRefused(
-        f"cannot join a transaction of {cls.__module__}.{cls.__qualname__}; first pass a "
-        "connection of sqlite3, aiosqlite, asyncpg, psycopg or psycopg2, or a SQLAlchemy "
+        f"cannot join a transaction of {cls.__module__}.{cls.__qualname__}; as the first argument, "
+        "pass a connection of sqlite3, aiosqlite, asyncpg, psycopg or psycopg2, or a SQLAlchemy "
         "Connection, Session, AsyncConnection or AsyncSession"
     )
 
@@ -275,7 +275,7 @@ def _run_own(connection: OwnTransaction, statement: Statement) -> int:
 def _require_own(connection: OwnTransaction) -> None:
     if not connection.in_transaction:
         raise NoTransaction(
-            "this transaction is over or not begun; use `with store.begin() as connection:`"
+            "this transaction has ended or has not begun; use `with store.begin() as connection:`"
         )
 
 

@@ -26,8 +26,8 @@ _SAVEPOINT = Statement("SAVEPOINT postroom_marked", [{}])
 _RELEASE = Statement("RELEASE SAVEPOINT postroom_marked", [{}])
 ENDED = (
     "the handler committed or rolled back the transaction, or closed the connection; leave that "
-    "to the consumer, which commits the effect together with the inbox row (or it went on after a "
-    "statement had failed, and PostgreSQL turns the commit into a rollback: use a savepoint)"
+    "to the consumer, which commits the effect together with the inbox row (or it continued after "
+    "a failed statement, and PostgreSQL turns the commit into a rollback: use a savepoint)"
 )
 
 

@@ -273,7 +273,7 @@ class _Pooled:
 
 
 def _gone(path: str | PathLike[str]) -> sqlite3.OperationalError:
-    error = sqlite3.OperationalError(f"the database file {path} is gone; it was there before")
+    error = sqlite3.OperationalError(f"the database file {path} no longer exists")
     error.sqlite_errorcode = sqlite3.SQLITE_CANTOPEN
     error.sqlite_errorname = "SQLITE_CANTOPEN"
     return error

@@ -17,13 +17,13 @@ from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.statement import Statement
 
 FAILED = (
-    "an earlier statement of the transaction failed, and the database ignores whatever follows; "
-    "roll it back, or back to a savepoint, and put the message then"
+    "an earlier statement of the transaction failed, so the database ignores all later ones; roll "
+    "it back, or roll back to a savepoint, before putting the message"
 )
 _MISSING = (
-    "The database of this connection has no tables of Postroom, or those of another version. If it "
+    "The database of this connection has no Postroom tables, or those of another version. If it "
     "is the database of the store{place}, run `postroom init`, or `await store.migrate()`. If it "
-    "is another one, first write its address as `store` in postroom.toml, or in POSTROOM_STORE."
+    "is another one, first set its URL as `store` in postroom.toml, or in POSTROOM_STORE."
 )
 
 _SQLITE = {
@@ -42,8 +42,8 @@ _NO_SPACE = {sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR_SHMSIZE}
 """IOERR_SHMSIZE occurs on open, because the shared-memory file also needs space."""
 _LOST = "the connection to the database was lost"
 _NOT_REACHED = "the database could not be reached"
-_CLOSED = "the pool of connections is closed"
-_NO_CONNECTION = "no connection of the pool became free in time"
+_CLOSED = "the connection pool is closed"
+_NO_CONNECTION = "timed out waiting for a free connection of the pool"
 _RECONNECT = "8s2b"
 """SQLAlchemy's error code for using an invalidated connection before a rollback."""
 

@@ -17,8 +17,8 @@ _NOT_BEGUN = (
 )
 _OPENING = 'connection.cursor().execute("select 1"), or psycopg2_transactions(pool)'
 _AUTOCOMMIT = (
-    "the psycopg2 connection commits every statement by itself, so the message would be committed "
-    "alone; set connection.autocommit = False"
+    "the psycopg2 connection is in autocommit mode, so the message would be committed alone; set "
+    "connection.autocommit = False"
 )
 
 

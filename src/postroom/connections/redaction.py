@@ -22,7 +22,7 @@ def error_text(error: BaseException) -> str:
     try:
         text = str(error)
     except Exception:  # noqa: BLE001 - a third-party `__str__` may raise anything
-        return "(its text cannot be had)"
+        return "(str() of the error failed)"
     for values in _values(error):
         text = text.replace(values, _HIDDEN)
     return text

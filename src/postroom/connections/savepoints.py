@@ -18,7 +18,7 @@ _STATEMENTS = cycle(
         for number in range(8)
     ]
 )
-_ENDED = "The transaction is over with this: roll it back and begin another."
+_ENDED = "This error ended the transaction: roll it back and begin another."
 
 
 @asynccontextmanager

@@ -38,8 +38,9 @@ _OPTIONS = {"preserve_rowcount": True, sessions.INTERNAL: True}
 _PSYCOPG2_BEGUN = 2
 """`psycopg2.extensions.STATUS_BEGIN`."""
 _ENDED = (
-    "the transaction was ended by SQL, past SQLAlchemy, so the message would be committed alone; "
-    "end it with commit() or rollback() of the session or the connection, and begin another"
+    "the transaction was ended by raw SQL, bypassing SQLAlchemy, so the message would be "
+    "committed alone; end it with commit() or rollback() of the session or the connection, and "
+    "begin another"
 )
 
 
@@ -339,6 +340,6 @@ async def _read_autocommit(driver: Any) -> object:
         return await driver._execute(lambda: getattr(driver._conn, "autocommit", None))  # noqa: SLF001
     except AttributeError as error:
         raise PutRefused(
-            f"this version of aiosqlite does not tell whether it commits by itself ({error}): "
-            "install an older one"
+            f"this version of aiosqlite does not expose its autocommit mode ({error}): install an "
+            "older one"
         ) from error

@@ -5,29 +5,29 @@ _FULL = "53100"
 _SERIALIZATION = "40001"
 _UNIQUE_VIOLATION = "23505"
 _CONFLICTS = {
-    _SERIALIZATION: "the transaction came in the way of another and was rolled back",
-    "40P01": "the transaction waited for another in a circle and was rolled back",
-    "55P03": "a lock was not given in time: look for a transaction that stays open",
+    _SERIALIZATION: "serialization failure: the transaction was rolled back",
+    "40P01": "deadlock: the transaction was rolled back",
+    "55P03": "lock timeout: look for a transaction that stays open",
 }
 _OUTAGES = {
     **_CONFLICTS,
     "25006": "the database is read-only: a standby, or a primary that was demoted",
     "28000": "the database refused the credentials",
     "28P01": "the database refused the credentials",
-    "3D000": "the database does not exist: create it, or correct the address",
-    "53000": "the database has no resources left",
+    "3D000": "the database does not exist: create it, or correct the URL",
+    "53000": "the database is out of resources",
     _FULL: "the disk of the database is full: free some space",
-    "53300": "the database takes no more connections: raise max_connections, or use a pooler",
-    "57P01": "the database is shutting down, or somebody ended the connection",
-    "57P02": "the database crashed and recovers",
+    "53300": "the database has too many connections: raise max_connections, or use a pooler",
+    "57P01": "the database is shutting down, or an administrator terminated the connection",
+    "57P02": "the database crashed and is recovering",
     "57P03": "the database is starting up or shutting down",
     "57P04": "the database was dropped",
     "57P05": "the connection was idle for too long, and the database ended it",
 }
 _CLASSES = {
     "08": "the connection to the database failed or was lost",
-    "57P": "the database is not in service",
-    "58": "the system or the disk of the database failed",
+    "57P": "the database is unavailable",
+    "58": "the database server had a system or I/O error",
 }
 _MISSING = {"42P01", "42703", "3F000"}
 

@@ -17,8 +17,8 @@ from postroom.errors import NoTransaction
 from postroom.statement import Statement
 
 _NOT_BEGUN = (
-    "no transaction is open in which the effect could be committed together with the sight of its "
-    "message; before you ask for that, open one: "
+    "the inbox needs an open transaction, so that its row commits together with the effect; open "
+    "one first: "
 )
 
 

@@ -152,7 +152,7 @@ def _version(entry: Entry) -> float:
 
 _BATCH_TIMEOUT = 1.0
 """Seconds after which a batch is settled without the entries whose handlers are still running."""
-_UNFINISHED = NotAttempted("its handler has not ended, or not begun")
+_UNFINISHED = NotAttempted("its handler has not started or not finished")
 STILL_RUNNING = Retry(
     delay=timedelta(milliseconds=500), error="its handler is still running", attempted=False
 )
@@ -340,8 +340,8 @@ class Backlog:
         name, store = options.name, options.store
         if not isinstance(store, Store):
             raise SettingsError(
-                f"consumer {name} cannot work off its inbox through a {type(store).__name__}; "
-                "give it the store itself, or mode='broker'"
+                f"consumer {name} cannot process its stored messages through a "
+                f"{type(store).__name__}; pass the store itself, or use mode='broker'"
             )
         self._gaps = GapScheduler(name, store, database, versions, observers=observers)
         self._worker = InboxWorker(

@@ -23,7 +23,7 @@ from postroom.store import Local, Located, Query, Store, driver_of, inbox_route
 _SAMPLE = 200
 _ONE_TOPIC_FIX = (
     "send all types of an aggregate to one topic: set `topic` in their route or in @message. If "
-    "they belong to different aggregates, set each one's present topic explicitly"
+    "they belong to different aggregates, set each one's current topic explicitly"
 )
 
 
@@ -113,8 +113,8 @@ def _orders_across_topics(broker: object) -> bool:
     return getattr(getattr(broker, "features", None), "ordered_across_topics", True)
 
 
-MISMATCH = "what it commits is in another database than its store: nobody tries again what fails"
-MISMATCH_FIX = "let `begin` and `store` of the consumer mean the same database"
+MISMATCH = "it commits to a different database than its store, so failed messages are never retried"
+MISMATCH_FIX = "point the consumer's `begin` and `store` at the same database"
 _RECENT = timedelta(seconds=10)
 
 

@@ -88,13 +88,13 @@ Action = Literal["retry", "dead", "ignore", "pause"]
 """
 
 BEGIN_HINT = (
-    "`begin` is a function that begins one in the database of `store`, not yet called: "
-    "engine.begin, or sqlite3_transactions(path)"
+    "`begin` must be a function that opens one in the database of `store`; pass it without "
+    "calling it, for example engine.begin or sqlite3_transactions(path)"
 )
 """Describes a valid `begin`, for error messages."""
 _UNKNOWN_TYPE_DELAY = timedelta(seconds=30)
 """The longest delay between retries of an unknown type, which a newer worker may handle."""
-_DATABASE_IS_UP = " (so the handler was told; the database of the consumer answers)"
+_DATABASE_IS_UP = " (raised in the handler, although the consumer's database is reachable)"
 _FRAMES = -8
 """How many innermost frames of a traceback to keep, as a negative limit."""
 
@@ -199,9 +199,9 @@ def inbox_error(consumer: str, error: BaseException) -> PostroomError:
             f"consumer {consumer!r} cannot begin a transaction: {reason}; {BEGIN_HINT}"
         )
     return SchemaMismatch(
-        f"consumer {consumer} cannot write to its inbox: {reason}; `begin` and `store` have to "
-        "mean one database, with the tables that `postroom init` or `await store.migrate()` makes, "
-        "and no handler may leave another role or search_path on a connection"
+        f"consumer {consumer} cannot write to its inbox: {reason}; `begin` and `store` must use "
+        "the same database, with the tables that `postroom init` or `await store.migrate()` "
+        "creates, and no handler may leave another role or search_path on a connection"
     )
 
 

@@ -158,7 +158,9 @@ class Handlers:
     ) -> None:
         """Register the handler for a type name, or for a class's name and aliases."""
         if self.complete:
-            raise SettingsError("the consumer runs already: register all its handlers before")
+            raise SettingsError(
+                "the consumer is already running; register all handlers before it starts"
+            )
         check_arguments(
             Handlers.add, SettingsError, kind=kind, into=into, topic=topic, timeout=timeout
         )
@@ -185,7 +187,9 @@ class Handlers:
         registration = _Registration(handler, into, label, timeout)
         for name in names:
             if name in self._table:
-                raise SettingsError(f"two handlers take {name}; one consumer has one for a type")
+                raise SettingsError(
+                    f"two handlers take {name}; a consumer can have only one per type"
+                )
             self._table[name] = registration
         if topic is not None:
             self._untyped[topic] = None if topic in self._untyped else registration
@@ -230,13 +234,15 @@ def _no_type(message: Message) -> str:
 def require_types(types: Sequence[object]) -> None:
     """Reject `@consumer.on` without parentheses, which would register nothing."""
     if not types or any(inspect.isroutine(one) for one in types):
-        raise SettingsError("say which events it takes: @consumer.on(OrderPlaced)")
+        raise SettingsError("name the event types to handle: @consumer.on(OrderPlaced)")
 
 
 def require_context(handler: Handler) -> None:
     """Reject a generator function, or one that cannot be called with an event and a context."""
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
-        raise SettingsError(f"{handler.__name__} yields, and would never run: leave `yield` out")
+        raise SettingsError(
+            f"{handler.__name__} is a generator function and would never run; remove `yield`"
+        )
     try:
         # A decorator may supply extra arguments, so the wrapped function is not inspected.
         signature = inspect.signature(handler, follow_wrapped=False, **_UNEVALUATED)
@@ -257,7 +263,7 @@ def require_run(result: object) -> None:
     check_run(
         result,
         "handler",
-        "what decorates an async function has to be one as well, and to await it",
+        "a decorator of an async function must also be async, and await it",
     )
 
 

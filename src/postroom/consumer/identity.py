@@ -22,8 +22,8 @@ _POSITION = "postroom-broker-position"
 _MAX_ID_BYTES = 255
 _INT64_LIMIT = 2**63
 _MISSING = (
-    "it has no id, so nobody could tell a copy from a new one; `ids` of the consumer says by what "
-    "else to know it"
+    "it has no id, so duplicates cannot be detected; set `ids` on the consumer to take the id "
+    "from elsewhere"
 )
 
 
@@ -58,7 +58,9 @@ class IdResolver:
         else:
             if isinstance(found, str) and found:
                 return found, None
-            problem = f"its id is {found!r:.80}, and not text" if found else _missing(message)
+            problem = (
+                f"its id is {found!r:.80}, which is not a string" if found else _missing(message)
+            )
         # The dead letter still needs an id to be stored under.
         return delivery.native_id or str(new_id()), printable(problem)
 

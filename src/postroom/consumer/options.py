@@ -103,13 +103,19 @@ class ConsumerOptions:
         if min(self.concurrency, self.batch, self.starts, ahead) < 1:
             raise SettingsError("concurrency, batch, starts and prefetch must be at least 1")
         if self.broker is None and self.mode == "broker":
-            raise SettingsError("mode='broker' leaves failures to a broker, and there is none")
+            raise SettingsError(
+                "mode='broker' needs a broker to redeliver failed messages; set `broker`, or use "
+                "another mode"
+            )
         if isinstance(self.versions, ParkGaps) and self.mode == "broker":
-            raise SettingsError("versions=ParkGaps() stores what waits, and mode='broker' does not")
+            raise SettingsError(
+                "versions=ParkGaps() stores early messages in the inbox, which mode='broker' does "
+                "not use; choose another mode"
+            )
         if self.batch > 1 and (self.broker is None or self.mode == "store-first"):
             raise SettingsError(
-                "batch is for what a broker delivers in the mode 'direct' or 'broker', and stored "
-                "messages are handled one by one: leave it out"
+                "batch applies only to broker deliveries in the mode 'direct' or 'broker'; stored "
+                "messages are handled one by one, so leave it out"
             )
         check_span("lease", self.lease, least=timedelta(milliseconds=100))
         check_span("poll", self.poll, least=timedelta(milliseconds=1))

@@ -49,7 +49,7 @@ class Report:
         found = [f"{name} {reason}" for name, reasons in self.parts.items() for reason in reasons]
         if self.stopping:
             return ("the process was told to stop", *found)
-        return tuple(found) if self.parts else ("nothing runs here",)
+        return tuple(found) if self.parts else ("no relay or consumer is running",)
 
     @property
     def ready(self) -> bool:
@@ -91,9 +91,9 @@ class _Component:
             yield f"last renewed its lease {ago} ago: other relays may take its lanes"
         for name, (since, within) in self.loops.items():
             if now - since > within:
-                yield f"hangs: its loop {name} last went round {now - since:.0f} s ago"
+                yield f"hangs: its loop {name} last ran {now - since:.0f} s ago"
         for running in self.slow_handlers(now, longest_handler):
-            yield f"has a handler that does not end: {running}"
+            yield f"has a handler that does not finish: {running}"
 
     def slow_handlers(self, now: float, seconds: float) -> Iterator[str]:
         """Describe the oldest call of each handler that has run for more than `seconds`."""
@@ -216,7 +216,9 @@ class Health:
                 self._parts = {key: one for key, one in self._parts.items() if not one.failed}
                 self._parts[f"relay {name}"] = _Component({"lease": "has no lease yet"}, routes)
                 for route in routes:
-                    self._parts[f"route {route}"] = _Component({"broker": "has no answer yet"})
+                    self._parts[f"route {route}"] = _Component(
+                        {"broker": "has not reached its broker yet"}
+                    )
             case events.RelayStopped(relay=name, error=error):
                 for route in self._part(f"relay {name}").routes:
                     self._parts.pop(f"route {route}", None)
@@ -252,7 +254,7 @@ class Health:
                 part.warnings = warnings
             case events.ConsumerPaused(consumer=name, error=error, stored=True):
                 part = self._part(f"consumer {name}")
-                part.problems["inbox"] = f"cannot work off its inbox: {error}"
+                part.problems["inbox"] = f"cannot process its stored messages: {error}"
             case events.ConsumerResumed(consumer=name, stored=True):
                 self._part(f"consumer {name}").problems.pop("inbox", None)
             case events.ConsumerPaused(consumer=name, error=error):

@@ -45,7 +45,7 @@ async def served(address: str, routes: Mapping[str, Callable[[], Response]]) -> 
     try:
         server = await asyncio.start_server(connected, host, port, limit=_MAX_REQUEST)
     except OSError as error:
-        raise SettingsError(f"nobody can listen at {address}: {error.strerror}") from error
+        raise SettingsError(f"cannot listen at {address}: {error.strerror}") from error
     try:
         yield f"http://{address.rpartition(':')[0]}:{server.sockets[0].getsockname()[1]}"
     finally:
@@ -61,7 +61,7 @@ def _host_and_port(address: str) -> tuple[str, int]:
     if not (host and colon and port.isascii() and port.isdigit()):
         raise SettingsError(f"{address[:80]!r} is not HOST:PORT, such as 127.0.0.1:8080")
     if len(port) > len(str(_MAX_PORT)) or int(port) > _MAX_PORT:
-        raise SettingsError(f"{address[:80]!r}: the last port is {_MAX_PORT}")
+        raise SettingsError(f"{address[:80]!r}: the highest port is {_MAX_PORT}")
     return host.strip("[]"), int(port)
 
 

@@ -315,7 +315,7 @@ class Dispatcher:
         )
         self._classifier.classify(answers)
         errors = {entry.seq: error for entry, error in answers}
-        unsent = BrokerUnavailable("not given to the broker: the lane was lost meanwhile")
+        unsent = BrokerUnavailable("not published: the relay lost the lane after deleting the row")
         sent = 0
         for entry in entries:
             self._suspects.clear(entry.seq)

@@ -180,7 +180,7 @@ class BatchPublisher:
         except BrokerError as error:
             return error
         except TimeoutError:
-            return BrokerUnavailable("no answer to a probe came in time")
+            return BrokerUnavailable("the probe timed out")
         except Exception as error:
             return BrokerUnavailable(f"the probe failed: {error!r}")
         return None
@@ -219,7 +219,9 @@ class BatchPublisher:
                 )
             if len(answers) == len(entries):
                 return answers
-            error = OutcomeUnknown(f"{len(answers)} answers for {len(entries)} messages")
+            error = OutcomeUnknown(
+                f"the driver returned {len(answers)} results for {len(entries)} messages"
+            )
         except BrokerError as raised:
             error = raised
         except TimeoutError:

@@ -115,8 +115,9 @@ class SessionOutbox:
         pending = session.info.get(self)
         if pending is None:
             raise PutRefused(
-                "nobody would write the message: call outbox.bind(Sessions) once, with the "
-                "factory that makes your sessions, before they are used"
+                "the session is not bound to this outbox, so the message would not be written: "
+                "call outbox.bind(Sessions) once, with the factory that creates your sessions, "
+                "before they are used"
             )
         if not session.is_active:
             raise NoTransaction("the session's transaction has failed; roll it back first")

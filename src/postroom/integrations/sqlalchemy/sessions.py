@@ -37,7 +37,9 @@ def sync_session(session: AnySession) -> Session:
             return session.sync_session
         case Session():
             return session
-    raise PutRefused(f"{type(session).__name__} is no session; the session comes first")
+    raise PutRefused(
+        f"{type(session).__name__} is not a session; pass the session as the first argument"
+    )
 
 
 def target_of(sessions: Sessions) -> Any:
