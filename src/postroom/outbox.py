@@ -78,7 +78,8 @@ class SyncOutbox:
         the caller's transaction, and no relay sends the messages until that ends.
         """
         self._check(connection)
-        return run(connection, self._encoder.store.cancel(_checked_ids(message_ids)))
+        store, groups = self._encoder.store, self._encoder.id_groups(message_ids)
+        return sum(min(run(connection, store.cancel(ids)), len(ids)) for ids in groups)
 
     def move(self, connection: SyncConnection, *message_ids: str, deliver_at: datetime) -> int:
         """Reschedule scheduled messages; return how many of them had not become due yet.
@@ -88,7 +89,8 @@ class SyncOutbox:
         """
         check_moment("deliver_at", deliver_at)
         self._check(connection)
-        return run(connection, self._encoder.store.move(_checked_ids(message_ids), deliver_at))
+        store, groups = self._encoder.store, self._encoder.id_groups(message_ids)
+        return sum(min(run(connection, store.move(ids, deliver_at)), len(ids)) for ids in groups)
 
     def prepare(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         """Return the events as messages, checked as `put` would, without writing them.
@@ -142,7 +144,10 @@ class Outbox:
         The same as `SyncOutbox.cancel`, awaited.
         """
         await self._check(connection)
-        return await run_async(connection, self._encoder.store.cancel(_checked_ids(message_ids)))
+        store, count = self._encoder.store, 0
+        for ids in self._encoder.id_groups(message_ids):
+            count += min(await run_async(connection, store.cancel(ids)), len(ids))
+        return count
 
     @must_await
     async def move(
@@ -154,15 +159,17 @@ class Outbox:
         """
         check_moment("deliver_at", deliver_at)
         await self._check(connection)
-        moving = self._encoder.store.move(_checked_ids(message_ids), deliver_at)
-        return await run_async(connection, moving)
+        store, count = self._encoder.store, 0
+        for ids in self._encoder.id_groups(message_ids):
+            count += min(await run_async(connection, store.move(ids, deliver_at)), len(ids))
+        return count
 
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
         return require_transaction_async(connection, self._encoder.driver)
 
 
 class _Encoder:
-    """The part of `put` that does no I/O."""
+    """The part of an outbox that does no I/O."""
 
     def __init__(self, store: Writer, routes: Routes, limits: Limits) -> None:
         check_arguments(_Encoder.__init__, SettingsError, store=store, routes=routes, limits=limits)
@@ -170,6 +177,7 @@ class _Encoder:
         self.driver = driver_of(store)
         self._limits = limits
         self._destination_of = _by_type(routes)
+        self._fans_out = any(len(route.places) > 1 for route in routes)
         self._local = store if isinstance(store, Local) else None
 
     def database_check(self) -> Statement | None:
@@ -206,6 +214,15 @@ class _Encoder:
         if len(messages) > 1 and len({each.id for each in messages}) < len(messages):
             raise InvalidMessage("two messages of one call have the same id; put each once")
         return messages
+
+    def id_groups(self, message_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
+        """Return the distinct ids, grouped into the statements that cancel or move them.
+
+        A statement reports only its row count, and a message has one row per consumer of its route.
+        So if a route has several consumers, each id needs its own statement to be counted once.
+        """
+        ids = tuple(dict.fromkeys(_checked_ids(message_ids)))
+        return [(one,) for one in ids] if self._fans_out else [ids]
 
     def require_routes(self, messages: tuple[Message, ...]) -> None:
         """Raise PutRefused if one of the messages matches no route."""

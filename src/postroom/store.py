@@ -194,12 +194,12 @@ class Writer(Protocol):
     def cancel(self, message_ids: Collection[str]) -> Statement:
         """Return the statement that deletes scheduled messages.
 
-        It affects 1 row for each message that was still scheduled.
+        It affects each of their rows that was still scheduled; a message has one per route.
         """
         ...
 
     def move(self, message_ids: Collection[str], deliver_at: datetime) -> Statement:
-        """Return the statement that reschedules scheduled messages; 1 row for each one moved.
+        """Return the statement that reschedules scheduled messages; it counts as `cancel` does.
 
         A message that expires at or before `deliver_at` is not moved.
         """

@@ -7,7 +7,7 @@ from uuid import UUID
 
 import pytest
 
-from postroom import Message
+from postroom import Message, Route, Routes
 from postroom.connections import run
 from postroom.errors import InvalidMessage, NoTransaction
 from postroom.outcome import Dead, Retry
@@ -111,3 +111,19 @@ async def test_only_a_text_is_an_id(file_shop: Any, wrong: Any) -> None:
     with pytest.raises(TypeError, match=f"a string, not a {type(wrong).__name__}: pass"):
         await file_shop.move(wrong, deliver_at=LATER)
     await file_shop.rollback()
+
+
+async def test_a_message_for_two_consumers_is_counted_once(shop: Any) -> None:
+    unaware = shop.outbox
+    shop.outbox = type(unaware)(shop.store, routes=Routes([Route(consumers=("billing", "mail"))]))
+    await shop.begin()
+    planned = [Message(type="t", payload=b"", deliver_at=LATER) for _ in range(3)]
+    a, b, c, now = (one.id for one in await shop.put(*planned, Message(type="t", payload=b"")))
+
+    counts = [await shop.move(a, a, b, now, deliver_at=LATER), await shop.cancel(a, now)]
+    shop.outbox = unaware
+    counts.append(await shop.cancel(b))
+    await shop.commit()
+
+    assert counts == [2, 1, 1]
+    assert shop.watcher.messages() == [c, c, now, now]
