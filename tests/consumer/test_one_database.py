@@ -58,5 +58,5 @@ def test_a_batch_that_would_never_be_one_is_refused(simple: Billing, options: An
 
 
 def test_failures_cannot_be_left_to_a_broker_that_is_none(simple: Billing) -> None:
-    with pytest.raises(SettingsError, match="there is none"):
+    with pytest.raises(SettingsError, match="needs a broker"):
         simple.consumer(mode="broker", broker=None)
