@@ -15,7 +15,7 @@ from postroom._arguments import check_arguments
 from postroom._signals import stopped_by_signals
 from postroom._tasks import task_group
 from postroom.broker import Broker, Introduced
-from postroom.connections.sqlstates import comes_back
+from postroom.connections.sqlstates import is_transient
 from postroom.consumer import Consumer
 from postroom.desk import Desk
 from postroom.doctor import (
@@ -144,7 +144,7 @@ class Postroom:
             try:
                 await store.open()
             except StoreUnavailable as error:
-                if not self._patient or not comes_back(error.__cause__):
+                if not self._patient or not is_transient(error.__cause__):
                     raise
                 self.health.waits(error.reason)
                 Observers(self.observers).emit(

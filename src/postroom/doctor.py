@@ -13,8 +13,14 @@ from postroom._clock import span
 from postroom.broker import Broker, Builder, Compacting, Keeper, QueueStatus, Rewindable
 from postroom.connections.outages import disk_full
 from postroom.consumer import Consumer
-from postroom.consumer.sighting import APART, TOGETHER, at_work, is_apart
-from postroom.consumer.subscription_checks import split_keys, split_keys_in_outbox
+from postroom.consumer.checks import (
+    MISMATCH,
+    MISMATCH_FIX,
+    has_recent_activity,
+    split_keys,
+    split_keys_in_outbox,
+    uses_other_database,
+)
 from postroom.diagnostics import Diagnosable, SubscriptionChecker
 from postroom.errors import BrokerUnavailable, PostroomError, StoreError, StoreUnavailable
 from postroom.limits import Limits
@@ -311,14 +317,14 @@ async def database_mismatch(consumer: Consumer) -> Finding | None:
         # Without a handler, it is unknown whether the transactions are sync or async.
         return None
     try:
-        if not await is_apart(consumer):
+        if not await uses_other_database(consumer):
             return None
     except StoreUnavailable as error:
         fix = _FIX_DISK if disk_full(error) else _FIX_OUTAGE
         return Finding(about=about, problem=error.reason, fix=fix)
     except PostroomError as error:
-        return Finding(about=about, problem=error.reason, fix=TOGETHER)
-    return Finding(about=about, problem=APART, fix=TOGETHER)
+        return Finding(about=about, problem=error.reason, fix=MISMATCH_FIX)
+    return Finding(about=about, problem=MISMATCH, fix=MISMATCH_FIX)
 
 
 async def mismatch_after_commit(
@@ -327,8 +333,10 @@ async def mismatch_after_commit(
     """After the consumer's first commit, check that its store sees the inbox row."""
     store = consumer.store
     await effect.wait()
-    if isinstance(store, Store) and not await at_work(store, consumer.name, within=SETTLED):
-        yield Finding(about=f"consumer {consumer.name}", problem=APART, fix=TOGETHER)
+    if isinstance(store, Store) and not await has_recent_activity(
+        store, consumer.name, within=SETTLED
+    ):
+        yield Finding(about=f"consumer {consumer.name}", problem=MISMATCH, fix=MISMATCH_FIX)
 
 
 async def at_start(

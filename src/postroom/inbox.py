@@ -19,14 +19,13 @@ from postroom.connections import (
     persistently_async,
 )
 from postroom.connections.at_once import AtOnce, Awaited, at_once
-from postroom.connections.control import discard_if_read_only
-from postroom.connections.joined import Joined, joined, joined_async
-from postroom.connections.standing import Standing, marked, watched
-from postroom.connections.unawaited import must_await
+from postroom.connections.await_check import must_await
+from postroom.connections.commit_guard import CommitGuard, guard_transaction, mark_and_guard
+from postroom.connections.interrupts import discard_if_read_only
+from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.message import Message
 from postroom.statement import Statement
-from postroom.store import Kept, Writer
-from postroom.whereabouts import driver_of
+from postroom.store import Kept, Writer, driver_of
 
 S = TypeVar("S", bound=SyncConnection)
 A = TypeVar("A", bound=AsyncConnection)
@@ -68,16 +67,16 @@ class Inbox:
         serialization failure. A savepoint cannot recover from that: retry the whole transaction, or
         use `apply`, which does.
         """
-        return AtOnce(self._once(joined(connection), message_id))
+        return AtOnce(self._once(join(connection), message_id))
 
     def once_async(
         self, connection: AsyncConnection, message_id: str
     ) -> AbstractAsyncContextManager[bool]:
         """The async form of `once`."""
-        return self._once(joined_async(connection), message_id)
+        return self._once(join_async(connection), message_id)
 
     @asynccontextmanager
-    async def _once(self, transaction: Joined, message_id: str) -> AsyncIterator[bool]:
+    async def _once(self, transaction: JoinedTransaction, message_id: str) -> AsyncIterator[bool]:
         await transaction.require(self._driver)
         async with transaction.savepoint():
             yield await self._first(transaction, message_id)
@@ -97,10 +96,10 @@ class Inbox:
         """
 
         async def call(connection: S) -> None:
-            check_run(effect(connection), "effect", "give a plain function, or use `apply_async`")
+            check_run(effect(connection), "effect", "pass a plain function, or use `apply_async`")
 
         def transaction() -> bool:
-            return at_once(self._apply(lambda: Awaited(begin()), joined, message_id, call))
+            return at_once(self._apply(lambda: Awaited(begin()), join, message_id, call))
 
         return persistently(transaction)
 
@@ -113,57 +112,57 @@ class Inbox:
         """The async form of `apply`."""
 
         async def call(connection: A) -> None:
-            check_run(await effect(connection), "effect", "await in it whatever it calls")
+            check_run(await effect(connection), "effect", "add the missing `await` in it")
 
         return await persistently_async(
-            lambda: self._apply(begin, joined_async, message_id, call), SystemClock()
+            lambda: self._apply(begin, join_async, message_id, call), SystemClock()
         )
 
     async def _apply(
         self,
         begin: Callable[[], AbstractAsyncContextManager[C]],
-        join: Callable[[C], Joined],
+        join: Callable[[C], JoinedTransaction],
         message_id: str,
         effect: Callable[[C], Awaitable[object]],
     ) -> bool:
-        standing: Standing | None = None
+        guard: CommitGuard | None = None
         try:
             async with begin() as connection:
                 try:
-                    standing = await self.mark(join(connection), message_id)
+                    guard = await self.mark(join(connection), message_id)
                 except Exception as error:
                     await discard_if_read_only(connection, error)
                     raise
-                if standing is None:
+                if guard is None:
                     return False
-                with standing:
+                with guard:
                     await effect(connection)
-                await standing.require()
+                await guard.require()
                 return True
         except BaseException:
-            if standing is not None and standing.exposed:
+            if guard is not None and guard.exposed:
                 # A committed inbox row would make the retry look like a duplicate.
                 with suppress(Exception):
                     async with begin() as connection:
-                        await join(connection).run(self._store.unmark(standing.mark))
+                        await join(connection).run(self._store.unmark(guard.mark))
             raise
 
     def first(self, connection: SyncConnection, message_id: str) -> bool:
         """Mark the message; return True if this consumer has not handled it before."""
-        return at_once(self._first(joined(connection), message_id))
+        return at_once(self._first(join(connection), message_id))
 
     @must_await
     async def first_async(self, connection: AsyncConnection, message_id: str) -> bool:
         """The async form of `first`."""
-        return await self._first(joined_async(connection), message_id)
+        return await self._first(join_async(connection), message_id)
 
-    async def _first(self, transaction: Joined, message_id: str) -> bool:
+    async def _first(self, transaction: JoinedTransaction, message_id: str) -> bool:
         await transaction.require(self._driver)
-        return await transaction.run(self._marking(message_id)) == 1
+        return await transaction.run(self._mark_statement(message_id)) == 1
 
     async def mark(
-        self, transaction: Joined, message_id: str, *, key: str | None = None
-    ) -> Standing | None:
+        self, transaction: JoinedTransaction, message_id: str, *, key: str | None = None
+    ) -> CommitGuard | None:
         """Mark the message like `first`; return None for a duplicate.
 
         Otherwise returns a guard that checks, after the effect, that the effect and the inbox row
@@ -171,41 +170,46 @@ class Inbox:
         key is stored in this inbox.
         """
         await transaction.require(self._driver)
-        again = partial(self._marking, message_id)
-        return await marked(transaction, self._marking(message_id, key), again, self._driver)
+        repeat_insert = partial(self._mark_statement, message_id)
+        return await mark_and_guard(
+            transaction, self._mark_statement(message_id, key), repeat_insert, self._driver
+        )
 
     async def mark_many(
-        self, transaction: Joined, messages: Sequence[Message], *, in_turn: bool = True
-    ) -> Standing:
+        self, transaction: JoinedTransaction, messages: Sequence[Message], *, in_turn: bool = True
+    ) -> CommitGuard:
         """Mark all the messages; return a guard for the transaction, as `mark` does.
 
         Raises SeenBefore if one of them is a duplicate or, unless `in_turn`, if an earlier message
         of one of their keys is stored in this inbox. The caller must then roll back.
         """
         await transaction.require(self._driver)
-        ids = [_known(message.id) for message in messages]
+        ids = [_checked_id(message.id) for message in messages]
         keys = {} if in_turn else {one.id: one.key for one in messages if one.key is not None}
         mark = self._store.mark_many(self._consumer, ids, keys=keys)
         if await transaction.run(mark) < len(messages):
             raise SeenBefore
-        again = partial(self._marking, messages[0].id)
-        return await watched(transaction, mark, again, self._driver)
+        repeat_insert = partial(self._mark_statement, messages[0].id)
+        return await guard_transaction(transaction, mark, repeat_insert, self._driver)
 
-    async def keep(self, transaction: Joined, message: Message) -> bool:
+    async def keep(self, transaction: JoinedTransaction, message: Message) -> bool:
         """Store the message for later; return False if it was handled or stored before."""
         kept = Kept(self._consumer, message)
         return await transaction.run(self._store.keep([kept])) == 1
 
-    def _marking(self, message_id: str, key: str | None = None) -> Statement:
-        return self._store.mark(self._consumer, _known(message_id), key=key)
+    def _mark_statement(self, message_id: str, key: str | None = None) -> Statement:
+        return self._store.mark(self._consumer, _checked_id(message_id), key=key)
 
 
-def _known(message_id: str) -> str:
+def _checked_id(message_id: str) -> str:
     if not message_id:
-        raise ValueError("a missing id is no id: every message without one would be the same")
+        raise ValueError(
+            "the message id is missing or empty; all such messages would count as duplicates of "
+            "each other"
+        )
     if not isinstance(message_id, str):
         raise TypeError(
-            f"the id of a message is a text, not {message_id!r}: write {str(message_id)!r}, "
-            "the same for every copy"
+            f"a message id must be a string, not {message_id!r}: pass {str(message_id)!r}, and the "
+            "same for every duplicate"
         )
     return message_id

@@ -18,20 +18,19 @@ from postroom.connections import (
     run,
     run_async,
 )
+from postroom.connections.await_check import must_await
 from postroom.connections.clients import async_client, sync_client, unwrapped
-from postroom.connections.unawaited import must_await
 from postroom.errors import InvalidMessage, PutRefused, SettingsError
 from postroom.limits import Limits
 from postroom.message import Message
 from postroom.route import Routes
 from postroom.statement import Statement
-from postroom.store import Addressed, Writer
-from postroom.whereabouts import Local, driver_of
+from postroom.store import Addressed, Local, Writer, driver_of
 
 _log = logging.getLogger(__name__)
 _ELSEWHERE = (
-    "a message was put into another database than the store's, %s, whose relays never see it: "
-    "let the store (`store` in postroom.toml, or POSTROOM_STORE) be the database of the connection"
+    "a message was put into a different database than the store's, %s, whose relays never see it: "
+    "point the store (`store` in postroom.toml, or POSTROOM_STORE) at the connection's database"
 )
 
 
@@ -47,7 +46,7 @@ class SyncOutbox:
         self, store: Writer, *, routes: Routes | None = None, limits: Limits | None = None
     ) -> None:
         """Write to this store's outbox; the store need not be open."""
-        self._packing = _Packing(store, routes or Routes(), limits or Limits())
+        self._encoder = _Encoder(store, routes or Routes(), limits or Limits())
 
     def put(
         self, connection: SyncConnection, *events: object, **options: Unpack[PutOptions]
@@ -66,10 +65,10 @@ class SyncOutbox:
             sync_client(type(unwrapped(connection)))
             return ()
         self._check(connection)
-        messages, statement = self._packing.pack(events, options)
+        messages, statement = self._encoder.insert(events, options)
         run(connection, statement)
-        if (here := self._packing.unsure()) is not None:
-            self._packing.learn(run(connection, here))
+        if (here := self._encoder.database_check()) is not None:
+            self._encoder.warn_if_elsewhere(run(connection, here))
         return messages
 
     def cancel(self, connection: SyncConnection, *message_ids: str) -> int:
@@ -79,7 +78,8 @@ class SyncOutbox:
         the caller's transaction, and no relay sends the messages until that ends.
         """
         self._check(connection)
-        return run(connection, self._packing.store.cancel(_texts(message_ids)))
+        store, groups = self._encoder.store, self._encoder.id_groups(message_ids)
+        return sum(min(run(connection, store.cancel(ids)), len(ids)) for ids in groups)
 
     def move(self, connection: SyncConnection, *message_ids: str, deliver_at: datetime) -> int:
         """Reschedule scheduled messages; return how many of them had not become due yet.
@@ -89,19 +89,20 @@ class SyncOutbox:
         """
         check_moment("deliver_at", deliver_at)
         self._check(connection)
-        return run(connection, self._packing.store.move(_texts(message_ids), deliver_at))
+        store, groups = self._encoder.store, self._encoder.id_groups(message_ids)
+        return sum(min(run(connection, store.move(ids, deliver_at)), len(ids)) for ids in groups)
 
     def prepare(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         """Return the events as messages, checked as `put` would, without writing them.
 
         Pass the messages to `put` to write them later.
         """
-        messages = self._packing.messages(events, options)
-        self._packing.require_routes(messages)
+        messages = self._encoder.messages(events, options)
+        self._encoder.require_routes(messages)
         return messages
 
     def _check(self, connection: SyncConnection) -> None:
-        require_transaction(connection, self._packing.driver)
+        require_transaction(connection, self._encoder.driver)
 
 
 class Outbox:
@@ -116,7 +117,7 @@ class Outbox:
         self, store: Writer, *, routes: Routes | None = None, limits: Limits | None = None
     ) -> None:
         """Write to this store's outbox; the store need not be open."""
-        self._packing = _Packing(store, routes or Routes(), limits or Limits())
+        self._encoder = _Encoder(store, routes or Routes(), limits or Limits())
 
     @must_await
     async def put(
@@ -130,10 +131,10 @@ class Outbox:
             async_client(type(unwrapped(connection)))
             return ()
         await self._check(connection)
-        messages, statement = self._packing.pack(events, options)
+        messages, statement = self._encoder.insert(events, options)
         await run_async(connection, statement)
-        if (here := self._packing.unsure()) is not None:
-            self._packing.learn(await run_async(connection, here))
+        if (here := self._encoder.database_check()) is not None:
+            self._encoder.warn_if_elsewhere(await run_async(connection, here))
         return messages
 
     @must_await
@@ -143,7 +144,10 @@ class Outbox:
         The same as `SyncOutbox.cancel`, awaited.
         """
         await self._check(connection)
-        return await run_async(connection, self._packing.store.cancel(_texts(message_ids)))
+        store, count = self._encoder.store, 0
+        for ids in self._encoder.id_groups(message_ids):
+            count += min(await run_async(connection, store.cancel(ids)), len(ids))
+        return count
 
     @must_await
     async def move(
@@ -155,25 +159,28 @@ class Outbox:
         """
         check_moment("deliver_at", deliver_at)
         await self._check(connection)
-        moving = self._packing.store.move(_texts(message_ids), deliver_at)
-        return await run_async(connection, moving)
+        store, count = self._encoder.store, 0
+        for ids in self._encoder.id_groups(message_ids):
+            count += min(await run_async(connection, store.move(ids, deliver_at)), len(ids))
+        return count
 
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
-        return require_transaction_async(connection, self._packing.driver)
+        return require_transaction_async(connection, self._encoder.driver)
 
 
-class _Packing:
-    """The part of `put` that does no I/O."""
+class _Encoder:
+    """The part of an outbox that does no I/O."""
 
     def __init__(self, store: Writer, routes: Routes, limits: Limits) -> None:
-        check_arguments(_Packing.__init__, SettingsError, store=store, routes=routes, limits=limits)
+        check_arguments(_Encoder.__init__, SettingsError, store=store, routes=routes, limits=limits)
         self.store = store
         self.driver = driver_of(store)
         self._limits = limits
-        self._way_of = _by_type(routes)
+        self._destination_of = _by_type(routes)
+        self._fans_out = any(len(route.places) > 1 for route in routes)
         self._local = store if isinstance(store, Local) else None
 
-    def unsure(self) -> Statement | None:
+    def database_check(self) -> Statement | None:
         """On the first call only, return a statement that checks for the store's database.
 
         Run it after the insert, whose own error is more informative.
@@ -181,19 +188,23 @@ class _Packing:
         local, self._local = self._local, None
         return None if local is None else local.here()
 
-    def learn(self, affected: int) -> None:
+    def warn_if_elsewhere(self, affected: int) -> None:
         """Warn if the messages went to a database that this store's relays do not read."""
         if affected == 0 and isinstance(self.store, Local):
             _log.warning(_ELSEWHERE, self.store.path)
 
-    def pack(
+    def insert(
         self, events: tuple[object, ...], options: PutOptions
     ) -> tuple[tuple[Message, ...], Statement]:
         """Return the messages with their topics, and the statement that writes them."""
         messages = self.messages(events, options)
-        way_of = self._way_of
+        destination_of = self._destination_of
         return messages, self.store.insert(
-            [Addressed(place, each) for each in messages for place in way_of(each.type).places]
+            [
+                Addressed(place, each)
+                for each in messages
+                for place in destination_of(each.type).places
+            ]
         )
 
     def messages(self, events: tuple[object, ...], options: PutOptions) -> tuple[Message, ...]:
@@ -204,55 +215,65 @@ class _Packing:
             raise InvalidMessage("two messages of one call have the same id; put each once")
         return messages
 
+    def id_groups(self, message_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
+        """Return the distinct ids, grouped into the statements that cancel or move them.
+
+        A statement reports only its row count, and a message has one row per consumer of its route.
+        So if a route has several consumers, each id needs its own statement to be counted once.
+        """
+        ids = tuple(dict.fromkeys(_checked_ids(message_ids)))
+        return [(one,) for one in ids] if self._fans_out else [ids]
+
     def require_routes(self, messages: tuple[Message, ...]) -> None:
         """Raise PutRefused if one of the messages matches no route."""
         for each in messages:
-            self._way_of(each.type)
+            self._destination_of(each.type)
 
     def _message(self, event: object, options: PutOptions) -> Message:
         if not isinstance(event, Message):
             return chained(encode_to(event, options, self._topic_of))
         if options:
             raise InvalidMessage(
-                f"a ready Message says {', '.join(sorted(options))} itself; set it on the Message"
+                f"put() does not apply {', '.join(sorted(options))} to a prebuilt Message; set it "
+                "on the Message"
             )
         event = chained(event)
         check(event)
         return event if event.topic else replace(event, topic=self._topic_of(event.type))
 
     def _topic_of(self, name: str) -> str:
-        return self._way_of(name).topic
+        return self._destination_of(name).topic
 
 
-def _texts(message_ids: tuple[str, ...]) -> tuple[str, ...]:
+def _checked_ids(message_ids: tuple[str, ...]) -> tuple[str, ...]:
     """Return the ids, or raise TypeError if one is not a string."""
     for one in message_ids:
         if not isinstance(one, str):
             raise TypeError(
-                f"the id of a message is a text, not a {type(one).__name__}: give `message.id`, or "
-                "`*ids` for those of a list"
+                f"a message id must be a string, not a {type(one).__name__}: pass `message.id`, or "
+                "unpack a list with `*ids`"
             )
     return message_ids
 
 
-class _Way(NamedTuple):
+class _Destination(NamedTuple):
     """The topic and outbox routes of a message type."""
 
     topic: str
     places: tuple[str, ...]
 
 
-def _by_type(routes: Routes) -> Callable[[str], _Way]:
+def _by_type(routes: Routes) -> Callable[[str], _Destination]:
     """Return a cached lookup from type name to destination; a process puts few types."""
 
     @lru_cache(maxsize=1024)
-    def way_of(name: str) -> _Way:
+    def destination_of(name: str) -> _Destination:
         route = routes.of(Message(type=name, payload=b"", id=""))
         if route is None:
             raise PutRefused(
                 f"no route takes messages of type {name}; add the type to a route, or let the "
                 "route `default` take '*'"
             )
-        return _Way(route.topic or name, route.places)
+        return _Destination(route.topic or name, route.places)
 
-    return way_of
+    return destination_of

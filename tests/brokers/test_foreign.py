@@ -24,7 +24,7 @@ from postroom.brokers.rabbitmq import RabbitmqBroker, frames
 from postroom.brokers.redis import RedisBroker
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import sqlite3_transactions
-from postroom.consumer.naming import fitted
+from postroom.consumer.identity import fit_to_row
 from postroom.events import Event
 from postroom.ids import Ids
 from postroom.stores.sqlite import SqliteStore
@@ -103,7 +103,7 @@ class ForeignTests:
 
         seen = set[str]()
         for (name, odd), end in zip(ODD.items(), ended, strict=True):
-            known = odd.known_as and fitted(Message(type="", payload=b""), odd.known_as).id
+            known = odd.known_as and fit_to_row(Message(type="", payload=b""), odd.known_as).id
             expected = "dead: it has no id" if known is None else f"done: {known}"
             if known in seen:
                 expected = f"copy: {known}"

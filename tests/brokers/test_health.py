@@ -204,4 +204,4 @@ async def test_a_consumer_that_is_cut_off_from_its_own_database_is_told(server: 
             stop.set()
             await running
 
-    assert red["reasons"][0].startswith("consumer billing cannot work off its inbox: ")
+    assert red["reasons"][0].startswith("consumer billing cannot process its stored messages: ")

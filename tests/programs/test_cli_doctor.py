@@ -244,8 +244,8 @@ def test_a_consumer_whose_store_is_another_database_is_found_before_it_runs(shop
 
     assert (well, quiet) == ([], [])
     assert found["about"] == "consumer billing"
-    assert "in another database than its store" in found["problem"]
-    assert told.startswith("consumer billing: what it commits is in another database")
+    assert "to a different database than its store" in found["problem"]
+    assert told.startswith("consumer billing: it commits to a different database")
 
 
 MOVED = """
@@ -271,4 +271,4 @@ def test_a_consumer_that_was_moved_by_half_is_found_before_it_runs(
 
     (found,) = run.json["findings"]
     assert "a connection to SQLite, but the store is on PostgreSQL" in found["problem"]
-    assert "let `begin` and `store` of the consumer mean the same database" in found["cure"]
+    assert "point the consumer's `begin` and `store` at the same database" in found["cure"]

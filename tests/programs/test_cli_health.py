@@ -121,7 +121,7 @@ def test_a_relay_waits_for_a_database_that_starts_later(shop: Shop, server: Serv
 
     assert (early, process.returncode) == (503, 0)
     assert why["reasons"][0].startswith("start waits for a database: ")
-    assert (refused.code, "create it, or correct the address" in refused.err) == (3, True)
+    assert (refused.code, "create it, or correct the URL" in refused.err) == (3, True)
 
 
 def test_an_address_that_is_none_ends_the_command(shop: Shop) -> None:

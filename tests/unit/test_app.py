@@ -308,7 +308,9 @@ async def test_by_default_trouble_is_logged_with_its_traceback(
 
 @pytest.mark.parametrize("begin", ["shop.db", MemoryStore().begin()])
 def test_what_cannot_be_called_begins_no_transaction(begin: Any) -> None:
-    with pytest.raises(SettingsError, match=r"'billing' cannot begin a transaction: .*not yet"):
+    with pytest.raises(
+        SettingsError, match=r"'billing' cannot begin a transaction: .*without calling"
+    ):
         Consumer("billing", begin=begin, store=MemoryStore())
 
 
@@ -319,5 +321,7 @@ async def test_what_begins_no_transaction_is_named(settings: Settings) -> None:
         consumer = Consumer("billing", begin=without_path, store=postroom.store)
         consumer.on(OrderPlaced)(lambda _order, _context: None)
 
-        with pytest.raises(SettingsError, match=r"'billing' cannot begin a transaction: .*not yet"):
+        with pytest.raises(
+            SettingsError, match=r"'billing' cannot begin a transaction: .*without calling"
+        ):
             await asyncio.wait_for(postroom.run_consumer(consumer), 60)

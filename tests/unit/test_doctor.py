@@ -15,7 +15,7 @@ from postroom.broker import Rewindable
 from postroom.brokers.memory import MemoryBroker
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Consumer
-from postroom.consumer.declaration import Begin
+from postroom.consumer.options import Begin
 from postroom.message import Message
 from postroom.settings import Retention, Settings
 from postroom.store import inbox_route
@@ -238,7 +238,7 @@ async def test_effects_in_another_database_are_warned_of_before_anything_fails()
         await postroom.broker.publish([message], timeout=DAY)
         await until(lambda: warned)
 
-    assert "another database" in warned[0]
+    assert "different database" in warned[0]
 
 
 async def test_effects_where_the_store_is_are_well(store: MemoryStore) -> None:

@@ -17,8 +17,8 @@ _NOT_BEGUN = (
 )
 _OPENING = 'connection.cursor().execute("select 1"), or psycopg2_transactions(pool)'
 _AUTOCOMMIT = (
-    "the psycopg2 connection commits every statement by itself, so the message would be committed "
-    "alone; set connection.autocommit = False"
+    "the psycopg2 connection is in autocommit mode, so the message would be committed alone; set "
+    "connection.autocommit = False"
 )
 
 
@@ -78,7 +78,7 @@ def require(connection: Any) -> None:
         raise NoTransaction(_NOT_BEGUN, opening=_OPENING)
 
 
-def told(connection: Any, setting: str) -> str | None:
+def reported_setting(connection: Any, setting: str) -> str | None:
     """Return a setting as last reported by the server; None outside of a healthy transaction."""
     if connection.closed or connection.get_transaction_status() != IN_TRANSACTION:
         return None

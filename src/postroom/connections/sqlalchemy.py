@@ -11,7 +11,8 @@ from sqlalchemy.exc import InvalidRequestError, UnboundExecutionError
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, AsyncSession, async_scoped_session
 from sqlalchemy.orm import Session, scoped_session
 
-from postroom.connections import psycopg, psycopg2, sessions
+from postroom.connections import psycopg, psycopg2
+from postroom.connections import sqlalchemy_sessions as sessions
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION
@@ -37,8 +38,9 @@ _OPTIONS = {"preserve_rowcount": True, sessions.INTERNAL: True}
 _PSYCOPG2_BEGUN = 2
 """`psycopg2.extensions.STATUS_BEGIN`."""
 _ENDED = (
-    "the transaction was ended by SQL, past SQLAlchemy, so the message would be committed alone; "
-    "end it with commit() or rollback() of the session or the connection, and begin another"
+    "the transaction was ended by raw SQL, bypassing SQLAlchemy, so the message would be "
+    "committed alone; end it with commit() or rollback() of the session or the connection, and "
+    "begin another"
 )
 
 
@@ -120,7 +122,7 @@ async def savepoint_async(caller: AsyncCaller) -> AsyncIterator[None]:
         await _joined(caller).run_sync(_require_healthy)
 
 
-def told(caller: Caller, setting: str) -> str | None:
+def reported_setting(caller: Caller, setting: str) -> str | None:
     """Return a setting as last reported by the server, if the underlying driver exposes it.
 
     Returns None outside of a healthy transaction, and with asyncpg, which cannot detect a failed
@@ -134,8 +136,12 @@ def told(caller: Caller, setting: str) -> str | None:
         return None
     driver: Any = connection.connection.driver_connection
     if hasattr(driver, "pgconn"):
-        return psycopg.told(driver, setting)
-    return psycopg2.told(driver, setting) if hasattr(driver, "get_parameter_status") else None
+        return psycopg.reported_setting(driver, setting)
+    return (
+        psycopg2.reported_setting(driver, setting)
+        if hasattr(driver, "get_parameter_status")
+        else None
+    )
 
 
 def database(cls: type[Caller | AsyncCaller]) -> Callable[[Any], str]:
@@ -334,6 +340,6 @@ async def _read_autocommit(driver: Any) -> object:
         return await driver._execute(lambda: getattr(driver._conn, "autocommit", None))  # noqa: SLF001
     except AttributeError as error:
         raise PutRefused(
-            f"this version of aiosqlite does not tell whether it commits by itself ({error}): "
-            "install an older one"
+            f"this version of aiosqlite does not expose its autocommit mode ({error}): install an "
+            "older one"
         ) from error

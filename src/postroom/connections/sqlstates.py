@@ -3,31 +3,31 @@
 _FAILED = "25P02"
 _FULL = "53100"
 _SERIALIZATION = "40001"
-_TAKEN = "23505"
+_UNIQUE_VIOLATION = "23505"
 _CONFLICTS = {
-    _SERIALIZATION: "the transaction came in the way of another and was rolled back",
-    "40P01": "the transaction waited for another in a circle and was rolled back",
-    "55P03": "a lock was not given in time: look for a transaction that stays open",
+    _SERIALIZATION: "serialization failure: the transaction was rolled back",
+    "40P01": "deadlock: the transaction was rolled back",
+    "55P03": "lock timeout: look for a transaction that stays open",
 }
 _OUTAGES = {
     **_CONFLICTS,
     "25006": "the database is read-only: a standby, or a primary that was demoted",
     "28000": "the database refused the credentials",
     "28P01": "the database refused the credentials",
-    "3D000": "the database does not exist: create it, or correct the address",
-    "53000": "the database has no resources left",
+    "3D000": "the database does not exist: create it, or correct the URL",
+    "53000": "the database is out of resources",
     _FULL: "the disk of the database is full: free some space",
-    "53300": "the database takes no more connections: raise max_connections, or use a pooler",
-    "57P01": "the database is shutting down, or somebody ended the connection",
-    "57P02": "the database crashed and recovers",
+    "53300": "the database has too many connections: raise max_connections, or use a pooler",
+    "57P01": "the database is shutting down, or an administrator terminated the connection",
+    "57P02": "the database crashed and is recovering",
     "57P03": "the database is starting up or shutting down",
     "57P04": "the database was dropped",
     "57P05": "the connection was idle for too long, and the database ended it",
 }
-_FAMILIES = {
+_CLASSES = {
     "08": "the connection to the database failed or was lost",
-    "57P": "the database is not in service",
-    "58": "the system or the disk of the database failed",
+    "57P": "the database is unavailable",
+    "58": "the database server had a system or I/O error",
 }
 _MISSING = {"42P01", "42703", "3F000"}
 
@@ -39,7 +39,7 @@ def sqlstate(error: BaseException) -> str | None:
         if isinstance(code, str) and len(code) == len(_FAILED):
             # Concurrent `CREATE TABLE IF NOT EXISTS` can cause a unique violation in the catalog.
             # Treat it as a conflict, because a retry succeeds.
-            return _SERIALIZATION if code == _TAKEN and _of_the_catalog(error) else code
+            return _SERIALIZATION if code == _UNIQUE_VIOLATION and _of_the_catalog(error) else code
     return None
 
 
@@ -49,14 +49,14 @@ def _of_the_catalog(error: BaseException) -> bool:
     return getattr(getattr(error, "diag", error), "schema_name", None) == "pg_catalog"
 
 
-def away(code: str) -> str | None:
+def outage_reason(code: str) -> str | None:
     """Return a reason if the code means that the database is unavailable, otherwise None."""
     if code in _OUTAGES:
         return _OUTAGES[code]
-    return next((words for family, words in _FAMILIES.items() if code.startswith(family)), None)
+    return next((reason for prefix, reason in _CLASSES.items() if code.startswith(prefix)), None)
 
 
-def comes_back(error: BaseException | None) -> bool:
+def is_transient(error: BaseException | None) -> bool:
     """Return whether this error at startup is likely to resolve without intervention.
 
     True if the server is starting, out of resources or unreachable. False if it rejects the

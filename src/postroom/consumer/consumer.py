@@ -2,13 +2,26 @@
 
 import asyncio
 
+from postroom import events
+from postroom._tasks import task_group
 from postroom.broker import Delivery, Subscriber
-from postroom.consumer.declaration import Declaration
+from postroom.consumer.ack import Acknowledger
+from postroom.consumer.attempt import AttemptRunner
+from postroom.consumer.backlog import Backlog, has_stored_messages
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.delivery import DeliveryProcessor
+from postroom.consumer.failures import reason_of
+from postroom.consumer.identity import IdResolver
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.result import Result
-from postroom.consumer.running import Running
+from postroom.consumer.subscription import Subscription
+from postroom.consumer.versions import VersionTracker
+from postroom.errors import SettingsError
+from postroom.observers import Observers
 
 
-class Consumer(Declaration):
+class Consumer(ConsumerOptions):
     """Lets each message take effect once, in the user's own transaction.
 
         billing = Consumer("billing", begin=sqlite3_transactions("billing.db"), store=store)
@@ -21,7 +34,7 @@ class Consumer(Declaration):
     after the commit. A duplicate has no second effect, even if it arrives concurrently.
     """
 
-    _stepping: Running | None = None
+    _stepping: "_Runtime | None" = None
 
     async def run(self, broker: Subscriber | None, stop: asyncio.Event) -> None:
         """Consume until `stop` is set, then finish running handlers and requeue the rest.
@@ -30,12 +43,12 @@ class Consumer(Declaration):
         open. While either is unavailable, it pauses and retries without counting attempts.
         Cancelling it rolls back the running handlers.
         """
-        await Running(self, stop).run(broker)
+        await _Runtime(self, stop).run(broker)
 
     async def step(self, delivery: Delivery) -> Result:
         """Handle one delivery, then acknowledge, retry, release or reject it."""
         if self._stepping is None:
-            self._stepping = Running(self, asyncio.Event())
+            self._stepping = _Runtime(self, asyncio.Event())
         return await self._stepping.step(delivery)
 
     def close(self) -> None:
@@ -43,3 +56,116 @@ class Consumer(Declaration):
         if self._stepping is not None:
             self._stepping.close()
             self._stepping = None
+
+
+_STOP_TIMEOUT = 3.0
+"""Seconds that a cancelled consumer has to finish a stop that was already under way."""
+
+
+class _Runtime:
+    """Runs a consumer's handlers until `stop` is set."""
+
+    def __init__(self, options: ConsumerOptions, stop: asyncio.Event) -> None:
+        """Build the components; no more handlers can be registered after this."""
+        if not options.topics:
+            raise SettingsError(
+                f"consumer {options.name} has no handlers; register some with .on()"
+            )
+        options.handlers.complete = True
+        self._options = options
+        self._stop = stop
+        self._observers = Observers(options.observers)
+        self._capacity = asyncio.Semaphore(options.concurrency)
+        self._active = ActiveTasks()
+        self._identify = IdResolver(options.ids)
+        self._acks = Acknowledger(options.name, self._observers)
+        self._versions = VersionTracker(options.store, options.name, options.versions)
+        self._database = ConsumerDatabase(options)
+        self._attempts = AttemptRunner(
+            options, self._database, self._versions, active=self._active, observers=self._observers
+        )
+        self._processor = DeliveryProcessor(
+            options,
+            self._database,
+            self._attempts,
+            self._versions,
+            acks=self._acks,
+            active=self._active,
+        )
+
+    async def step(self, delivery: Delivery) -> Result:
+        """Handle one delivery, and report the result to the broker."""
+        return await self._processor.process(self._identify(delivery))
+
+    async def run(self, broker: Subscriber | None) -> None:
+        """Consume; see `Consumer.run`."""
+        # In its own task, so that a cancellation reaches the handlers before the cleanup.
+        running = asyncio.create_task(self._run(broker))
+        try:
+            await asyncio.wait((running,))
+        except asyncio.CancelledError:
+            self._database.stopping = True
+            self._active.cancel()
+            try:
+                if self._stop.is_set():
+                    await asyncio.wait((running,), timeout=_STOP_TIMEOUT)
+            finally:
+                running.cancel()
+                await asyncio.gather(running, return_exceptions=True)
+            raise
+        running.result()
+
+    async def _run(self, broker: Subscriber | None) -> None:
+        options, emit = self._options, self._observers.emit
+        emit(events.ConsumerStarted(consumer=options.name, topics=options.topics))
+        ended_by: str | None = None
+        try:
+            async with task_group() as group:
+                group.create_task(self._run_backlog())
+                if broker is None:
+                    emit(events.Subscribed(consumer=options.name))
+                else:
+                    group.create_task(self._run_subscription(broker))
+                try:
+                    await self._stop.wait()
+                finally:
+                    # Also on cancellation (Ctrl-C), before the task group waits for its tasks.
+                    self._database.stopping = True
+        except Exception as error:
+            ended_by = reason_of(error)
+            raise
+        finally:
+            try:
+                await self._active.wait()
+                # A thread may still be waiting for a connection; do not block the event loop.
+                await asyncio.to_thread(self.close)
+            finally:
+                emit(events.ConsumerStopped(consumer=options.name, error=ended_by))
+
+    def close(self) -> None:
+        """Stop the threads that run sync handlers."""
+        self._database.executor.close()
+
+    async def _run_backlog(self) -> None:
+        """Process stored messages; in the mode `broker`, only if another mode left some."""
+        if self._options.mode != "broker" or await has_stored_messages(self._options, self._stop):
+            await Backlog(
+                self._options,
+                self._database,
+                self._attempts,
+                self._versions,
+                capacity=self._capacity,
+                active=self._active,
+                observers=self._observers,
+            ).run(self._stop)
+
+    async def _run_subscription(self, broker: Subscriber) -> None:
+        await Subscription(
+            self._options,
+            self._database,
+            self._processor,
+            self._identify,
+            acks=self._acks,
+            capacity=self._capacity,
+            active=self._active,
+        ).run(broker, self._stop)

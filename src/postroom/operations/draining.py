@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from postroom.app import Postroom
 from postroom.broker import ALL_TOPICS, Keeper
 from postroom.consumer import Consumer
-from postroom.consumer.stored import STILL_RUNNING
+from postroom.consumer.backlog import STILL_RUNNING
 from postroom.errors import BrokerUnavailable, InvalidOperation
 from postroom.message import State
 from postroom.operations.status import PENDING, unserved

@@ -2,8 +2,8 @@
 
 import asyncpg
 
-from postroom.connections.discretion import words_of
-from postroom.connections.sqlstates import away, missing, sqlstate
+from postroom.connections.redaction import error_text
+from postroom.connections.sqlstates import missing, outage_reason, sqlstate
 from postroom.errors import StoreError, StoreUnavailable
 
 CLIENT_ERRORS = (
@@ -55,8 +55,8 @@ def is_schema_mismatch(error: BaseException) -> bool:
 
 def translate(error: BaseException, location: str) -> StoreError:
     """Return the matching store error, with a fix if known; raise it from the original."""
-    state, text = sqlstate(error) or "", words_of(error)
-    if (reason := _STORE_OUTAGES.get(state) or away(state)) is not None:
+    state, text = sqlstate(error) or "", error_text(error)
+    if (reason := _STORE_OUTAGES.get(state) or outage_reason(state)) is not None:
         return StoreUnavailable(f"{location}: {reason} ({state}: {text})")
     if state:
         return StoreError(f"{location}: {text} ({state})")

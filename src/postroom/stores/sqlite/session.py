@@ -93,7 +93,7 @@ class Session:
         immediately if another process wrote in between, whatever the busy timeout.
         """
         self.connection.execute(f"pragma synchronous = {'full' if durable else 'normal'}")
-        begin_writing(self.connection, patience=self.busy_timeout)
+        begin_writing(self.connection, timeout=self.busy_timeout)
         try:
             yield
             self.connection.commit()

@@ -1,0 +1,155 @@
+"""Interrupt, roll back or discard a connection that the consumer got from `begin`.
+
+All of it is best effort: the connection may be closed or lost at any moment.
+"""
+
+import inspect
+import socket
+import sqlite3
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from postroom.connections.clients import client_name, unwrapped
+from postroom.connections.dbapi import release_writer_lock
+from postroom.connections.outages import read_only
+
+_BLOCKED = 0.1
+"""Seconds after which a SQLite connection counts as busy with a long statement."""
+
+
+async def discard_if_read_only(connection: Any, error: BaseException) -> None:
+    """Remove a read-only connection from its pool: it may stay read-only after a failover.
+
+    A connection without a pool stays open, because nothing would replace it.
+    """
+    if not read_only(error):
+        return
+    connection = _resolved(connection)
+    client, closing = _client_of(connection), None
+    with suppress(Exception):
+        if client.startswith("sqlalchemy"):
+            closing = connection.invalidate()
+        elif client == "asyncpg" and hasattr(connection, "_con"):
+            connection.terminate()
+        elif client.startswith("psycopg") and getattr(connection, "_pool", None) is not None:
+            connection.pgconn.finish()
+        if inspect.isawaitable(closing):
+            await closing
+
+
+class Interruption:
+    """Stops the transaction of a synchronous connection from another thread."""
+
+    def __init__(self, connection: Any) -> None:
+        """Call it in the connection's own thread, where a scoped session can be resolved."""
+        self._connection = _resolved(connection)
+        self._write_protected: list[sqlite3.Connection] = []
+
+    def cancel_statement(self) -> None:
+        """Make the running statement fail, if there is one."""
+        for driver in self._drivers():
+            with suppress(Exception):
+                if isinstance(driver, sqlite3.Connection):
+                    self._write_protect(driver)
+                elif hasattr(driver, "cancel_safe"):
+                    driver.cancel_safe(timeout=2)
+                else:
+                    driver.cancel()
+
+    def roll_back(self) -> None:
+        """Release the locks and make later writes fail, while the other thread keeps running."""
+        self.cancel_statement()
+        for driver in self._drivers():
+            with suppress(Exception):
+                if isinstance(driver, sqlite3.Connection):
+                    # Do this first: after the rollback, each write would autocommit.
+                    self._write_protect(driver)
+                    if driver.in_transaction:
+                        driver.execute("ROLLBACK")
+                    release_writer_lock(driver)
+                else:
+                    # Closing the connection would free memory that the other thread uses.
+                    with socket.socket(fileno=socket.dup(driver.fileno())) as duplicate:
+                        duplicate.shutdown(socket.SHUT_RDWR)
+
+    def restore(self) -> None:
+        """Make the connection reusable; call it after the handler has returned."""
+        for driver in self._write_protected:
+            with suppress(sqlite3.Error):
+                driver.execute("PRAGMA query_only = off")
+
+    def _write_protect(self, driver: sqlite3.Connection) -> None:
+        try:
+            self._write_protected.append(driver)
+            _execute_when_idle(driver, "PRAGMA query_only = on")
+        except sqlite3.ProgrammingError:  # check_same_thread allows nothing else
+            driver.interrupt()
+            raise
+
+    def _drivers(self) -> list[Any]:
+        connection = self._connection
+        if _client_of(connection) != "sqlalchemy":
+            return [connection]
+        from postroom.connections.sqlalchemy import driver_connections
+
+        with suppress(Exception):
+            return [unwrapped(driver) for driver in driver_connections(connection)]
+        return []
+
+
+def _execute_when_idle(driver: sqlite3.Connection, sql: str) -> None:
+    """Interrupt the other thread's statements until none is running, then execute ours.
+
+    With recent SQLite versions, `execute` waits for the connection's mutex while holding the GIL,
+    which freezes the process. `serialize` releases the GIL, and does nothing for an unknown name.
+    """
+    while True:
+        with _interrupting_if_blocked(driver) as interrupted:
+            with suppress(sqlite3.OperationalError, AttributeError):  # missing before SQLite 3.36
+                driver.serialize(name="postroom_no_such_database")
+            if not interrupted.is_set():
+                driver.execute(sql)
+                return
+        time.sleep(_BLOCKED)  # the handler may catch the error and start another statement
+
+
+@contextmanager
+def _interrupting_if_blocked(driver: sqlite3.Connection) -> Iterator[threading.Event]:
+    # Wait first: while the handler has an open cursor, an interrupt fails our statements too.
+    interrupted, done = threading.Event(), threading.Event()
+
+    def interrupt() -> None:
+        while not done.wait(_BLOCKED):
+            interrupted.set()
+            driver.interrupt()
+
+    thread = threading.Thread(target=interrupt, daemon=True)
+    thread.start()
+    try:
+        yield interrupted
+    finally:
+        done.set()
+        thread.join()
+
+
+def _resolved(connection: Any) -> Any:
+    """Return the connection behind proxies, or the current session of a scoped session."""
+    connection = unwrapped(connection)
+    scoped = callable(connection) and _client_of(connection).startswith("sqlalchemy")
+    return connection() if scoped else connection
+
+
+def _client_of(connection: object) -> str:
+    cls: type = type(connection)
+    return client_name(cls)
+
+
+async def interrupt_async(connection: Any) -> None:
+    """Stop a statement of aiosqlite, which keeps running after its task is cancelled."""
+    connection = unwrapped(connection)
+    if _client_of(connection) == "aiosqlite":
+        with suppress(Exception):
+            await connection.interrupt()

@@ -1,0 +1,81 @@
+"""Redact row values from database errors.
+
+PostgreSQL errors keep row data separate from the message, and SQLAlchemy errors keep parameters
+separate from the statement, but `str(error)` includes all of it.
+"""
+
+from collections.abc import Iterator
+from typing import Any
+
+from postroom.connections.sqlstates import sqlstate
+
+_HIDDEN = "(not shown)"
+
+
+def error_text(error: BaseException) -> str:
+    """Return the error's text without row values or parameters, even if `str(error)` raises."""
+    original = getattr(error, "orig", None)
+    statement = getattr(error, "statement", None)
+    if isinstance(original, BaseException) and isinstance(statement, str):
+        kind = type(original)
+        return f"({kind.__module__}.{kind.__name__}) {error_text(original)}\n[SQL: {statement}]"
+    try:
+        text = str(error)
+    except Exception:  # noqa: BLE001 - a third-party `__str__` may raise anything
+        return "(str() of the error failed)"
+    for values in _values(error):
+        text = text.replace(values, _HIDDEN)
+    return text
+
+
+def redact_error(error: BaseException) -> BaseException:
+    """Return an error that prints like this one, causes included, but without row values.
+
+    Returns the error itself if there is nothing to redact.
+    """
+    return _redacted(error, set())
+
+
+def _values(error: BaseException) -> Iterator[str]:
+    if sqlstate(error) is None:
+        return
+    # SQLAlchemy 2.0 copies the text of asyncpg's error, but the fields stay on the cause.
+    for source in (error, error.__cause__):
+        fields: Any = getattr(source, "diag", source)
+        for name in ("message_detail", "detail", "context"):
+            value = getattr(fields, name, None)
+            if value and isinstance(value, str):
+                yield value
+
+
+def _redacted(error: BaseException, seen: set[int]) -> BaseException:
+    if id(error) in seen:  # a cycle, which Python also prints only once
+        return error
+    seen.add(id(error))
+    before = error.__cause__, error.__context__
+    cause, context = (None if one is None else _redacted(one, seen) for one in before)
+    copy: BaseException
+    if isinstance(error, BaseExceptionGroup):
+        copy = error.derive([_redacted(one, seen) for one in error.exceptions])
+    elif (cause, context) == before and not _has_values(error):
+        return error
+    else:
+        copy = _named_like(type(error))(error_text(error))
+    copy.__cause__, copy.__context__ = cause, context
+    copy.__suppress_context__ = error.__suppress_context__
+    for note in getattr(error, "__notes__", ()):
+        copy.add_note(note)
+    return copy.with_traceback(error.__traceback__)
+
+
+def _named_like(kind: type[BaseException]) -> type[Exception]:
+    return type(
+        kind.__name__,
+        (Exception,),
+        {"__module__": kind.__module__, "__qualname__": kind.__qualname__},
+    )
+
+
+def _has_values(error: BaseException) -> bool:
+    """Return whether the error's own text contains values."""
+    return getattr(error, "params", None) is not None or any(_values(error))

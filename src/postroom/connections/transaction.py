@@ -1,0 +1,73 @@
+"""Wrap the caller's transaction in one async interface for sync and async clients."""
+
+from contextlib import AbstractAsyncContextManager
+from functools import cache
+from typing import Any, NamedTuple
+
+from postroom.connections import AsyncConnection, SyncConnection
+from postroom.connections.clients import (
+    AsyncClient,
+    async_client,
+    require_database,
+    sync_client,
+    unwrapped,
+)
+from postroom.connections.outages import explain
+from postroom.errors import NoTransaction
+from postroom.statement import Statement
+
+_NOT_BEGUN = (
+    "the inbox needs an open transaction, so that its row commits together with the effect; open "
+    "one first: "
+)
+
+
+class JoinedTransaction(NamedTuple):
+    """The caller's connection, with async methods regardless of its client."""
+
+    connection: Any
+    client: AsyncClient
+
+    async def run(self, statement: Statement) -> int:
+        """Run the statement as `connections.run` does."""
+        try:
+            return await self.client.run(self.connection, statement)
+        except Exception as error:
+            explain(error, statement)
+            raise
+
+    async def require(self, store: str = "") -> None:
+        """Raise `NoTransaction`, with a suggested fix, unless a transaction is open.
+
+        The error omits the outbox's advice to write the business data first, because the inbox
+        check must precede the effect. `store` is the name of the store's driver. Raises PutRefused
+        if the connection is to another kind of database.
+        """
+        require_database(self.client, self.connection, store)
+        try:
+            await self.client.require(self.connection)
+        except NoTransaction as error:
+            if error.opening is None:
+                raise
+            raise NoTransaction(_NOT_BEGUN + error.opening, opening=error.opening) from None
+
+    def savepoint(self) -> AbstractAsyncContextManager[object]:
+        """Return a context manager that rolls back only the block's changes if it raises."""
+        return self.client.savepoint(self.connection)
+
+
+def join(connection: SyncConnection) -> JoinedTransaction:
+    """Join the transaction of a synchronous client; see `at_once`."""
+    connection = unwrapped(connection)
+    return JoinedTransaction(connection, _awaited(type(connection)))
+
+
+def join_async(connection: AsyncConnection) -> JoinedTransaction:
+    """Join the transaction of an asynchronous client."""
+    connection = unwrapped(connection)
+    return JoinedTransaction(connection, async_client(type(connection)))
+
+
+@cache
+def _awaited(cls: type) -> AsyncClient:
+    return sync_client(cls).awaited()

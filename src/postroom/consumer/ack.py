@@ -1,0 +1,84 @@
+"""Report the result of a delivery to the broker, which redelivers it if the report is lost."""
+
+import asyncio
+from collections.abc import Awaitable, Iterator
+from contextlib import contextmanager
+
+from postroom import events
+from postroom.broker import Delivery
+from postroom.errors import BrokerUnavailable, DeliveryLost, PostroomError
+from postroom.observers import Observers
+
+
+class SubscriptionState:
+    """Signals that the current subscription must end, and why; the first reason wins."""
+
+    def __init__(self) -> None:
+        self.reset()
+
+    def reset(self) -> None:
+        """Prepare for the next subscription."""
+        self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        """Resolves to the reason, or fails with a permanent error."""
+        self.progressed = False
+        """Whether any delivery was processed during this subscription."""
+
+    def end(self, reason: str) -> None:
+        """End the subscription because of a transient problem."""
+        if not self.ended.done():
+            self.ended.set_result(reason)
+
+    def fail(self, error: BaseException) -> None:
+        """End the subscription because of a permanent error."""
+        if not self.ended.done() and not isinstance(error, asyncio.CancelledError):
+            self.ended.set_exception(error)
+
+    @contextmanager
+    def ending_on_error(self) -> Iterator[None]:
+        """End the subscription if the block raises, and re-raise the error."""
+        try:
+            yield
+        except BaseException as error:
+            self.fail(error)
+            raise
+
+
+class Acknowledger:
+    """Acknowledges or requeues deliveries; ends the subscription if the broker is unreachable."""
+
+    def __init__(self, consumer: str, observers: Observers) -> None:
+        self._consumer = consumer
+        self.observers = observers
+        self.subscription = SubscriptionState()
+
+    async def ack(self, delivery: Delivery) -> None:
+        """Acknowledge the delivery."""
+        if await self.send(delivery, delivery.ack()):
+            self.observers.emit(
+                events.Acknowledged(consumer=self._consumer, message=delivery.message)
+            )
+
+    async def requeue(self, delivery: Delivery, reason: str) -> None:
+        """Requeue the delivery without counting an attempt, and end the subscription."""
+        await self.send(delivery, delivery.release())
+        self.subscription.end(reason)
+
+    async def send(self, delivery: Delivery, reply: Awaitable[None]) -> bool:
+        """Await an `ack`, `retry`, `release` or `reject`; return whether it succeeded."""
+        try:
+            await reply
+        except (DeliveryLost, BrokerUnavailable) as error:
+            self.report_lost(delivery, error)
+            return False
+        return True
+
+    def report_lost(self, delivery: Delivery, error: PostroomError) -> None:
+        """Report that the broker did not receive the result of a delivery."""
+        if isinstance(error, BrokerUnavailable):
+            # Until we unsubscribe, the broker counts it as in flight and its key is blocked.
+            self.subscription.end(error.reason)
+        self.observers.emit(
+            events.AcknowledgeFailed(
+                consumer=self._consumer, message=delivery.message, error=error.reason
+            )
+        )

@@ -1,0 +1,393 @@
+"""Make one attempt at a message, whether it was delivered by a broker or stored in the inbox."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from functools import partial
+
+from postroom import events
+from postroom.connections import outage, persistently_async
+from postroom.consumer.cache import BoundedCache
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.deduplication import (
+    BatchFailedError,
+    Call,
+    Deduplicator,
+    NotBegunError,
+    is_cancelled,
+)
+from postroom.consumer.failures import AmbiguousError, OutageClassifier, pause_reason, reason_of
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.ordering import ActiveTasks
+from postroom.consumer.result import Result
+from postroom.consumer.versions import VersionTracker
+from postroom.errors import HandlerNeverEnded, SettingsError, printable
+from postroom.message import Message
+from postroom.observers import Observers
+
+
+@dataclass(frozen=True, slots=True)
+class Failed:
+    """The handler raised or could not be called; the transaction was rolled back."""
+
+    error: BaseException
+
+
+@dataclass(frozen=True, slots=True)
+class Unavailable:
+    """The consumer's database, or another dependency, is unavailable."""
+
+    reason: str
+
+
+AttemptOutcome = Result | Failed | Unavailable
+
+
+_MAX_HOLD = 1.0
+"""Seconds after which the next task starts even if the current one is still running."""
+
+
+class _TimedLock:
+    """A lock that passes to the next waiter if its holder is slow."""
+
+    def __init__(self) -> None:
+        """Start unlocked."""
+        self._lock = asyncio.Lock()
+        self._slow = set[object]()
+        """The tasks that exceeded their turn and are still running."""
+        self._no_slow = asyncio.Event()
+        self._no_slow.set()
+
+    @asynccontextmanager
+    async def hold(self, *, alone: bool) -> AsyncIterator[None]:
+        """Wait for a turn; with `alone`, also wait until all slow tasks have finished."""
+        await self._acquire(alone)
+        holder = object()
+        timer = asyncio.get_running_loop().call_later(_MAX_HOLD, self._release_slow, holder)
+        try:
+            yield
+        finally:
+            if holder in self._slow:
+                self._slow.remove(holder)
+                if not self._slow:
+                    self._no_slow.set()
+            else:
+                timer.cancel()
+                self._lock.release()
+
+    async def _acquire(self, alone: bool) -> None:
+        await self._lock.acquire()
+        while alone and self._slow:
+            self._lock.release()
+            await self._no_slow.wait()
+            await self._lock.acquire()
+
+    def _release_slow(self, holder: object) -> None:
+        self._slow.add(holder)
+        self._no_slow.clear()
+        self._lock.release()
+
+
+_FIRST_ATTEMPT = 1
+_RESET = 0
+"""No attempt has this number, so recording a start for it resets the message's count."""
+
+
+class CrashLoopGuard:
+    """Detects a message that crashes the process, by counting handler starts.
+
+    No `except` catches a kill by the operating system, such as for running out of memory. So for
+    any message that may have been in flight in a dead process (a suspect), a start is committed
+    before the handler runs. A count that was never reset is evidence of a crash, and such a message
+    is tried alone. Other suspects may share a batch, because most redelivered messages were only
+    waiting in the dead process. First deliveries are not counted and run concurrently, at no extra
+    cost.
+
+    A slow or hung handler must not block all the others, so after a while the next suspect starts
+    anyway, and a crash then counts against both. But a message's last allowed start waits until no
+    other suspect is running, so that it is not dead-lettered for another one's crash.
+    """
+
+    def __init__(self, options: ConsumerOptions, database: ConsumerDatabase) -> None:
+        """Allow each attempt at a message `options.starts` starts that never finish."""
+        self._consumer = options.name
+        self._store = options.store
+        self._max_starts = options.starts
+        self._database = database
+        self._lock = _TimedLock()
+        self._ended: set[str] = set()
+        """Messages whose handler has finished, but whose count is not yet reset in the database."""
+        self._started = BoundedCache[str, None]()
+        """Messages of a batch that was split, whose start is already counted.
+
+        One that is evicted is counted again, and therefore tried alone.
+        """
+
+    async def run_batch(
+        self, names: Mapping[int, str], work: Callable[[], Awaitable[int | None]]
+    ) -> int | None:
+        """Wait for a turn, then run `work` on these suspects as one batch.
+
+        `names` maps their indexes in the batch to their names. If one of them was started before,
+        `work` does not run and that index is returned, because the message must be tried alone.
+        Otherwise the result is that of `work`: None if the batch is done.
+        """
+        if self._max_starts == 1:
+            # A single crash would dead-letter all of them.
+            return next(iter(names))
+        async with self._lock.hold(alone=False):
+            if self._database.stopping:
+                # No handler will start, and a counted start would look like a crash.
+                return next(iter(names))
+            fresh = {index: name for index, name in names.items() if name not in self._started}
+            starts = (
+                self._store.start(self._consumer, name, _FIRST_ATTEMPT, most=1)
+                for name in fresh.values()
+            )
+            try:
+                started = await self._database.write_each(starts) if fresh else 0
+            except Exception:
+                return next(iter(names))  # the single-message path reports the error
+            self._started.update(dict.fromkeys(list(fresh.values())[:started]))
+            if started < len(fresh):
+                return list(fresh)[started]
+            index = await work()
+            if index is None:
+                for name in names.values():
+                    self._started.pop(name, None)
+            return index
+
+    async def run(
+        self,
+        name: str,
+        attempt: int,
+        work: Callable[[], Awaitable[AttemptOutcome]],
+        *,
+        marked: bool,
+    ) -> AttemptOutcome:
+        """Wait for this suspect's turn, then run `work`, unless it was started too often.
+
+        `marked` means that the inbox row is written under `name`; the count then needs no reset
+        after a success.
+        """
+        for alone in (False, True) if self._max_starts > 1 else (True,):
+            async with self._lock.hold(alone=alone):
+                try:
+                    await self._reset_ended()
+                    allowed = name in self._started or await self._start(
+                        name, attempt, most=self._max_starts if alone else self._max_starts - 1
+                    )
+                except Exception as error:
+                    return Unavailable(pause_reason(error))
+                if allowed:
+                    return await self._run_and_reset(name, work, marked=marked)
+        return Failed(
+            HandlerNeverEnded(
+                f"started {self._max_starts} times, and each time the process ended before the "
+                "handler did (out of memory, a crash, or killed from outside)"
+            )
+        )
+
+    async def _run_and_reset(
+        self, name: str, work: Callable[[], Awaitable[AttemptOutcome]], *, marked: bool
+    ) -> AttemptOutcome:
+        self._started.pop(name, None)
+        outcome = await work()
+        # Reset for duplicates too: one is redelivered whenever a process dies before its ack.
+        if outcome is not Result.DONE or not marked:
+            self._ended.add(name)
+            with suppress(Exception):  # retried before the next start
+                await self._reset_ended()
+        return outcome
+
+    async def _reset_ended(self) -> None:
+        for message_id in tuple(self._ended):
+            await self._start(message_id, _RESET, most=1)
+            self._ended.discard(message_id)
+
+    async def _start(self, message_id: str, attempt: int, *, most: int) -> int:
+        statement = self._store.start(self._consumer, message_id, attempt, most=most)
+        return await self._database.write(statement)
+
+
+class AttemptRunner:
+    """Runs a message's handler in a transaction, and distinguishes failures from outages."""
+
+    def __init__(
+        self,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        versions: VersionTracker,
+        *,
+        active: ActiveTasks,
+        observers: Observers,
+    ) -> None:
+        self._consumer = options.name
+        self._handlers = options.handlers
+        self._max_bytes = options.max_payload_bytes
+        self._failures = options.failures
+        self._clock = options.clock
+        self._active = active
+        self._database = database
+        self._versions = versions
+        self._observers = observers
+        self._deduplicator = Deduplicator(options, database, versions, observers)
+        self._crash_loops = CrashLoopGuard(options, database)
+        self._outages = OutageClassifier(options.clock)
+
+    async def attempt(
+        self,
+        message: Message,
+        attempt: int,
+        *,
+        suspect: bool,
+        name: str | None = None,
+        is_head: bool = True,
+    ) -> AttemptOutcome:
+        """Apply the message unless it already took effect, and return the outcome.
+
+        A `suspect` message may have crashed a process before; `name` identifies it across processes
+        if its id does not. Unless `is_head` is true, an earlier message of its key may be stored in
+        the inbox, in which case this one is stored behind it.
+        """
+        if not suspect:
+            return await self._attempt(message, attempt, is_head)
+        return await self._crash_loops.run(
+            name or message.id,
+            attempt,
+            lambda: self._attempt(message, attempt, is_head),
+            marked=name is None,
+        )
+
+    async def attempt_batch(
+        self, messages: Sequence[Message | None], suspects: Mapping[int, str], *, is_head: bool
+    ) -> int | None:
+        """Apply all the messages in one transaction, as their first attempt, and return None.
+
+        Otherwise nothing has taken effect, and the result is the index of a message to attempt
+        alone. None in `messages` stands for one that the caller wants attempted alone. `suspects`
+        maps indexes to the ids of messages that may have crashed a process.
+        """
+        began = self._clock.elapsed()
+        calls: dict[str, Call] = {}
+        for index, message in enumerate(messages):
+            call = None if message is None else self._batch_call(message)
+            if call is None or call.message.id in calls:
+                return index
+            calls[call.message.id] = call
+        work = partial(self._apply_batch, [*calls.values()], is_head)
+        alone = await (self._crash_loops.run_batch(suspects, work) if suspects else work())
+        if alone is None:
+            seconds = self._clock.elapsed() - began
+            for call in calls.values():
+                self._committed(Result.DONE, call.message, seconds)
+        return alone
+
+    def forget(self, message: Message) -> None:
+        """Drop the error history of a message that will not be retried."""
+        self._outages.forget(message.id)
+
+    async def _attempt(self, message: Message, attempt: int, is_head: bool) -> AttemptOutcome:
+        began = self._clock.elapsed()
+        outcome = await self._apply(message, attempt, is_head)
+        # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
+        if isinstance(outcome, Failed) and self._failures.action(outcome.error) == "ignore":
+            outcome = await self._apply(message, attempt, is_head, ignored=True)
+        if outcome is Result.DUPLICATE and message.id in self._active.stored:
+            outcome = Result.STORED  # stored while it waited for its transaction
+        if isinstance(outcome, Result):
+            self._committed(outcome, message, self._clock.elapsed() - began)
+        return outcome
+
+    async def _apply(
+        self, message: Message, attempt: int, is_head: bool, *, ignored: bool = False
+    ) -> AttemptOutcome:
+        try:
+            handler, event = (
+                (None, None) if ignored else self._handlers.of(message, self._max_bytes)
+            )
+            return await persistently_async(
+                lambda: self._deduplicator.apply(handler, event, message, attempt, is_head=is_head),
+                self._clock,
+            )
+        except BaseException as error:
+            if is_cancelled() or isinstance(error, KeyboardInterrupt):
+                raise
+            if isinstance(error, NotBegunError) and isinstance(error.__cause__, SettingsError):
+                raise error.__cause__ from None
+            if (reason := await self._check(self._deduplicator.unmark(message))) is not None:
+                return Unavailable(reason)
+            return await self._classify(message, error)
+
+    def _batch_call(self, message: Message) -> Call | None:
+        """Return the call for a message; None if it is likely to fail the whole batch."""
+        if self._versions.applies_to(message):  # a version is only checked outside of batches
+            return None
+        try:
+            handler, event = self._handlers.of(message, self._max_bytes)
+        except Exception:
+            return None
+        return Call(handler, event, message, 1)
+
+    async def _apply_batch(self, calls: Sequence[Call], is_head: bool) -> int | None:
+        try:
+            if await persistently_async(
+                lambda: self._deduplicator.apply_batch(calls, is_head=is_head), self._clock
+            ):
+                return None
+            reason = "one message is a duplicate, or must wait for a stored message of its key"
+            index = len(calls) // 2
+        except BatchFailedError as failure:
+            error = failure.__cause__ or failure
+            if is_cancelled() or isinstance(error, KeyboardInterrupt):
+                raise error from None
+            reason, index = reason_of(error), failure.index
+        self._observers.emit(
+            events.BatchDivided(consumer=self._consumer, count=len(calls), error=reason)
+        )
+        return index
+
+    def _committed(self, result: Result, message: Message, seconds: float) -> None:
+        """Record that the message's transaction committed, and emit its event."""
+        self._outages.forget(message.id)
+        self._versions.committed(message)
+        event: events.Event
+        if result is Result.DONE:
+            event = events.Committed(consumer=self._consumer, message=message, seconds=seconds)
+        elif result is Result.STORED:
+            event = events.Stored(consumer=self._consumer, message=message)
+        else:
+            stale = result is Result.STALE
+            event = events.Duplicate(consumer=self._consumer, message=message, stale=stale)
+        self._observers.emit(event)
+
+    async def _classify(self, message: Message, error: BaseException) -> Failed | Unavailable:
+        """Attribute the error to the message or to an outage, by `OutageClassifier`'s rules."""
+        suspected = outage(error)
+        if isinstance(error, NotBegunError):
+            error, has_rule = error.__cause__ or error, False
+            # The handler has not run, so it cannot have caused this outage error.
+            if suspected is not None:
+                return Unavailable(printable(suspected))
+            suspected = reason_of(error)
+        else:
+            has_rule = self._failures.names(error)
+        if suspected is not None:
+            if not has_rule and self._outages.is_first(message.id):
+                return Unavailable(printable(suspected))
+            if (reason := await self._check(self._database.probe())) is not None:
+                self._outages.forget(message.id)
+                return Unavailable(reason)
+            if not has_rule and self._outages.is_uncounted(message.id):
+                return Failed(AmbiguousError(reason_of(error)))
+        if self._failures.action(error) == "pause":
+            return Unavailable(reason_of(error))
+        return Failed(error)
+
+    async def _check(self, check: Awaitable[str | None]) -> str | None:
+        """Return why the database cannot be used now, whether the error is transient or not."""
+        try:
+            return await self._database.with_timeout(check)
+        except Exception as error:
+            return reason_of(error)

@@ -1,0 +1,192 @@
+"""Detect setup mistakes that lose or reorder messages; used at run time and by `doctor`."""
+
+import math
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import timedelta
+from itertools import combinations
+
+from postroom.broker import Subscriber
+from postroom.connections import outage
+from postroom.consumer.cache import BoundedCache
+from postroom.consumer.executor import HandlerTransaction, executor_for
+from postroom.consumer.failures import inbox_error, warning
+from postroom.consumer.options import ConsumerOptions
+from postroom.diagnostics import Problem, SubscriptionChecker
+from postroom.errors import StoreError, StoreUnavailable
+from postroom.message import Message
+from postroom.observers import Observers
+from postroom.route import Routes
+from postroom.store import Local, Located, Query, Store, driver_of, inbox_route
+
+_SAMPLE = 200
+_ONE_TOPIC_FIX = (
+    "send all types of an aggregate to one topic: set `topic` in their route or in @message. If "
+    "they belong to different aggregates, set each one's current topic explicitly"
+)
+
+
+def split_keys(options: ConsumerOptions, broker: object) -> Iterator[Problem]:
+    """Yield a problem if types that may share keys arrive on separately ordered topics."""
+    if _orders_across_topics(broker):
+        return
+    split: set[str] = set()
+    for one, other in combinations(options.handlers.keyed(options.routes or Routes()), 2):
+        # Explicit topics count as separate aggregates, unless they share a key field other than
+        # `id`.
+        related = not (one.explicit and other.explicit) or one.key == other.key != "id"
+        if related and one.topic != other.topic:
+            split |= {one.topic, other.topic}
+    if split:
+        yield _out_of_order("keyed types arrive", split)
+
+
+async def split_keys_in_outbox(options: ConsumerOptions, broker: object) -> Problem | None:
+    """Look for one key on two topics in a sample of the outbox, for keys that `put` was given."""
+    store, routes = options.store, options.routes or Routes()
+    if _orders_across_topics(broker) or len(options.topics) <= 1 or not isinstance(store, Store):
+        return None
+    topics_of: defaultdict[str, set[str]] = defaultdict(set)
+    by_default: set[str] = set()
+    for entry in await store.find(Query(), limit=_SAMPLE):
+        message = entry.message
+        if message.key is not None and message.topic in options.topics:
+            topics_of[message.key].add(message.topic)
+            route = routes.of_type(message.type)
+            if message.topic == message.type and not (route and route.topic):
+                by_default.add(message.topic)
+    for topics in topics_of.values():
+        if len(topics) > 1 and topics & by_default:
+            return _out_of_order("one key is sent", topics)
+    return None
+
+
+class SubscriptionChecks:
+    """Reports each problem once per run of a consumer."""
+
+    def __init__(self, options: ConsumerOptions, broker: Subscriber, observers: Observers) -> None:
+        self._options = options
+        self._broker = broker
+        self._observers = observers
+        self._reported: set[Problem] = set()
+        self._topic_of = BoundedCache[str, str]()
+        self._watching = len(options.topics) > 1 and not _orders_across_topics(broker)
+
+    async def before_subscribing(self) -> tuple[str, ...]:
+        """Add missing topics to the group if permitted; return why some may still be missing."""
+        options = self._options
+        for one in split_keys(options, self._broker):
+            self._watching = False
+            self._warn(one)
+        if not isinstance(self._broker, SubscriptionChecker):
+            return ()
+        found = await self._broker.check_subscription(options.name, options.topics, repair=True)
+        for one in found:
+            self._warn(one)
+        return tuple(f"{one.problem} ({one.fix})" for one in found)
+
+    def received(self, message: Message) -> None:
+        """Warn if a key arrives on two topics; keys passed to `put` are only visible here."""
+        if self._watching and message.key is not None:
+            earlier = self._topic_of.get(message.key, message.topic)
+            self._topic_of[message.key] = message.topic
+            if earlier != message.topic:
+                self._watching = False
+                self._warn(_out_of_order("one key arrived", {earlier, message.topic}))
+
+    def _warn(self, found: Problem) -> None:
+        if found not in self._reported:
+            self._reported.add(found)
+            self._observers.emit(warning(self._options.name, found.problem, found.fix))
+
+
+def _out_of_order(what: str, topics: set[str]) -> Problem:
+    problem = (
+        f"{what} on several topics ({', '.join(sorted(topics))}), and this broker keeps the order "
+        "of a key only within a topic"
+    )
+    return Problem(problem=problem, fix=_ONE_TOPIC_FIX)
+
+
+def _orders_across_topics(broker: object) -> bool:
+    return getattr(getattr(broker, "features", None), "ordered_across_topics", True)
+
+
+MISMATCH = "it commits to a different database than its store, so failed messages are never retried"
+MISMATCH_FIX = "point the consumer's `begin` and `store` at the same database"
+_RECENT = timedelta(seconds=10)
+
+
+async def has_recent_activity(store: Store, consumer: str, *, within: timedelta) -> bool:
+    """Return whether this database shows that the consumer handled a message recently.
+
+    Older rows prove nothing, because the consumer may have moved to another database.
+    """
+    since = await store.now() - within
+    known = await store.inboxes(window=within)
+    return any(one.consumer == consumer and one.last_at >= since for one in known)
+
+
+async def uses_other_database(options: ConsumerOptions) -> bool:
+    """Return whether the consumer's transactions certainly use another database than its store.
+
+    The store must be open. If no transaction can be started, raises StoreUnavailable for an outage,
+    and otherwise SettingsError or SchemaMismatch.
+    """
+    store = options.store
+    if isinstance(store, Local):
+        here = store.here()
+    elif isinstance(store, Located):
+        here = await store.located()
+    else:
+        return False
+    executor = executor_for(options)
+
+    async def work(transaction: HandlerTransaction) -> int:
+        await transaction.joined.require(driver_of(store))
+        return await transaction.joined.run(here)
+
+    try:
+        return await executor.run(work) == 0
+    except Exception as error:
+        if (reason := outage(error)) is not None:
+            raise StoreUnavailable(reason) from error
+        raise inbox_error(options.name, error) from error
+    finally:
+        executor.close()
+
+
+class DatabaseMismatchCheck:
+    """Checks that the store can see the rows that the consumer's own transactions wrote."""
+
+    def __init__(self, options: ConsumerOptions, observers: Observers) -> None:
+        """Check the consumer's store, and send warnings to the observers."""
+        self._store = options.store
+        self._clock = options.clock
+        self._consumer = options.name
+        self._observers = observers
+        self._next_check = -math.inf
+
+    async def check(self, message: Message) -> None:
+        """Warn if the store cannot find a just-stored message, which would never be handled."""
+        now = self._clock.elapsed()
+        if now < self._next_check or not isinstance(self._store, Store):
+            return
+        self._next_check = now + _RECENT.total_seconds()
+        # The inbox worker reports an unusable store.
+        with suppress(StoreError):
+            visible = await self._is_visible(self._store, message)
+            if visible is not None:
+                self._next_check = math.inf
+            if visible is False:
+                self._observers.emit(warning(self._consumer, MISMATCH, MISMATCH_FIX))
+
+    async def _is_visible(self, store: Store, message: Message) -> bool | None:
+        """Return whether the store sees the message; None if the result is inconclusive."""
+        consumer = self._consumer
+        query = Query(ids=(message.id,), route=inbox_route(consumer))
+        if await store.find(query, limit=1):
+            return True
+        # It may already have been handled.
+        return None if await has_recent_activity(store, consumer, within=_RECENT) else False

@@ -1,0 +1,334 @@
+"""Detect duplicates: commit each message's effect together with its inbox row.
+
+The transaction first inserts the message's id into the inbox (`Inbox.mark`). If the id is already
+there, the message is a duplicate and its handler is not called.
+"""
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from postroom._tasks import to_its_end
+from postroom.chain import caused_by
+from postroom.connections.commit_guard import CommitGuard, commits_blocked
+from postroom.consumer.cache import BoundedCache
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.executor import HandlerTransaction, Timeout, Work
+from postroom.consumer.failures import reason_of, warning
+from postroom.consumer.handlers import BatchHandler, Handler
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.result import Result
+from postroom.consumer.versions import VersionGapError, VersionTracker
+from postroom.errors import StoreUnavailable
+from postroom.events import Handled, Handling, RolledBack
+from postroom.inbox import SeenBefore
+from postroom.message import Message
+from postroom.observers import Observers
+from postroom.statement import Statement
+
+T = TypeVar("T")
+
+_CLEANUP_SECONDS = 2.0
+_COMMIT_FIX = "leave the commit to the consumer; for parts that may fail use a savepoint"
+_COMMIT_UNCONFIRMED = (
+    "the database did not confirm the commit, so it may or may not have succeeded; the message is "
+    "retried, and skipped as a duplicate if it did"
+)
+
+
+class NotBegunError(Exception):
+    """The transaction or its inbox row failed before the handler ran: not the handler's fault."""
+
+
+class BatchFailedError(Exception):
+    """A batch transaction failed as a whole; `__cause__` is the error."""
+
+    def __init__(self, index: int) -> None:
+        """Record the index of the message to take out: the one at fault, as far as is known."""
+        super().__init__(index)
+        self.index = index
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """A message, and the handler that takes its event."""
+
+    handler: Handler
+    event: object
+    message: Message
+    attempt: int
+
+
+@dataclass(frozen=True, slots=True)
+class Invocation:
+    """One run of a handler, for one message or for several."""
+
+    index: int
+    """The index of the call to take out of the batch if this run fails."""
+    messages: Sequence[Message]
+    handler: Handler
+    event: object
+    context: object
+
+    def as_cause(self) -> AbstractContextManager[None]:
+        """Record the message as the cause of the handler's puts, if this run has only one."""
+        return caused_by(self.messages[0]) if len(self.messages) == 1 else nullcontext()
+
+
+def invocations(calls: Sequence[Call], contexts: Sequence[object]) -> Iterator[Invocation]:
+    """Yield the handler runs, preserving the order of each key."""
+    for group in _grouped(calls):
+        handler = calls[group[0]].handler
+        if isinstance(handler, BatchHandler):
+            yield Invocation(
+                group[len(group) // 2],
+                [calls[index].message for index in group],
+                handler.call_batch,
+                [calls[index].event for index in group],
+                [contexts[index] for index in group],
+            )
+            continue
+        for index in group:
+            call = calls[index]
+            yield Invocation(index, [call.message], handler, call.event, contexts[index])
+
+
+def _grouped(calls: Sequence[Call]) -> list[list[int]]:
+    """Return the indexes of the calls, grouped by handler as far as key order allows.
+
+    A message joins its handler's last group, unless a message of its key is in a later group.
+    """
+    groups: list[list[int]] = []
+    of_key: dict[str | None, int] = {}
+    of_handler: dict[int, int] = {}
+    for index, call in enumerate(calls):
+        group = of_handler.get(id(call.handler), -1)
+        if group < of_key.get(call.message.key, 0):
+            group = of_handler[id(call.handler)] = len(groups)
+            groups.append([])
+        groups[group].append(index)
+        if call.message.key is not None:
+            of_key[call.message.key] = group
+    return groups
+
+
+@dataclass(slots=True)
+class _Progress:
+    """How far a transaction got; the loop can read it while a handler's thread is stuck."""
+
+    started: list[tuple[CommitGuard | None, Sequence[Message]]] = field(default_factory=list)
+    index: int = 0
+    """The index of the message to take out of the batch if it fails now."""
+    marked: bool = False
+    """The inbox row and the version are written, so later errors count as the handler's."""
+    handled: bool = False
+    """Only the commit is left."""
+
+
+class Deduplicator:
+    """Runs a handler unless its message is a duplicate, in one transaction with the inbox row."""
+
+    def __init__(
+        self,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        versions: VersionTracker,
+        observers: Observers,
+    ) -> None:
+        self._options = options
+        self._database = database
+        self._inbox = database.inbox
+        self._versions = versions
+        self._observers = observers
+        self._exposed = BoundedCache[str, Statement]()
+        """By message id: the INSERT of an inbox row that a failed handler may have committed."""
+        self._warned_of_commit = False
+
+    async def apply(
+        self,
+        handler: Handler | None,
+        event: object,
+        message: Message,
+        attempt: int | None,
+        *,
+        is_head: bool,
+    ) -> Result:
+        """Commit the effect and the inbox row together, once; without a handler, only the row.
+
+        Returns DONE, DUPLICATE, STALE, or STORED: unless `is_head` is true, the message is stored
+        instead if an earlier message of its key is stored. Raises the handler's or the commit's
+        error, VersionGapError if the previous version is missing, or NotBegunError for any other
+        error before the handler ran. In these cases nothing is committed.
+        """
+        progress = _Progress()
+
+        async def work(transaction: HandlerTransaction) -> Result:
+            self._require_running()
+            joined = transaction.joined
+            guard = await self._inbox.mark(joined, message.id, key=None if is_head else message.key)
+            if guard is None:
+                stored = not is_head and await self._inbox.keep(joined, message)
+                return Result.STORED if stored else Result.DUPLICATE
+            if not await self._versions.check(joined, message):
+                return Result.STALE
+            if handler is not None:
+                progress.marked = True
+                context = transaction.context(message, attempt)
+                invocation = Invocation(0, [message], handler, event, context)
+                await self._call(transaction, invocation, guard, progress)
+            await self._versions.wake_successor(joined, message)
+            if handler is not None:
+                progress.handled = True
+                self._emit(Handled, [message])
+            return Result.DONE
+
+        try:
+            await self.unmark(message)
+            # None if `begin` suppressed an error.
+            return await self._run(work, progress, message) or Result.DONE
+        except Exception as error:
+            if progress.handled and isinstance(error, OSError):
+                raise StoreUnavailable(_COMMIT_UNCONFIRMED) from error
+            if progress.marked or isinstance(error, VersionGapError):
+                raise
+            raise NotBegunError from error
+
+    async def apply_batch(self, calls: Sequence[Call], *, is_head: bool) -> bool:
+        """Commit all effects and inbox rows together.
+
+        Returns False, with nothing done, if `apply` would have skipped any of the handlers. Any
+        error is raised as the cause of a BatchFailedError, and nothing is committed.
+        """
+        progress, mark = _Progress(), self._inbox.mark_many
+
+        async def work(transaction: HandlerTransaction) -> None:
+            self._require_running()
+            joined = transaction.joined
+            async with commits_blocked(joined) as blocked:
+                messages = [call.message for call in calls]
+                contexts = [transaction.context(call.message, call.attempt) for call in calls]
+                if blocked:
+                    await mark(joined, messages, in_turn=is_head)
+                for invocation in invocations(calls, contexts):
+                    guard = None
+                    if not blocked:
+                        # A handler that commits must not commit other messages' inbox rows.
+                        guard = await mark(joined, invocation.messages, in_turn=is_head)
+                    progress.index = invocation.index
+                    with invocation.as_cause():
+                        await self._call(transaction, invocation, guard, progress)
+                    # Check now, or the next handler could write outside any transaction.
+                    await joined.require()
+                progress.index = len(calls) // 2
+                self._emit(Handled, messages)
+
+        try:
+            await self._run(work, progress)
+        except SeenBefore:
+            return False
+        except BaseException as error:
+            raise BatchFailedError(progress.index) from error
+        return True
+
+    async def unmark(self, message: Message) -> None:
+        """Delete the message's inbox row if its handler committed it and then failed.
+
+        Otherwise the retry would look like a duplicate, and the handler's remaining work would be
+        lost. Raises during an outage; the next attempt then repeats this step first.
+        """
+        if (mark := self._exposed.get(message.id)) is None:
+            return
+        try:
+            if await self._database.write(self._options.store.unmark(mark)):
+                self._versions.unmarked(message)
+                self._warn(
+                    "a handler committed by itself and then failed; the retry repeats what it "
+                    "committed",
+                    _COMMIT_FIX,
+                )
+        except Exception as error:
+            await self._database.raise_if_outage(error)
+            self._warn(
+                "could not check whether a failed handler had committed by itself: "
+                + reason_of(error),
+                "grant the consumer DELETE on the inbox table",
+            )
+        self._exposed.pop(message.id, None)
+
+    async def _run(self, work: Work[T], progress: _Progress, cause: Message | None = None) -> T:
+        """Run the transaction; on failure, record inbox rows that handlers may have committed."""
+        try:
+            result = await self._database.executor.run(work, cause)
+        except BaseException:
+            exposed: list[Message] = []
+            for guard, messages in progress.started:
+                if guard is not None and guard.exposed:
+                    self._exposed.update((message.id, guard.mark) for message in messages)
+                    exposed += messages
+                self._emit(RolledBack, messages)
+            if exposed and (self._database.stopping or is_cancelled()):
+                await to_its_end(self._unmark_before_exit(exposed))
+            raise
+        self._database.has_worked = True
+        if not self._warned_of_commit and any(one and one.exposed for one, _ in progress.started):
+            self._warned_of_commit = True
+            self._warn(
+                "a handler commits by itself; a crash after that commit loses the rest of its work",
+                _COMMIT_FIX,
+            )
+        return result
+
+    async def _call(
+        self,
+        transaction: HandlerTransaction,
+        invocation: Invocation,
+        guard: CommitGuard | None,
+        progress: _Progress,
+    ) -> None:
+        """Call the handler within its timeout, and check that it left the transaction open."""
+        options, messages = self._options, invocation.messages
+        name, limit = options.handlers.name_and_timeout(messages[0])
+        limit = limit or options.timeout
+        timeout = None if limit is None else Timeout(name, limit.total_seconds())
+        async with transaction.interruptible(timeout):
+            progress.started.append((guard, messages))
+            for one in messages:
+                self._observers.emit(Handling(consumer=options.name, message=one, handler=name))
+            with guard or nullcontext():
+                await transaction.call(invocation.handler, invocation.event, invocation.context)
+            if guard is not None:
+                await guard.require()
+
+    async def _unmark_before_exit(self, messages: Sequence[Message]) -> None:
+        """Delete the inbox rows now: the process that gets the redelivery will not know of them."""
+        for message in messages:
+            try:
+                async with asyncio.timeout(_CLEANUP_SECONDS):
+                    await self.unmark(message)
+            except Exception as error:
+                self._warn(
+                    f"could not check whether the interrupted handler of message {message.id} had "
+                    f"committed by itself: {reason_of(error)}",
+                    "if that handler calls commit, check its effect: the message may not run again",
+                )
+                return
+
+    def _require_running(self) -> None:
+        """Abort before any write if the consumer began to stop while waiting for a connection."""
+        if self._database.stopping:
+            raise StoreUnavailable("the consumer is stopping")
+
+    def _warn(self, problem: str, fix: str) -> None:
+        self._observers.emit(warning(self._options.name, problem, fix))
+
+    def _emit(self, event: type[Handled | RolledBack], messages: Sequence[Message]) -> None:
+        for message in messages:
+            self._observers.emit(event(consumer=self._options.name, message=message))
+
+
+def is_cancelled() -> bool:
+    """Return whether this task was cancelled, rather than something that the handler awaited."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0

@@ -1,0 +1,291 @@
+"""Process deliveries, singly or in batches, and report each result to the broker."""
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import assert_never
+
+from postroom import events
+from postroom.broker import Delivery
+from postroom.connections import outage
+from postroom.consumer.ack import Acknowledger
+from postroom.consumer.attempt import AttemptRunner, Failed, Unavailable
+from postroom.consumer.cache import BoundedCache
+from postroom.consumer.checks import DatabaseMismatchCheck
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.failures import AmbiguousError, dead_event, reason_of, retry_event, warning
+from postroom.consumer.identity import id_error, stable_name, with_position
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.ordering import ActiveTasks
+from postroom.consumer.result import Result
+from postroom.consumer.versions import VersionGapError, VersionTracker
+from postroom.errors import DeliveryLost, NoTransaction, printable
+from postroom.outcome import Dead, Retry
+from postroom.store import Kept
+
+_MAX_STORED = 500
+"""The maximum number of messages that `store-first` stores in one transaction."""
+
+
+class DeliveryProcessor:
+    """Attempts deliveries, and acknowledges them or applies the failure policy."""
+
+    def __init__(
+        self,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        attempts: AttemptRunner,
+        versions: VersionTracker,
+        *,
+        acks: Acknowledger,
+        active: ActiveTasks,
+    ) -> None:
+        self._consumer = options.name
+        self._failures = options.failures
+        self._broker_retries = options.mode == "broker"
+        """Nothing is stored in this mode, so no stored message can be ahead of a delivery."""
+        self._database = database
+        self._attempts = attempts
+        self._versions = versions
+        self._acks = acks
+        self._active = active
+        self._emit = acks.observers.emit
+        self._mismatch = DatabaseMismatchCheck(options, acks.observers)
+        self._failed_attempts = BoundedCache[str, int]()
+        """By message id, for brokers that do not count attempts."""
+
+    async def work(self, delivery: Delivery) -> bool:
+        """Process a delivery of the current subscription; return whether its key may continue."""
+        subscription = self._acks.subscription
+        with subscription.ending_on_error():
+            result = await self.process(delivery)
+        subscription.progressed |= result is not Result.RETURNED
+        return result not in (Result.FAILED, Result.RETURNED)
+
+    async def batch_work(self, deliveries: Sequence[Delivery]) -> int | None:
+        """Handle the deliveries in one transaction, acknowledge them, and return None.
+
+        If the batch fails, nothing has taken effect, and the result is the index of the delivery
+        that must be handled alone.
+        """
+        messages = [one.message if self._may_share_batch(one) else None for one in deliveries]
+        suspects = {i: one.message.id for i, one in enumerate(deliveries) if one.redelivered}
+        subscription = self._acks.subscription
+        with subscription.ending_on_error():
+            alone = await self._attempts.attempt_batch(
+                messages, suspects, is_head=self._broker_retries
+            )
+            if alone is None:
+                async with asyncio.TaskGroup() as group:
+                    for delivery in deliveries:
+                        group.create_task(self._acks.ack(delivery))
+                subscription.progressed = True
+        return alone
+
+    async def process(self, delivery: Delivery) -> Result:
+        """Handle the delivery, report the result to the broker, and return it."""
+        message, attempt = delivery.message, delivery.attempt
+        if attempt is None:
+            attempt = self._failed_attempts.get(message.id, 0) + 1
+        if (missing_id := id_error(delivery)) is not None:
+            return await self._failed(delivery, missing_id, attempt)
+        outcome = await self._attempts.attempt(
+            message,
+            attempt,
+            suspect=delivery.redelivered,
+            name=stable_name(delivery),
+            is_head=self._broker_retries,
+        )
+        match outcome:
+            case Unavailable(reason=reason):
+                return await self._requeue(delivery, reason)
+            case Failed(error=error):
+                return await self._failed(delivery, error, attempt)
+            case Result():
+                self._failed_attempts.pop(message.id, None)
+                await self._acks.ack(delivery)
+                return outcome
+            case _:
+                assert_never(outcome)
+
+    def _may_share_batch(self, delivery: Delivery) -> bool:
+        if id_error(delivery) is not None:
+            return False
+        return not delivery.redelivered or not (
+            # It may have failed before, if the broker does the retries or once did.
+            self._broker_retries or delivery.attempt not in {None, 1} or stable_name(delivery)
+        )
+
+    async def _requeue(self, delivery: Delivery, reason: str) -> Result:
+        await self._acks.requeue(delivery, reason)
+        return Result.RETURNED
+
+    async def _failed(self, delivery: Delivery, error: BaseException, attempt: int) -> Result:
+        settle = self._return_to_broker if self._broker_retries else self._store_in_inbox
+        result, message = await settle(delivery, error, attempt), delivery.message
+        if result is Result.FAILED:
+            if delivery.attempt is None:
+                self._failed_attempts[message.id] = attempt
+        elif result is not Result.RETURNED:
+            self._failed_attempts.pop(message.id, None)
+            # A stored message is retried from the inbox, so keep its error history.
+            if result is not Result.STORED:
+                self._attempts.forget(message)
+        return result
+
+    async def _store_in_inbox(
+        self, delivery: Delivery, error: BaseException, attempt: int
+    ) -> Result:
+        """Store a failed message with its outcome, and acknowledge the delivery.
+
+        If a concurrent delivery of it took effect meanwhile, it counts as a duplicate. If the
+        database rejects the row, the broker retries or dead-letters the message instead.
+        """
+        consumer, message = self._consumer, delivery.message
+        outcome = self._failures.store(error, attempt)
+        row = Kept(consumer, with_position(delivery), outcome, attempt - 1 + outcome.attempted)
+        try:
+            stored = await self._database.store_messages([row])
+        except Exception as failure:
+            if (reason := outage(failure)) is None:
+                return await self._return_to_broker(delivery, error, attempt)
+            return await self._requeue(delivery, printable(reason))
+        if not stored and message.id in self._active.stored:
+            # It was stored while it ran, so the inbox worker makes the next attempt at once.
+            outcome = Retry(delay=timedelta(0), error=outcome.error)
+        elif not stored:
+            if isinstance(error, NoTransaction):
+                problem = f"a handler ended its transaction and returned: {error.reason}"
+                self._emit(warning(consumer, problem, "leave the commit to the consumer"))
+            self._emit(events.Duplicate(consumer=consumer, message=message))
+            await self._acks.ack(delivery)
+            return Result.DUPLICATE
+        await self._mismatch.check(message)
+        if isinstance(outcome, Dead):
+            self._emit(dead_event(consumer, message, error))
+        else:
+            self._emit(retry_event(consumer, message, attempt, outcome, error))
+            if isinstance(error, VersionGapError):
+                self._versions.on_stored(message)
+        await self._acks.ack(delivery)
+        return Result.DEAD if isinstance(outcome, Dead) else Result.STORED
+
+    async def _return_to_broker(
+        self, delivery: Delivery, error: BaseException, attempt: int
+    ) -> Result:
+        """Have the broker retry, requeue or dead-letter a failed message."""
+        if isinstance(error, AmbiguousError):
+            # Most brokers would count anything but a release as an attempt.
+            return await self._requeue(delivery, str(error))
+        outcome = self._failures.decide(error, attempt, reason_of(error))
+        if isinstance(outcome, Dead):
+            return await self._dead_letter(delivery, outcome.error, error)
+        self._emit(retry_event(self._consumer, delivery.message, attempt, outcome, error))
+        await self._acks.send(delivery, delivery.retry(outcome.delay, outcome.error))
+        return Result.FAILED
+
+    async def _dead_letter(self, delivery: Delivery, reason: str, cause: BaseException) -> Result:
+        """Dead-letter the message; if that fails, it stays unacknowledged and is redelivered."""
+        consumer, message = self._consumer, delivery.message
+        try:
+            await delivery.reject(reason)
+        except DeliveryLost as error:
+            self._acks.report_lost(delivery, error)
+            return Result.FAILED
+        except Exception as error:
+            self._emit(
+                events.DeadLetterFailed(consumer=consumer, message=message, error=reason_of(error))
+            )
+            retry = self._failures.retry
+            delay = retry.backoff.delay(retry.max_attempts)
+            await self._acks.send(delivery, delivery.retry(delay, reason))
+            return Result.FAILED
+        self._emit(
+            events.DeadLettered(consumer=consumer, message=message, error=reason, exception=cause)
+        )
+        return Result.DEAD
+
+
+class StoreFirstWriter:
+    """Implements the mode `store-first`: stores deliveries in arrival order, then acknowledges."""
+
+    def __init__(
+        self,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        acks: Acknowledger,
+        active: ActiveTasks,
+    ) -> None:
+        self._options = options
+        self._active = active
+        self._database = database
+        self._acks = acks
+        self._mismatch = DatabaseMismatchCheck(options, acks.observers)
+        self._arrived: deque[Delivery] = deque()
+        self._task: asyncio.Task[None] | None = None
+        self._stopping = False
+
+    def add(self, delivery: Delivery) -> None:
+        """Accept a delivery."""
+        self._arrived.append(delivery)
+        if self._task is None:
+            self._task = self._active.start(self._drain())
+
+    async def end(self, *, within: float | None = None) -> None:
+        """Finish the current transaction and start no other; the broker redelivers the rest."""
+        del within  # the next subscription's messages must not be stored before these
+        self._stopping = True
+        if self._task is not None:
+            await asyncio.wait((self._task,))
+
+    async def _drain(self) -> None:
+        try:
+            while self._arrived and not self._stopping:
+                count = min(len(self._arrived), _MAX_STORED)
+                await self._store([self._arrived.popleft() for _ in range(count)])
+        except Exception as error:
+            # Later deliveries of this subscription must not be stored ahead of these.
+            self._stopping = True
+            if (reason := outage(error)) is None:
+                self._acks.subscription.fail(error)
+            else:
+                self._acks.subscription.end(reason)
+        finally:
+            self._task = None
+
+    async def _store(self, deliveries: Sequence[Delivery]) -> None:
+        acks, first = self._acks, deliveries[0]
+        try:
+            rows = [stored_row(self._options, delivery) for delivery in deliveries]
+            stored = await self._database.store_messages(rows)
+        except Exception as error:
+            if outage(error) is not None:
+                raise
+            if len(deliveries) > 1:
+                for delivery in deliveries:
+                    await self._store([delivery])
+            # The database works but rejects this row, so dead-letter it in the broker.
+            elif await acks.send(first, first.reject(reason_of(error))):
+                acks.observers.emit(dead_event(self._options.name, first.message, error))
+            return
+        if stored == len(deliveries):  # otherwise the first may be a duplicate with no row
+            await self._mismatch.check(first.message)
+        for delivery in deliveries:
+            acks.subscription.progressed = True
+            acks.observers.emit(stored_event(self._options.name, delivery))
+            await acks.ack(delivery)
+
+
+def stored_row(options: ConsumerOptions, delivery: Delivery) -> Kept:
+    """Return the row for an unattempted delivery; one without an id is dead."""
+    error = id_error(delivery)
+    outcome = None if error is None else options.failures.store(error, 1)
+    return Kept(options.name, with_position(delivery), outcome)
+
+
+def stored_event(consumer: str, delivery: Delivery) -> events.Event:
+    """Return the event for a delivery that was stored with `stored_row`."""
+    if (error := id_error(delivery)) is not None:
+        return dead_event(consumer, delivery.message, error)
+    return events.Stored(consumer=consumer, message=delivery.message)

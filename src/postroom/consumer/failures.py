@@ -1,0 +1,231 @@
+"""Decide what happens after a handler fails, without any I/O."""
+
+import traceback
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import timedelta
+from types import TracebackType
+from typing import Literal
+
+from postroom._clock import Clock
+from postroom.connections import outage
+from postroom.connections.redaction import error_text
+from postroom.consumer.cache import BoundedCache
+from postroom.consumer.versions import VersionGapError
+from postroom.errors import (
+    HandlerNeverEnded,
+    PostroomError,
+    PutRefused,
+    SchemaMismatch,
+    SettingsError,
+    Undecodable,
+    UnknownType,
+    printable,
+)
+from postroom.events import DeadLettered, HandlerFailed, Stored, Warned
+from postroom.message import Message
+from postroom.outcome import Dead, Retry
+from postroom.retry import RetryPolicy
+
+_MAX_UNCOUNTED = 5
+_MIN_SECONDS = 10.0
+_UNCOUNTED_RETRY_DELAY = timedelta(seconds=2)
+"""The delay before an uncounted retry."""
+
+
+class AmbiguousError(Exception):
+    """A handler's error resembles an outage, but the database is up; no attempt is counted yet."""
+
+
+class OutageClassifier:
+    """Distinguishes database outages from handler errors. Outages do not count as attempts.
+
+    An error such as "database is locked" usually means an outage, which affects every message. But
+    a handler can cause the same error: through a second database, a lock of its own, or a pause
+    longer than the server's idle-in-transaction timeout. These rules separate the two cases:
+
+    - If a probe of the database fails after the error, it is an outage, however long it lasts.
+    - A message's first such error is treated as an outage without a probe.
+    - From the second one on, only that message waits and the others continue. It is retried without
+      counting until it has failed more than `_MAX_UNCOUNTED` times over at least `_MIN_SECONDS`,
+      with a successful probe after each failure. After that, the error counts like any other.
+
+    So sessions that are terminated repeatedly for a few seconds cost no message an attempt.
+    """
+
+    def __init__(self, clock: Clock) -> None:
+        """Start with no recorded errors."""
+        self._clock = clock
+        self._history = BoundedCache[str, tuple[int, float]]()
+        """By message id: how many errors resembled an outage, and when the first occurred."""
+
+    def forget(self, message_id: str) -> None:
+        """Reset a message's record: it succeeded, was dead-lettered, or hit a real outage."""
+        self._history.pop(message_id, None)
+
+    def is_first(self, message_id: str) -> bool:
+        """Record the error and return True if it is the message's first; otherwise return False."""
+        if message_id in self._history:
+            return False
+        self._history[message_id] = (1, self._clock.elapsed())
+        return True
+
+    def is_uncounted(self, message_id: str) -> bool:
+        """Record an error that occurred with the database up; return whether it goes uncounted."""
+        now = self._clock.elapsed()
+        times, since = self._history.get(message_id, (0, now))
+        self._history[message_id] = (times + 1, since)
+        return times < _MAX_UNCOUNTED or now - since < _MIN_SECONDS
+
+
+Action = Literal["retry", "dead", "ignore", "pause"]
+"""What to do about a handler's error.
+
+- `retry`: retry with backoff, and dead-letter the message after the last attempt.
+- `dead`: dead-letter the message immediately.
+- `ignore`: record the message as handled, without an effect.
+- `pause`: treat the error as an outage; the consumer pauses and then retries.
+"""
+
+BEGIN_HINT = (
+    "`begin` must be a function that opens one in the database of `store`; pass it without "
+    "calling it, for example engine.begin or sqlite3_transactions(path)"
+)
+"""Describes a valid `begin`, for error messages."""
+_UNKNOWN_TYPE_DELAY = timedelta(seconds=30)
+"""The longest delay between retries of an unknown type, which a newer worker may handle."""
+_DATABASE_IS_UP = " (raised in the handler, although the consumer's database is reachable)"
+_FRAMES = -8
+"""How many innermost frames of a traceback to keep, as a negative limit."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FailurePolicy:
+    """A consumer's failure handling policy."""
+
+    retry: RetryPolicy = field(default_factory=RetryPolicy)
+    errors: Mapping[type[BaseException], Action] = field(default_factory=dict)
+    """The action by exception class; the nearest base class applies, and the default is `retry`.
+
+    An undecodable message is dead-lettered unless the error's exact class, such as `Undecodable`,
+    is listed.
+    """
+    on_dead: Literal["continue", "park"] = "continue"
+    """Whether a key continues past a dead message, or is parked until an operator acts."""
+
+    @property
+    def park(self) -> bool:
+        """Whether a dead message blocks the later messages of its key."""
+        return self.on_dead == "park"
+
+    def action(self, error: BaseException) -> Action:
+        """Return what to do about an error."""
+        if isinstance(error, HandlerNeverEnded):
+            return "dead"
+        if isinstance(error, VersionGapError | AmbiguousError):
+            return "retry"
+        if isinstance(error, Undecodable):
+            # Retrying cannot help, so only a rule for this exact class overrides `dead`.
+            return self.errors.get(type(error), "dead")
+        for base in type(error).__mro__:
+            if base in self.errors:
+                return self.errors[base]
+        return "retry"
+
+    def names(self, error: BaseException) -> bool:
+        """Return whether `errors` has a rule for this error other than a catch-all."""
+        named = next((base for base in type(error).__mro__ if base in self.errors), Exception)
+        return named not in {Exception, BaseException}
+
+    def decide(self, error: BaseException, attempt: int, reason: str) -> Retry | Dead:
+        """Return the outcome of a failed attempt; attempts are numbered from 1."""
+        if self.action(error) == "dead":
+            return Dead(error=reason, blocks=self.park)
+        return self.retry.decide(attempt, reason, blocks=self.park)
+
+    def store(self, error: BaseException, attempt: int) -> Retry | Dead:
+        """Return the outcome for a message stored in the inbox, which can wait indefinitely."""
+        if isinstance(error, VersionGapError):
+            return error.waiting()
+        if isinstance(error, AmbiguousError):
+            return Retry(
+                delay=_UNCOUNTED_RETRY_DELAY, error=f"{error}{_DATABASE_IS_UP}", attempted=False
+            )
+        if isinstance(error, UnknownType) and self.action(error) == "retry":
+            # A newer worker may know the type, so no attempt is counted.
+            delay = min(_UNKNOWN_TYPE_DELAY, self.retry.backoff.maximum)
+            return Retry(delay=delay, error=reason_of(error), attempted=False)
+        return self.decide(error, attempt, _with_traceback(error))
+
+
+def reason_of(error: BaseException) -> str:
+    """Return printable text for any error, with row values redacted."""
+    if isinstance(error, PostroomError):
+        return error.reason
+    return printable(f"{type(error).__name__}: {error_text(error)}")
+
+
+def pause_reason(error: Exception) -> str:
+    """Return the pause reason for a failed consumer statement; re-raises a SettingsError."""
+    if isinstance(error, SettingsError):
+        raise error
+    return printable(outage(error) or reason_of(error))
+
+
+def _with_traceback(error: BaseException) -> str:
+    """Return the reason, followed by the traceback."""
+    try:
+        trace = "".join(traceback.format_tb(_from_handler(error), _FRAMES))
+    except Exception:
+        trace = "(its traceback cannot be formatted)"
+    return printable(f"{reason_of(error)}\n{trace}".rstrip())
+
+
+def _from_handler(error: BaseException) -> TracebackType | None:
+    """Return the traceback without Postroom's own frames before the handler."""
+    frame = error.__traceback__
+    while frame is not None and frame.tb_next is not None:
+        if not str(frame.tb_frame.f_globals.get("__name__")).startswith("postroom."):
+            break
+        frame = frame.tb_next
+    return frame
+
+
+def inbox_error(consumer: str, error: BaseException) -> PostroomError:
+    """Return the error for a consumer that is permanently unable to write to its inbox."""
+    reason = reason_of(error)
+    if isinstance(error, TypeError | PutRefused):
+        return SettingsError(
+            f"consumer {consumer!r} cannot begin a transaction: {reason}; {BEGIN_HINT}"
+        )
+    return SchemaMismatch(
+        f"consumer {consumer} cannot write to its inbox: {reason}; `begin` and `store` must use "
+        "the same database, with the tables that `postroom init` or `await store.migrate()` "
+        "creates, and no handler may leave another role or search_path on a connection"
+    )
+
+
+def retry_event(
+    consumer: str, message: Message, attempt: int, outcome: Retry, error: BaseException
+) -> HandlerFailed | Stored:
+    """Return the event for a failed attempt that will be retried."""
+    if isinstance(error, VersionGapError | AmbiguousError):
+        return Stored(consumer=consumer, message=message)
+    return HandlerFailed(
+        consumer=consumer,
+        message=message,
+        error=reason_of(error),
+        attempt=attempt,
+        delay=outcome.delay,
+        exception=error,
+    )
+
+
+def dead_event(consumer: str, message: Message, error: BaseException) -> DeadLettered:
+    """Return the event for a message that was dead-lettered because of this error."""
+    return DeadLettered(consumer=consumer, message=message, error=reason_of(error), exception=error)
+
+
+def warning(consumer: str, problem: str, fix: str) -> Warned:
+    """Return the event for a warning about a consumer."""
+    return Warned(about=f"consumer {consumer}", problem=problem, cure=fix)

@@ -1,0 +1,130 @@
+"""Track the messages that a session writes at commit, across savepoints and rollbacks."""
+
+from collections.abc import Hashable, Iterable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+from sqlalchemy import inspect
+from sqlalchemy.orm import InstanceState, Session, SessionTransaction
+
+from postroom.errors import PutRefused
+from postroom.message import Message
+
+
+@dataclass(slots=True)
+class PendingMessage:
+    """A message that is written at the commit."""
+
+    message: Message
+    owner: SessionTransaction
+    """The transaction or savepoint whose rollback drops the message."""
+    source: object | None
+    """The object that recorded the event; None if it was passed to `put`."""
+    written: bool = False
+
+
+class PendingMessages:
+    """The messages and objects of one session's transaction."""
+
+    def __init__(self, key: Hashable) -> None:
+        """Start empty; `key` distinguishes the messages of several outboxes."""
+        self._key = key
+        self._items: list[PendingMessage] = []
+        self._undone: list[PendingMessage] = []
+        self._tracked: dict[InstanceState[Any], object] = {}
+        self.refusal: PutRefused | None = None
+        """Why nothing can be put on the session's connection."""
+        self.committing = 0
+        """Commits that have started but not finished, including those of savepoints."""
+        self.restoring = False
+        """Whether a rollback has happened and the objects are not yet restored."""
+        self.writing = False
+        """Whether writing has begun; messages put from now on are written immediately."""
+
+    # Messages
+
+    def add(
+        self, messages: Iterable[Message], owner: SessionTransaction, source: object | None = None
+    ) -> None:
+        """Queue messages for the commit, after the earlier ones."""
+        self._items.extend(PendingMessage(message, owner, source) for message in messages)
+
+    def unwritten(self) -> list[PendingMessage]:
+        """Return the unwritten messages, in order."""
+        return [item for item in self._items if not item.written]
+
+    def promote(self, savepoint: SessionTransaction) -> None:
+        """Move a released savepoint's messages to the enclosing transaction."""
+        outer = boundary(savepoint.parent)
+        for item in self._of(savepoint):
+            item.owner = outer
+
+    def undo(self, transaction: SessionTransaction) -> None:
+        """Withdraw the messages of a transaction or savepoint that is rolled back."""
+        undone = self._of(transaction)
+        self._undone += undone
+        self._items = [item for item in self._items if item.owner is not transaction]
+
+    def resolve(self) -> None:
+        """Drop the withdrawn messages, once the session's objects are restored.
+
+        An object that is transient again may be added again with its current state, so it keeps its
+        events.
+        """
+        for item in self._undone:
+            if item.source is not None and (state := _state(item.source)).transient:
+                _stash(state).setdefault(self._key, []).append(item.message)
+        self._undone.clear()
+
+    def clear(self) -> None:
+        """Drop all messages after a commit."""
+        self._items.clear()
+        self._undone.clear()
+
+    def _of(self, transaction: SessionTransaction) -> list[PendingMessage]:
+        return [item for item in self._items if item.owner is transaction]
+
+    # Objects
+
+    def track(self, instance: object, owner: SessionTransaction) -> None:
+        """Track an object that may record events, and keep it alive until the transaction ends."""
+        state = _state(instance)
+        self._tracked[state] = instance
+        if messages := _stash(state).pop(self._key, None):
+            self.add(messages, owner, instance)
+
+    def tracked(self, session: Session) -> Iterator[object]:
+        """Yield the tracked objects that are still in the session, in the order of tracking."""
+        for state, instance in list(self._tracked.items()):
+            if state.session is session:
+                yield instance
+            else:
+                del self._tracked[state]
+
+    def retrack(self, instances: Iterable[object]) -> None:
+        """Replace the tracked objects with these."""
+        self._tracked = {_state(instance): instance for instance in instances}
+
+
+def boundary(transaction: SessionTransaction | None) -> SessionTransaction:
+    """Return the transaction or savepoint that the session's inner transaction belongs to."""
+    assert transaction is not None  # noqa: S101 - a savepoint always has a parent
+    while transaction.parent is not None and not transaction.nested:
+        transaction = transaction.parent
+    return transaction
+
+
+def current(session: Session) -> SessionTransaction | None:
+    """Return the innermost savepoint that is open, else the transaction, if any is."""
+    return session.get_nested_transaction() or session.get_transaction()
+
+
+def _state(instance: object) -> InstanceState[Any]:
+    state: InstanceState[Any] = inspect(instance, raiseerr=True)
+    return state
+
+
+def _stash(state: InstanceState[Any]) -> dict[Hashable, list[Message]]:
+    """Return the messages stored on an object while it is not in a session."""
+    stash: dict[Hashable, list[Message]] = state.info.setdefault("postroom", {})
+    return stash

@@ -1,0 +1,392 @@
+"""Run the overlapping rounds of one route: sweep, read, publish and settle."""
+
+import asyncio
+import math
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from typing import assert_never
+
+from postroom import events
+from postroom._clock import Clock
+from postroom._tasks import to_its_end
+from postroom.errors import BrokerUnavailable, OutcomeUnknown
+from postroom.lane import Lane
+from postroom.message import Entry
+from postroom.observers import Observers
+from postroom.outcome import Dead, Retry, Sent, Settled
+from postroom.relay.in_flight import Batch, InFlight
+from postroom.relay.leases import LaneLeases
+from postroom.relay.options import RelayOptions
+from postroom.relay.outages import Outage
+from postroom.relay.plan import Plan, plan
+from postroom.relay.publisher import BatchPublisher, Carrier, RelayBroker, carrier_of, error_of
+from postroom.relay.results import ResultClassifier, Step, SuspectTracker, counted
+from postroom.relay.sweeper import Sweeper
+from postroom.route import Route
+from postroom.store import Store, consumer_of
+
+
+@dataclass(frozen=True, slots=True)
+class _Round:
+    """A batch that was read, and the plan for it."""
+
+    batch: Batch
+    todo: Plan
+    done: Step
+    isolated: bool
+    """Whether this round must run with no other round in flight."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Unsettled:
+    """Outcomes that are not yet settled because the store failed."""
+
+    batch: Batch
+    settled: Sequence[Settled]
+
+
+class Dispatcher:
+    """Publishes the messages of one route, in the lanes that this relay owns.
+
+    Rounds start one at a time and then overlap: while one waits for the broker, the next is read
+    and the previous one is settled. `InFlight` keeps them from reading the same rows.
+    """
+
+    def __init__(
+        self,
+        route: Route,
+        store: Store,
+        broker: RelayBroker | Carrier,
+        leases: LaneLeases,
+        *,
+        options: RelayOptions,
+        clock: Clock,
+        observers: Observers,
+    ) -> None:
+        """Serve `route`, reading from `store` and publishing to `broker`."""
+        self.route = route
+        self.wakeup = asyncio.Event()
+        """Set when the outbox may have changed, or when there is work for another round."""
+        self.sweeper = Sweeper(store, options=options, clock=clock, observers=observers)
+        self._store = store
+        self._leases = leases
+        self._options = options
+        self._clock = clock
+        self._observers = observers
+        self._outage = Outage(options.probe, clock)
+        self._suspects = SuspectTracker(options.suspect_after)
+        self._classifier = ResultClassifier(route, self._suspects, self._outage, observers)
+        self._publisher = BatchPublisher(
+            carrier_of(broker, route),
+            route,
+            leases,
+            options=options,
+            clock=clock,
+            observers=observers,
+        )
+        self._starting = asyncio.Lock()
+        self._waiting = asyncio.Lock()
+        self._in_flight = InFlight(max_rounds=options.overlap, by_row=route.pipelined_keys)
+        self._unsettled: list[_Unsettled] = []
+
+    @property
+    def reachable(self) -> bool:
+        """Whether the broker is reachable, judging by the last call."""
+        return not self._outage.active
+
+    @property
+    def idle(self) -> bool:
+        """Whether no round is in flight."""
+        return self._in_flight.idle
+
+    @property
+    def next_in(self) -> float:
+        """Seconds until the next probe or sweep is due; may be negative."""
+        if self._outage.active:
+            return self._outage.next_in
+        if not self._leases.lanes(self.route.name):
+            return math.inf
+        return self.sweeper.next_in
+
+    async def step(self) -> Step:
+        """Run `overlap` rounds concurrently, to completion. Never sleeps."""
+        rounds = (self.round() for _ in range(self._options.overlap))
+        total, failure = Step(), None
+        for done in await asyncio.gather(*rounds, return_exceptions=True):
+            if isinstance(done, Step):
+                total += done
+            else:
+                failure = failure or done
+        if failure is not None:
+            raise failure
+        return total
+
+    async def round(self) -> Step:
+        """Run one round to completion; it does nothing if other rounds have all the work."""
+        async with self._starting:
+            # Clear before reading, so that a wake-up during the read causes another one.
+            self.wakeup.clear()
+            started = await self._begin()
+            if isinstance(started, Step):
+                return started
+            if started.isolated:
+                return await self._finish(started)
+        return await self._finish(started)
+
+    async def flush(self) -> None:
+        """At shutdown, retry the settles that failed earlier."""
+        if self._unsettled:
+            async with self._starting:
+                await self._retry_settles()
+
+    async def final_sweep(self) -> None:
+        """Sweep an inbox before stopping, to resolve dead rows that were handled just now."""
+        if consumer_of(self.route.name) is not None:
+            async with self._starting:
+                if lanes := self._leases.lanes(self.route.name):
+                    self.sweeper.restart()
+                    await self.sweeper.sweep(lanes)
+
+    async def wait_for_work(self, longest: timedelta) -> None:
+        """Wait for a wake-up or until something is due; only one waiter wakes at a time."""
+        async with self._waiting:
+            seconds = min(longest.total_seconds(), max(self.next_in, 0.001))
+            with suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await self.wakeup.wait()
+
+    async def check_broker(self) -> None:
+        """Probe the broker, so that an outage is detected before a message arrives.
+
+        Does nothing while messages are in flight or during a known outage.
+        """
+        if not self.idle or self._outage.active:
+            return
+        error = await self._publisher.ping()
+        if error is None:
+            self._observers.emit(events.Reached(route=self.route.name))
+        elif not self._outage.active:
+            self._classifier.pause(error, immediately=False)
+
+    # The start of a round: one round at a time
+
+    async def _begin(self) -> _Round | Step:
+        """Read a batch and hold blocked rows; return the round, or a Step if nothing was read."""
+        await self._retry_settles()
+        if self._outage.active:
+            await self._in_flight.wait_idle()
+            if not await self._probe():
+                return Step()
+        lanes = self._leases.lanes(self.route.name)
+        if not lanes:
+            return Step()
+        done = Step(ready=await self.sweeper.sweep(lanes))
+        batch = await self._claim(lanes, await self._read(lanes))
+        if not batch.entries:
+            return done
+        try:
+            self._observers.emit(events.Read(route=self.route.name, entries=batch.entries))
+            return await self._plan_round(batch, done)
+        except BaseException:
+            self._release(batch)
+            raise
+
+    async def _retry_settles(self) -> None:
+        for pending in tuple(self._unsettled):
+            await self._settle(pending.batch, pending.settled)
+            self._unsettled.remove(pending)
+            self._release(pending.batch)
+
+    async def _probe(self) -> bool:
+        if self._outage.next_in > 0:
+            return False
+        error = await self._publisher.ping()
+        if error is not None:
+            self._classifier.pause(error, immediately=False)
+            return False
+        after = self._outage.end()
+        self._observers.emit(events.Resumed(route=self.route.name, after=after))
+        return True
+
+    async def _read(self, lanes: Sequence[Lane]) -> Sequence[Entry]:
+        """Read this round's share of the free lanes, or the other free lanes if it is empty."""
+        free = self._in_flight.free(lanes)
+        share = self._in_flight.share(free, lanes)
+        was_idle = self._in_flight.was_idle
+        entries = await self._read_lanes(share)
+        # The per-lane limit is rounded down, so a batch from a backlog may not be full, but it is
+        # rarely less than half full. If it is, the next round just starts a little later.
+        full = 2 * len(entries) > self._options.batch
+        if was_idle and full:
+            entries = self._in_flight.part(entries)
+            self.wakeup.set()
+        elif entries and self._in_flight.leaves_work(share, free, full=full):
+            self.wakeup.set()
+        if entries or len(share) == len(free):
+            return entries
+        return await self._read_lanes([lane for lane in free if lane not in share])
+
+    async def _read_lanes(self, lanes: Sequence[Lane]) -> Sequence[Entry]:
+        if not lanes:
+            return ()
+        limit = self._options.batch + min(len(self._suspects), self._options.batch)
+        entries = await self._store.read(
+            lanes,
+            limit=limit,
+            per_lane=max(1, limit // self._in_flight.busy(lanes)),
+            max_bytes=self._options.max_batch_bytes,
+            skip=self._in_flight.rows(),
+        )
+        self._in_flight.record_read(lanes, entries)
+        return entries
+
+    async def _claim(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> Batch:
+        """Mark these entries as in flight, dropping those whose lane is no longer owned."""
+        found = {entry.lane for entry in entries}
+        kept = await self._leases.occupy([lane for lane in lanes if lane.number in found])
+        owned = {lane.number: lane for lane in sorted(kept)}
+        batch = Batch(tuple(entry for entry in entries if entry.lane in owned), owned)
+        self._in_flight.add(batch)
+        return batch
+
+    async def _plan_round(self, batch: Batch, done: Step) -> _Round:
+        todo = plan(
+            batch.entries,
+            suspects=self._suspects.alone,
+            now=self.sweeper.now(),
+            park=self.route.on_dead == "park",
+        )
+        for entry, expected in todo.misplaced:
+            self._observers.emit(events.LaneMismatch(entry=entry, expected=expected))
+        held = 0
+        if todo.hold:
+            held = await self._store.hold(tuple(batch.lanes.values()), todo.hold)
+            self._observers.emit(events.Held(route=self.route.name, count=held))
+        # A message that may have broken the connection runs in isolation, so that it neither fails
+        # other messages nor is blamed for them. A key that is spread over two lanes stays in order
+        # only if rounds run one at a time.
+        isolated = bool(todo.misplaced) or self._suspects.remember(batch.entries)
+        done += Step(read=len(batch.entries), held=held)
+        return _Round(self._in_flight.without(batch, todo.hold), todo, done, isolated)
+
+    # The rest of a round: concurrent with other rounds
+
+    async def _finish(self, started: _Round) -> Step:
+        """Publish and settle what was read."""
+        batch, todo = started.batch, started.todo
+        try:
+            if started.isolated:
+                await self._in_flight.wait_idle()
+            with self._in_flight.round_in_flight():
+                if self.route.at_most_once:
+                    return started.done + await self._delete_and_send(batch, todo)
+                answers = await self._publisher.send(todo.send, batch.lanes) if todo.send else []
+                done = await self._settle_or_defer(
+                    batch, [*todo.give_up, *self._classifier.classify(answers)]
+                )
+                for entry in sorted(todo.alone, key=lambda entry: self._suspects.turn(entry.seq)):
+                    if self._outage.active:
+                        break
+                    done += await self._send_alone(batch, entry)
+            return started.done + done
+        finally:
+            if all(pending.batch is not batch for pending in self._unsettled):
+                self._release(batch)
+
+    def _release(self, batch: Batch) -> None:
+        self._in_flight.remove(batch)
+        self._leases.vacate(batch.lanes.values())
+
+    async def _delete_and_send(self, batch: Batch, todo: Plan) -> Step:
+        """Delete the rows and then publish the messages: at-most-once delivery.
+
+        The rows are deleted even with `keep_sent`, because it is not yet known which will be sent.
+        """
+        done = await self._settle_or_defer(batch, todo.give_up)
+        entries = [*todo.send, *todo.alone]
+        if not entries or self._publisher.lease_expired:
+            return done
+        deleted = [Settled(entry=entry, outcome=Sent()) for entry in entries]
+        ours = await self._write(batch, deleted, keep=False)
+        answers = await self._publisher.send(
+            [entry for entry in entries if entry.seq in ours], batch.lanes
+        )
+        self._classifier.classify(answers)
+        errors = {entry.seq: error for entry, error in answers}
+        unsent = BrokerUnavailable("not published: the relay lost the lane after deleting the row")
+        sent = 0
+        for entry in entries:
+            self._suspects.clear(entry.seq)
+            if entry.seq not in ours:
+                continue
+            if (error := errors.get(entry.seq, unsent)) is None:
+                sent += 1
+                self._observers.emit(events.Sent(entry=entry))
+            else:
+                self._observers.emit(events.Dropped(entry=entry, error=error_of(error)))
+        return done + Step(sent=sent, refused=len(ours) - sent)
+
+    async def _send_alone(self, batch: Batch, entry: Entry) -> Step:
+        """Publish a suspect alone, between two probes."""
+        before = await self._publisher.ping()
+        if before is not None:
+            self._classifier.pause(before, immediately=False)
+            return Step()
+        answers = await self._publisher.send([entry], batch.lanes)
+        unknown = any(isinstance(error, OutcomeUnknown) for _, error in answers)
+        after = await self._publisher.ping() if unknown else None
+        return await self._settle_or_defer(
+            batch, self._classifier.classify_alone(entry, answers, after)
+        )
+
+    async def _settle_or_defer(self, batch: Batch, settled: Sequence[Settled]) -> Step:
+        """Settle; if the store fails, keep the outcomes and their batch for the next round."""
+        if not settled:
+            return Step()
+        try:
+            await self._settle(batch, settled)
+        except Exception:
+            self._unsettled.append(_Unsettled(batch, settled))
+            raise
+        return counted(settled)
+
+    async def _settle(self, batch: Batch, settled: Sequence[Settled]) -> None:
+        """Record the outcomes in the store and emit their events."""
+        done = await self._write(batch, settled, keep=self._options.keep_sent)
+        for one in settled:
+            if one.entry.seq in done:
+                self._report(one)
+
+    async def _write(
+        self, batch: Batch, settled: Sequence[Settled], *, keep: bool
+    ) -> frozenset[int]:
+        """Settle in the store; return the seqs that this relay still owned.
+
+        Shielded from cancellation, which would cause duplicates of confirmed messages.
+        """
+        lanes = tuple(batch.lanes.values())
+        done = await to_its_end(self._store.settle(lanes, settled, keep=keep))
+        refused = tuple(one.entry for one in settled if one.entry.seq not in done)
+        if refused:
+            self._observers.emit(events.SettleRefused(route=self.route.name, entries=refused))
+            self._suspects.forget()
+            self._leases.invalidate()
+        return done
+
+    def _report(self, settled: Settled) -> None:
+        entry, outcome = settled.entry, settled.outcome
+        if not isinstance(outcome, Sent) and outcome.attempted:
+            entry = replace(entry, attempts=entry.attempts + 1)
+        match outcome:
+            case Sent():
+                self._observers.emit(events.Sent(entry=entry))
+            case Retry(delay=delay, error=error):
+                self.sweeper.within(delay)
+                self._observers.emit(events.Retried(entry=entry, delay=delay, error=error))
+            case Dead(error=error, blocks=blocks):
+                self._suspects.clear(entry.seq)
+                self._observers.emit(events.Dead(entry=entry, error=error, blocks=blocks))
+            case _:
+                assert_never(outcome)

@@ -1,0 +1,154 @@
+"""Track the lanes that a relay owns, and when its lease expires."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import timedelta
+
+from postroom._clock import Clock
+from postroom.events import LanesGiven, LanesLost, LanesTaken, Renewed
+from postroom.lane import Lane
+from postroom.observers import Observers
+from postroom.relay.options import RelayOptions
+from postroom.store import Store
+
+
+class LaneLeases:
+    """Renews the lease and tracks the owned lanes.
+
+    The database decides who may take a lane. The owner measures the lease on its own clock, from
+    before it sent the renewal, so it stops before another relay can start.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        relay: str,
+        *,
+        options: RelayOptions,
+        clock: Clock,
+        observers: Observers,
+        reachable: Callable[[], Mapping[str, bool]],
+    ) -> None:
+        """Lease lanes as `relay`; `reachable` returns, per route, whether its broker is up."""
+        self._store = store
+        self._relay = relay
+        self._options = options
+        self._clock = clock
+        self._observers = observers
+        self._reachable = reachable
+        self._lanes: dict[tuple[str, int], Lane] = {}
+        self._valid_until = 0.0
+        self._renew_at: float | None = None
+        self._reported: Mapping[str, bool] = {}
+        self._lock = asyncio.Lock()
+        self._closing = False
+        self._busy: Counter[Lane] = Counter()
+        """The number of rounds in flight per lane; such lanes are not handed over."""
+
+    @property
+    def due(self) -> bool:
+        """Whether a renewal is due, or the reachability of a broker has changed since the last."""
+        if self._closing:
+            return False
+        late = self._renew_at is None or self._clock.elapsed() >= self._renew_at
+        return late or self._reported != self._reachable()
+
+    @property
+    def due_in(self) -> float:
+        """Seconds until it is time to renew."""
+        return 0.0 if self._renew_at is None else self._renew_at - self._clock.elapsed()
+
+    @property
+    def remaining(self) -> float:
+        """Seconds for which the lease is known to be valid; 0 or less once it has expired."""
+        return self._valid_until - self._clock.elapsed()
+
+    def lanes(self, route: str) -> Sequence[Lane]:
+        """Return a route's owned lanes; none if the lease expired locally or during shutdown."""
+        if self.remaining <= 0 or self._closing:
+            return ()
+        return [lane for lane in self._lanes.values() if lane.route == route]
+
+    def owns(self, lane: Lane) -> bool:
+        """Return whether the lane is still owned with the same epoch and a valid lease."""
+        return self.remaining > 0 and self._lanes.get((lane.route, lane.number)) == lane
+
+    async def occupy(self, lanes: Iterable[Lane]) -> set[Lane]:
+        """Protect these lanes from being handed over; return those that are still owned.
+
+        Waits for a running renewal, which may hand over lanes that were idle when it started.
+        """
+        async with self._lock:
+            kept = {lane for lane in lanes if self.owns(lane)}
+            self._busy.update(kept)
+            return kept
+
+    def vacate(self, lanes: Iterable[Lane]) -> None:
+        """Undo `occupy`; a lane can be handed over once no round occupies it."""
+        self._busy -= Counter(lanes)
+
+    async def renew(self) -> bool:
+        """Renew the lease and rebalance lanes; return whether any lanes were acquired."""
+        async with self._lock:
+            reachable = dict(self._reachable())
+            sent_at = self._clock.elapsed()
+            lapsed = self._valid_until <= sent_at
+            lanes = await self._store.lease(
+                self._relay,
+                routes=reachable,
+                lease=self._options.lease,
+                renewal=self._options.renewal,
+                busy=tuple(self._busy),
+            )
+            self._valid_until = sent_at + self._options.lease.total_seconds()
+            pause = min(self._options.renewal, self._options.share).total_seconds()
+            self._renew_at = sent_at + pause
+            self._reported = reachable
+            remaining = timedelta(seconds=max(self.remaining, 0))
+            self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
+            return self._replace(lanes, lapsed=lapsed)
+
+    async def leave(self, *, silently: bool = False) -> None:
+        """Give up all lanes; with `silently`, skip the database and let the lease expire."""
+        async with self._lock:
+            given = tuple(self._lanes.values())
+            self._lanes.clear()
+            self._valid_until = 0.0
+            self._renew_at = None
+            self._closing = False
+            if silently:
+                return
+            await self._store.leave(self._relay)
+        if given:
+            self._observers.emit(LanesGiven(relay=self._relay, lanes=given))
+
+    async def give_up_idle(self) -> None:
+        """Give up every lane with nothing in flight, and stop acquiring lanes."""
+        async with self._lock:
+            idle = tuple(lane for lane in self._lanes.values() if lane not in self._busy)
+            for lane in idle:
+                del self._lanes[lane.route, lane.number]
+            self._closing = True
+            if idle:
+                await self._store.give(idle)
+        if idle:
+            self._observers.emit(LanesGiven(relay=self._relay, lanes=idle))
+
+    def invalidate(self) -> None:
+        """Treat the lease as expired until the next renewal confirms which lanes are owned."""
+        self._valid_until = 0.0
+        self._renew_at = None
+
+    def _replace(self, lanes: Sequence[Lane], *, lapsed: bool) -> bool:
+        before = set(self._lanes.values())
+        self._lanes = {(lane.route, lane.number): lane for lane in lanes}
+        after = set(lanes)
+        gone = tuple(sorted(before - after))
+        if gone:
+            kind = LanesLost if lapsed else LanesGiven
+            self._observers.emit(kind(relay=self._relay, lanes=gone))
+        if after - before:
+            taken = tuple(sorted(after - before))
+            self._observers.emit(LanesTaken(relay=self._relay, lanes=taken))
+        return bool(after - before)

@@ -1,0 +1,84 @@
+"""Schedule and run the sweeps of a route's lanes."""
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+
+from postroom import events
+from postroom._clock import Clock
+from postroom.errors import StoreError
+from postroom.lane import Lane
+from postroom.observers import Observers
+from postroom.relay.options import RelayOptions
+from postroom.store import Store
+
+
+class Sweeper:
+    """Sweeps when a row is due, and periodically to free held rows that nothing blocks."""
+
+    def __init__(
+        self, store: Store, *, options: RelayOptions, clock: Clock, observers: Observers
+    ) -> None:
+        """Sweep `store` at least once per `options.sweep`."""
+        self._store = store
+        self._options = options
+        self._clock = clock
+        self._observers = observers
+        self._lanes: Sequence[Lane] = ()
+        self._ahead = timedelta(0)
+        """How far the store's clock is ahead of the local clock."""
+        self._next_at = 0.0
+        self._orphans_at = 0.0
+        self._immediately = False
+
+    @property
+    def next_in(self) -> float:
+        """Seconds until the next sweep; may be negative."""
+        return self._next_at - self._clock.elapsed()
+
+    def now(self) -> datetime:
+        """Return the time by the store's clock, which decides what is due and what has expired."""
+        return self._clock.now() + self._ahead
+
+    def within(self, delay: timedelta) -> None:
+        """Schedule the next sweep no later than `delay` from now."""
+        self._next_at = min(self._next_at, self._clock.elapsed() + delay.total_seconds())
+
+    def immediately(self) -> None:
+        """Sweep in the next round, because a row is due earlier than the last sweep found."""
+        # A separate flag, because a running sweep overwrites `_next_at` when it ends.
+        self._immediately = True
+
+    def restart(self) -> None:
+        """Make the next sweep immediate and complete."""
+        self._lanes = ()
+
+    async def sweep(self, lanes: Sequence[Lane]) -> int:
+        """If a sweep is due, make the due rows of these lanes ready; return their number."""
+        now = self._clock.elapsed()
+        if set(lanes) != set(self._lanes):
+            self._lanes = lanes
+            self._next_at = self._orphans_at = now
+        if now < self._next_at and not self._immediately:
+            return 0
+        self._immediately = False
+        orphans = now >= self._orphans_at
+        try:
+            swept = await self._store.sweep(lanes, limit=self._options.batch, orphans=orphans)
+        except StoreError:
+            # Rounds sweep first, so a sweep that always fails must not block their reads.
+            self._next_at = self._clock.elapsed() + self._options.sweep.total_seconds()
+            raise
+        if orphans:
+            self._ahead = await self._store.now() - self._clock.now()
+            self._orphans_at = now + self._options.sweep.total_seconds()
+        ready = swept.due + swept.scheduled + swept.freed
+        self._next_at = now + self._options.sweep.total_seconds()
+        if ready:
+            self._observers.emit(
+                events.Swept(due=swept.due, scheduled=swept.scheduled, freed=swept.freed)
+            )
+        if swept.freed:  # there may be more than one sweep's limit
+            self._next_at = self._orphans_at = now
+        elif swept.next_due is not None:
+            self.within(swept.next_due - self.now())
+        return ready

@@ -1,0 +1,116 @@
+"""Messages that a process may have died of: found out, and no burden to the others."""
+
+import asyncio
+import sqlite3
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from postroom.connections import run
+from postroom.consumer import attempt
+from postroom.consumer.attempt import AttemptOutcome, CrashLoopGuard, Failed
+from postroom.consumer.result import Result
+from postroom.statement import Statement
+from postroom.stores.sqlite import SqliteStore
+
+Work = Callable[[], Awaitable[AttemptOutcome]]
+
+
+@pytest.fixture(autouse=True)
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The next one begins as soon as the first has not ended at once."""
+    monkeypatch.setattr(attempt, "_MAX_HOLD", 0.02)
+
+
+@pytest.fixture
+async def life(tmp_path: Path) -> Any:
+    """Return a function that begins the life of another process."""
+    store = SqliteStore(tmp_path / "billing.db")
+    await store.open()
+    await store.migrate()
+    await store.close()
+
+    async def write(statement: Statement) -> int:
+        with closing(sqlite3.connect(tmp_path / "billing.db")) as connection, connection:
+            connection.execute("begin")
+            return run(connection, statement)
+
+    def begin() -> CrashLoopGuard:
+        declared = SimpleNamespace(name="billing", store=store, starts=3)
+        return CrashLoopGuard(cast("Any", declared), cast("Any", SimpleNamespace(write=write)))
+
+    return begin
+
+
+async def done() -> AttemptOutcome:
+    """End at once."""
+    return Result.DONE
+
+
+async def test_one_that_hangs_stops_no_other(life: Callable[[], CrashLoopGuard]) -> None:
+    starts, end = life(), asyncio.Event()
+
+    async def hang() -> AttemptOutcome:
+        await end.wait()
+        return Result.DONE
+
+    hanging = asyncio.ensure_future(starts.run("hangs", 1, hang, marked=True))
+    async with asyncio.timeout(10):
+        others = [await starts.run(str(n), 1, done, marked=True) for n in range(20)]
+
+    assert others == [Result.DONE] * 20
+    assert not hanging.done()
+    end.set()
+    assert await hanging is Result.DONE
+
+
+async def test_who_takes_long_is_not_given_up_for_a_killer_beside_it(
+    life: Callable[[], CrashLoopGuard],
+) -> None:
+    """It begins first in every life, and ends once two more messages had their turn."""
+    kills = 0
+    ends: dict[str, AttemptOutcome] = {}
+
+    while len(ends) < 2:
+        starts, dead = life(), asyncio.Event()
+
+        async def take_long(starts: CrashLoopGuard = starts) -> AttemptOutcome:
+            await asyncio.sleep(0)  # the killer comes
+            for name in ("behind", "after that"):
+                await starts.run(name, 1, done, marked=True)
+            return Result.DONE
+
+        async def kill(dead: asyncio.Event = dead) -> AttemptOutcome:
+            dead.set()
+            return await asyncio.Future()
+
+        work: dict[str, Work] = {"long": take_long, "killer": kill}
+        ends |= await _lived(starts, {one: work[one] for one in work if one not in ends}, dead)
+        kills += dead.is_set()
+
+    assert kills == 3
+    assert ends["long"] is Result.DONE
+    assert isinstance(ends["killer"], Failed)
+
+
+async def _lived(
+    starts: CrashLoopGuard, work: Mapping[str, Work], dead: asyncio.Event
+) -> dict[str, AttemptOutcome]:
+    """Try all of them in this order until the process is dead; return what has ended before."""
+    tasks = {
+        name: asyncio.ensure_future(starts.run(name, 1, one, marked=True))
+        for name, one in work.items()
+    }
+    death = asyncio.ensure_future(dead.wait())
+    everything = asyncio.gather(*tasks.values())
+    async with asyncio.timeout(10):
+        await asyncio.wait((death, everything), return_when=asyncio.FIRST_COMPLETED)
+    ended = {name: task.result() for name, task in tasks.items() if task.done()}
+    for one in (death, everything):
+        one.cancel()
+    await asyncio.gather(death, everything, return_exceptions=True)
+    return ended
