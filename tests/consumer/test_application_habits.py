@@ -4,7 +4,7 @@ import asyncio
 import inspect
 import sqlite3
 import sys
-from contextlib import asynccontextmanager, closing, contextmanager
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from contextvars import ContextVar
 from unittest.mock import create_autospec, patch
 
@@ -151,3 +151,40 @@ if sys.version_info >= (3, 14):
         consumer.on("one")(handle)
         consumer.on_batch("many")(handle)
         assert {"one", "many"} < set(consumer.topics)
+
+
+@pytest.mark.parametrize("kind", ["sqlite3", "aiosqlite"])
+@pytest.mark.parametrize(
+    "options",
+    [{"mode": "direct"}, {"mode": "store-first"}, {"mode": "broker", "batch": 10}],
+    ids=str,
+)
+async def test_an_error_that_begin_suppresses_is_retried(tmp_path, kind, options):
+    async for billing in billing_on(kind, tmp_path / "billing.db"):
+        real, awaits = billing._transactions()
+        failures = iter([ValueError("once")])
+
+        @contextmanager
+        def plain(real=real):
+            with suppress(ValueError), real() as connection:
+                yield connection
+
+        @asynccontextmanager
+        async def awaited(real=real):
+            with suppress(ValueError):
+                async with real() as connection:
+                    yield connection
+
+        def fail_once(_order, _context, failures=failures):
+            for error in failures:
+                raise error
+
+        transactions = (awaited if awaits else plain, awaits)
+        billing._transactions, billing.invoke = lambda t=transactions: t, fail_once
+        await billing.publish(OrderPlaced("ann", 1), OrderPlaced("bob", 2))
+
+        await billing.consume(
+            billing.consumer(**options), until=lambda b=billing: b.count(events.Committed) >= 2
+        )
+
+        assert sorted(billing.effects()) == [("ann", 1), ("bob", 2)]

@@ -186,8 +186,7 @@ class Deduplicator:
 
         try:
             await self.unmark(message)
-            # None if `begin` suppressed an error.
-            return await self._run(work, progress, message) or Result.DONE
+            return await self._run(work, progress, message)
         except Exception as error:
             if progress.handled and isinstance(error, OSError):
                 raise StoreUnavailable(_COMMIT_UNCONFIRMED) from error

@@ -108,9 +108,13 @@ async def _transact(
         async with begin() as connection:
             try:
                 return await work(wrap(connection))
-            except Exception as error:
-                await discard_if_read_only(connection, error)
+            except BaseException as error:
+                failure = error
+                if isinstance(error, Exception):
+                    await discard_if_read_only(connection, error)
                 raise
+    # `begin` suppressed the error. Returning would acknowledge a message that had no effect.
+    raise failure
 
 
 # Async handlers
