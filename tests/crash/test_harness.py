@@ -9,8 +9,8 @@ import pytest
 
 from postroom import _forks
 from postroom.connections import sqlite3_transactions
-from postroom.lab import runner, stage
-from postroom.lab.kill import Point, Trap
+from postroom.lab import harness, runner
+from postroom.lab.faults.kill_points import Point, Trap
 from postroom.lab.processes import _is_stopped
 from postroom.lab.scenario import Scenario
 from tests.crash.running import wait_until
@@ -52,7 +52,7 @@ async def test_a_stuck_backlog_fails_the_scenario_even_if_it_drains_later(tmp_pa
     async def without_a_relay(shop):
         shop.place(0)
         with monkeypatch.context() as patch:
-            patch.setattr(stage, "PATIENCE", 0)
+            patch.setattr(harness, "PATIENCE", 0)
             await shop.still()
 
     scenario = Scenario(name="stuck", summary="", play=without_a_relay)

@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka.admin import AdminClient
 
 from postroom.lab import runner
-from postroom.lab.broker import ALARM, FILE, ROUTES, SERVER, WHY_NOT, WIRE
+from postroom.lab.brokers.base import ALARM, FILE, ROUTES, SERVER, WHY_NOT, WIRE
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
 from postroom.lab.servers import kafka, nats, redis

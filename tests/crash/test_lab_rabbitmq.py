@@ -12,7 +12,7 @@ from uuid import uuid4
 import pytest
 
 from postroom.lab import runner
-from postroom.lab.broker import ALARM, FILE, LIMIT, SERVER, WHY_NOT
+from postroom.lab.brokers.base import ALARM, FILE, LIMIT, SERVER, WHY_NOT
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
 from postroom.lab.servers.postgresql import installed as postgresql_installed

@@ -13,7 +13,7 @@ import asyncpg
 import pytest
 
 from postroom.lab import runner
-from postroom.lab.plants import PLANTS
+from postroom.lab.faults.planted_bugs import PLANTS
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
 from postroom.lab.scenarios import SCENARIOS

@@ -22,11 +22,11 @@ from rich.text import Text
 from postroom._redact import redacted
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import eprint, err, out, print_json, print_table
-from postroom.lab import brokers, runner, timeline
-from postroom.lab.broker import EMBEDDED, NoBroker
-from postroom.lab.database import Unusable
-from postroom.lab.ground import DriverMissing
-from postroom.lab.plants import PLANTS
+from postroom.lab import brokers, html_report, runner
+from postroom.lab.brokers.base import EMBEDDED, NoBroker
+from postroom.lab.databases.base import Unusable
+from postroom.lab.databases.provider import DriverMissing
+from postroom.lab.faults.planted_bugs import PLANTS
 from postroom.lab.report import FIGURES, Report, Result
 from postroom.lab.runner import Plan, Skipped, Started
 from postroom.lab.servers.postgresql import ServerMissing
@@ -296,7 +296,7 @@ def _report(report: Report, display: _Display, *, json: Path | None, html: Path 
     elif json is not None:
         report.write(json)
     if html is not None:
-        timeline.write(report, html)
+        html_report.write(report, html)
 
 
 async def _stoppable(run: Coroutine[Any, Any, Report], stopped: list[int]) -> Report:

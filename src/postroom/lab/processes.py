@@ -9,10 +9,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from postroom.lab.brief import Brief
+from postroom.lab.fork_server import Nursery
 from postroom.lab.journal import Record, Tail
-from postroom.lab.marks import Marks
-from postroom.lab.nursery import Nursery
+from postroom.lab.roles.config import Brief
+from postroom.lab.timeline import Marks
 
 _GLANCE = 0.02
 

@@ -5,8 +5,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from postroom.lab.ledger import Verdict
-from postroom.lab.marks import Marks
+from postroom.lab.timeline import Marks
+from postroom.lab.verification import Verdict
 
 FIGURES = ("lost", "duplicate_effects", "out_of_order", "stuck", "ghosts")
 """The figures that must be zero."""

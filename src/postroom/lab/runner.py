@@ -7,17 +7,17 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from postroom._tasks import task_group
-from postroom.lab import books, brokers, ledger
-from postroom.lab.broker import EMBEDDED, WHY_NOT, Harbour
-from postroom.lab.brokers.harbour import harbour
-from postroom.lab.ground import SQLITE, Ground, ground, offers
-from postroom.lab.nursery import Nursery
+from postroom.lab import brokers, inspection, verification
+from postroom.lab.brokers.base import EMBEDDED, WHY_NOT, Harbour
+from postroom.lab.brokers.provider import harbour
+from postroom.lab.cleanup import Will
+from postroom.lab.databases.provider import SQLITE, Ground, ground, offers
+from postroom.lab.faults.storm import Storm
+from postroom.lab.fork_server import Nursery
+from postroom.lab.harness import Stage
 from postroom.lab.report import Report, Result
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios import SCENARIOS
-from postroom.lab.stage import Stage
-from postroom.lab.storm import Storm
-from postroom.lab.will import Will
 
 STORM = "storm"
 NAIVE = "naive"
@@ -205,7 +205,7 @@ class _Run:
         self.progress(result)
         return result
 
-    async def _judged(self, scenario: Scenario, stage: Stage) -> tuple[float, ledger.Verdict]:
+    async def _judged(self, scenario: Scenario, stage: Stage) -> tuple[float, verification.Verdict]:
         """Run the scenario; return the recovery time and the verdict."""
         try:
             await stage.open()
@@ -214,7 +214,7 @@ class _Run:
             recovery = await _recover(scenario, stage)
             stage.look_for_accidents()
             await stage.rest()
-            return recovery, ledger.judge(books.read(stage.places, stage.excused))
+            return recovery, verification.judge(inspection.read(stage.places, stage.excused))
         finally:
             await stage.close()
 

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Literal
 
-from postroom.lab.stage import LIMIT, Stage
+from postroom.lab.harness import LIMIT, Stage
 
 Needs = Literal["", "sqlite", "postgresql", "server"]
 
@@ -28,7 +28,7 @@ class Scenario:
     alone: bool = False
     """Whether it disrupts the database server, and so needs a dedicated one."""
     of_broker: str = ""
-    """The required broker capability, a key of `lab.broker.WHY_NOT`; empty for none."""
+    """The required broker capability, a key of `lab.brokers.base.WHY_NOT`; empty for none."""
     alone_at_broker: bool = False
     """Whether it disrupts the broker server, and so needs a dedicated one."""
     shared: bool = False

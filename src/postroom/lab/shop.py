@@ -4,7 +4,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from postroom.lab.database import Database, Till, Write
+from postroom.lab.databases.base import Database, Till, Write
 from postroom.message import Message, message
 from postroom.route import Route, Routes
 

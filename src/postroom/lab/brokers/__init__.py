@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
 
-from postroom.lab.broker import (
+from postroom.lab.brokers.base import (
     ALARM,
     BARE,
     EMBEDDED,

@@ -4,8 +4,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from typing import Protocol
 
-from postroom.lab.broker import Place, ShopBroker
-from postroom.lab.brokers.address import address, parted
+from postroom.lab.brokers.base import Place, ShopBroker
+from postroom.lab.brokers.urls import address, parted
 from postroom.lab.servers.process import PID_FILE
 
 

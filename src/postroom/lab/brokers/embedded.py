@@ -6,7 +6,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from postroom.brokers.sqlite import EmbeddedBroker
-from postroom.lab.broker import EMBEDDED, LEASE, Berth, Grave
+from postroom.lab.brokers.base import EMBEDDED, LEASE, Berth, Grave
 from postroom.lab.databases.sqlite import SqliteDatabase
 from postroom.lab.shop import TOPIC
 

@@ -14,11 +14,11 @@ from nats.js.api import AckPolicy, ConsumerConfig, ConsumerInfo, DeliverPolicy, 
 from nats.js.errors import NotFoundError
 
 from postroom.brokers.nats import NatsBroker
-from postroom.lab.broker import LEASE, Grave, Kind
-from postroom.lab.brokers.address import behind, host_and_port, parted
+from postroom.lab.async_helpers import Line
+from postroom.lab.brokers.base import LEASE, Grave, Kind
 from postroom.lab.brokers.by_name import ByName
-from postroom.lab.database import Unusable
-from postroom.lab.databases.line import Line
+from postroom.lab.brokers.urls import behind, host_and_port, parted
+from postroom.lab.databases.base import Unusable
 from postroom.lab.servers.nats import NatsServer, any_server
 
 T = TypeVar("T")

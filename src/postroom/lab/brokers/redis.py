@@ -10,10 +10,10 @@ from redis import Redis
 from redis.exceptions import RedisError
 
 from postroom.brokers.redis import RedisBroker
-from postroom.lab.broker import LEASE, Grave, Kind
-from postroom.lab.brokers.address import behind, host_and_port, parted
+from postroom.lab.brokers.base import LEASE, Grave, Kind
 from postroom.lab.brokers.by_name import ByName
-from postroom.lab.database import Unusable
+from postroom.lab.brokers.urls import behind, host_and_port, parted
+from postroom.lab.databases.base import Unusable
 from postroom.lab.servers.redis import RedisServer, any_server
 from postroom.lab.shop import TOPIC
 

@@ -18,8 +18,8 @@ import asyncpg
 
 from postroom.connections import asyncpg_transactions
 from postroom.errors import NoTransaction
-from postroom.lab.database import Rows, Unusable, Violated, Write
-from postroom.lab.databases.line import Line
+from postroom.lab.async_helpers import Line
+from postroom.lab.databases.base import Rows, Unusable, Violated, Write
 from postroom.lab.databases.part import part
 from postroom.message import Message
 from postroom.outbox import Outbox

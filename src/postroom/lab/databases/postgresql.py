@@ -8,7 +8,7 @@ from typing import Any
 
 import asyncpg
 
-from postroom.lab.database import Hands, Rows, Till, Write
+from postroom.lab.async_helpers import Line
 from postroom.lab.databases.asyncpg import (
     LOST,
     AsyncpgHands,
@@ -17,7 +17,7 @@ from postroom.lab.databases.asyncpg import (
     numbered,
     translated,
 )
-from postroom.lab.databases.line import Line
+from postroom.lab.databases.base import Hands, Rows, Till, Write
 from postroom.lab.shop import TOPIC, routes
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.database import Patience

@@ -15,7 +15,7 @@ from psycopg_pool import ConnectionPool
 
 from postroom.connections import psycopg_transactions
 from postroom.errors import NoTransaction
-from postroom.lab.database import Rows, Unusable, Violated, Write
+from postroom.lab.databases.base import Rows, Unusable, Violated, Write
 from postroom.lab.databases.part import part
 from postroom.message import Message
 from postroom.outbox import SyncOutbox

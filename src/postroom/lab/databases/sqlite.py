@@ -8,7 +8,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from postroom.connections import sqlite3_transactions
-from postroom.lab.database import Rows, Unusable, Violated, Write
+from postroom.lab.databases.base import Rows, Unusable, Violated, Write
 from postroom.lab.databases.part import part
 from postroom.lab.shop import TOPIC, routes
 from postroom.message import Message

@@ -4,14 +4,14 @@ from collections.abc import Sequence
 
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios import (
+    broker_servers,
     brokers,
     consumers,
     contention,
+    database_servers,
     failover,
-    keys,
-    outages,
+    ordering,
     relays,
-    servers,
     writers,
 )
 
@@ -19,10 +19,10 @@ SCENARIOS: Sequence[Scenario] = (
     *writers.SCENARIOS,
     *relays.SCENARIOS,
     *brokers.SCENARIOS,
-    *outages.SCENARIOS,
-    *keys.SCENARIOS,
+    *broker_servers.SCENARIOS,
+    *ordering.SCENARIOS,
     *contention.SCENARIOS,
     *consumers.SCENARIOS,
-    *servers.SCENARIOS,
+    *database_servers.SCENARIOS,
     *failover.SCENARIOS,
 )

@@ -2,11 +2,12 @@
 
 from collections.abc import Sequence
 
-from postroom.lab import books, outage
-from postroom.lab.broker import FILE
+from postroom.lab import inspection
+from postroom.lab.brokers.base import FILE
+from postroom.lab.faults import broker_outages
+from postroom.lab.harness import Stage
 from postroom.lab.scenario import Scenario
-from postroom.lab.scenarios.crew import close_shop
-from postroom.lab.stage import Stage
+from postroom.lab.scenarios.helpers import close_shop
 
 
 async def broker_locked(stage: Stage) -> None:
@@ -70,16 +71,16 @@ async def broker_hung(stage: Stage) -> None:
 
 async def peak_day(stage: Stage) -> None:
     """Orders arrive faster than the broker accepts them, and publishes time out."""
-    with outage.narrows(stage) as way:
+    with broker_outages.narrows(stage) as way:
         relays = [stage.start("relay", broker=way.address) for _ in range(2)]
         stage.start_consumers()
         await stage.ready()
         way.saturate()
         services = [stage.start("orders", per_second=100) for _ in range(3)]
         await stage.until("answers time out", lambda: any(relay.said("Paused") for relay in relays))
-        before = books.order_count(stage.places)
+        before = inspection.order_count(stage.places)
         await stage.until(
-            "orders are taken", lambda: books.order_count(stage.places) >= before + 100
+            "orders are taken", lambda: inspection.order_count(stage.places) >= before + 100
         )
         await close_shop(stage, services)
         way.relieve()
@@ -92,7 +93,7 @@ async def peak_day(stage: Stage) -> None:
 
 
 def _nobodys_fault(stage: Stage) -> None:
-    stage.check("no attempt was charged", books.attempts(stage.places) == 0)
+    stage.check("no attempt was charged", inspection.attempts(stage.places) == 0)
     stage.check("no message was given up", stage.states()["dead"] == 0)
 
 

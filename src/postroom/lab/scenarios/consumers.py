@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from postroom.lab import books, shop
-from postroom.lab.kill import Point
-from postroom.lab.plants import INBOX_MARK_FIRST, INBOX_NO_HOLD, INBOX_OUTSIDE
+from postroom.lab import inspection, shop
+from postroom.lab.faults.kill_points import Point
+from postroom.lab.faults.planted_bugs import INBOX_MARK_FIRST, INBOX_NO_HOLD, INBOX_OUTSIDE
+from postroom.lab.harness import Stage
 from postroom.lab.processes import Actor
 from postroom.lab.scenario import Scenario
-from postroom.lab.scenarios.crew import LONG_LEASE, said_more
-from postroom.lab.stage import Stage
+from postroom.lab.scenarios.helpers import LONG_LEASE, said_more
 from postroom.message import State
 from postroom.store import Query
 
@@ -70,7 +70,7 @@ async def twice_in_parallel(stage: Stage) -> None:
     # A rebalance may deliver a copy again, so there can be more than three.
     expected = Counter({(name, id_): 3 for name in shop.CONSUMERS for id_ in ids})
     await stage.until("three of four copies are dropped", lambda: _dropped(consumers) >= expected)
-    effects = books.effect_count(stage.places)
+    effects = inspection.effect_count(stage.places)
     stage.check(f"one of four copies took effect ({effects})", effects == len(expected))
 
 
@@ -91,10 +91,10 @@ async def poison(stage: Stage) -> None:
         await said_more(stage, consumer, "Subscribed", 0, 30)
     stage.start("relay")
     await stage.still()
-    reasons = books.reasons(stage.places)
+    reasons = inspection.reasons(stage.places)
     stage.check("they are dead letters with a reason", set(reasons) == poisoned)
     stage.check("the reason says why", all("nobody can read" in text for text in reasons.values()))
-    early, total = books.before_first_death(stage.places)
+    early, total = inspection.before_first_death(stage.places)
     stage.check(f"the others were not delayed ({early} of {total})", early >= total * 0.9 > 0)
 
 
@@ -113,7 +113,7 @@ async def handlers_fail(stage: Stage) -> None:
     await stage.still()
     _check_stored(stage, "behind them the later ones of their keys", "Stored")
     _check_stored(stage, "what was stored before the death came again", "Duplicate")
-    stage.check("no message was given up", not books.reasons(stage.places))
+    stage.check("no message was given up", not inspection.reasons(stage.places))
 
 
 def _check_stored(stage: Stage, what: str, event: str) -> None:
@@ -176,7 +176,7 @@ async def consumer_locked(stage: Stage) -> None:
     await stage.unlock(locker)
     stage.healed()
     await stage.still()
-    stage.check("no message was given up", not books.reasons(stage.places))
+    stage.check("no message was given up", not inspection.reasons(stage.places))
     stage.check("no failure was counted", not shipping.said("HandlerFailed"))
 
 

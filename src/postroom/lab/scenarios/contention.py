@@ -4,10 +4,10 @@ import asyncio
 import itertools
 from collections.abc import Sequence
 
-from postroom.lab import books
+from postroom.lab import inspection
+from postroom.lab.harness import Stage
 from postroom.lab.processes import Actor
 from postroom.lab.scenario import Scenario
-from postroom.lab.stage import Stage
 
 _WRITERS = 8
 _RELAYS = 4
@@ -53,7 +53,7 @@ async def _trouble(
         enough = turn > (_TURNS if lost else _MOST_TURNS)
         if enough and not any(service.running for service in services):
             break
-        if turn * 2 > _RELAYS and books.order_count(stage.places) > wanted / 2:
+        if turn * 2 > _RELAYS and inspection.order_count(stage.places) > wanted / 2:
             stage.fault()
         if len(relays) < _RELAYS:
             relays.append(stage.start("relay", attempts=100))

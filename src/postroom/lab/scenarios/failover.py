@@ -2,32 +2,32 @@
 
 from collections.abc import Sequence
 
-from postroom.lab import power
+from postroom.lab.faults import database_outages
+from postroom.lab.harness import Stage
 from postroom.lab.scenario import Scenario
-from postroom.lab.scenarios.crew import SOON, Complaints, close_shop, nobodys_fault, open_shop
+from postroom.lab.scenarios.helpers import SOON, Complaints, close_shop, nobodys_fault, open_shop
 from postroom.lab.servers.postgresql import PID_FILE, PostgresqlServer, new_home
-from postroom.lab.stage import Stage
 
 
 async def failover(stage: Stage) -> None:
     """Fail over between two servers and back; the clients' URL lists both hosts."""
-    first = power.server(stage)
+    first = database_outages.server(stage)
     second = _another(stage, first)
     hosts = f"127.0.0.1:{first.port},127.0.0.1:{second.port}"
     stage.move(f"postgresql://postgres@{hosts}/postgres?target_session_attrs=read-write")
-    await power.follow(second, first)
+    await database_outages.follow(second, first)
     services = await open_shop(stage)
     for primary, standby in ((first, second), (second, first)):
         complaints = Complaints(stage, "relay", "orders")
-        await power.crash(stage, primary)
+        await database_outages.crash(stage, primary)
         try:
             await complaints.of_all()
         finally:
-            await power.promote(stage, standby)
+            await database_outages.promote(stage, standby)
         stage.healed()
         await stage.goes_on("the standby took over", SOON)
         # One of the two hosts in the URL now becomes a read-only standby.
-        await power.follow(primary, standby)
+        await database_outages.follow(primary, standby)
         await stage.goes_on("the old primary was back, as a standby", SOON)
     await close_shop(stage, services)
     await nobodys_fault(stage)

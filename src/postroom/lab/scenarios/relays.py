@@ -3,13 +3,13 @@
 import signal
 from collections.abc import Sequence
 
-from postroom.lab import books
-from postroom.lab.kill import WRITE_LOCKED, Point
-from postroom.lab.plants import MARK_FIRST, NO_FENCE
+from postroom.lab import inspection
+from postroom.lab.faults.kill_points import WRITE_LOCKED, Point
+from postroom.lab.faults.planted_bugs import MARK_FIRST, NO_FENCE
+from postroom.lab.harness import Stage
 from postroom.lab.processes import Actor
 from postroom.lab.scenario import Scenario
-from postroom.lab.scenarios.crew import LONG_LEASE, close_shop, nobodys_fault, said_more
-from postroom.lab.stage import Stage
+from postroom.lab.scenarios.helpers import LONG_LEASE, close_shop, nobodys_fault, said_more
 
 _LARGE = "x" * 300_000
 _LARGE_LIMIT = 1_048_576
@@ -126,7 +126,7 @@ async def late_verdict(stage: Stage) -> None:
         lambda: bool(old.said("SettleRefused") or old.said("Dead")),
     )
     if old.said("Dead"):
-        await stage.until("it goes on", lambda: books.arrived(stage.places, second) > 0, 10)
+        await stage.until("it goes on", lambda: inspection.arrived(stage.places, second) > 0, 10)
     stage.fault()
     stage.healed()
     await stage.until(
@@ -143,7 +143,9 @@ async def ten_relays(stage: Stage) -> None:
     relays = [stage.start("relay", **LONG_LEASE) for _ in range(10)]
     services = [stage.start("orders", orders=70, per_second=60) for _ in range(3)]
     await stage.ended(*services)
-    await stage.until("every relay owns lanes", lambda: books.owners(stage.places) == len(relays))
+    await stage.until(
+        "every relay owns lanes", lambda: inspection.owners(stage.places) == len(relays)
+    )
     stage.start("orders", orders=60, per_second=60)
     await stage.ended(*stage.actors_of("orders"))
     await stage.still()
@@ -157,7 +159,7 @@ async def sigterm(stage: Stage) -> None:
     stage.start_consumers()
     first, second = (stage.start("relay", **LONG_LEASE) for _ in range(2))
     await stage.ready()
-    await stage.until("the relays share", lambda: books.owners(stage.places) == 2)
+    await stage.until("the relays share", lambda: inspection.owners(stage.places) == 2)
     await stage.until("both report it", lambda: all(r.said("LanesTaken") for r in (first, second)))
     given, taken = len(first.said("LanesGiven")), len(second.said("LanesTaken"))
     first.terminate()
@@ -165,7 +167,7 @@ async def sigterm(stage: Stage) -> None:
     stage.check("idle lanes were given back", len(first.said("LanesGiven")) > given)
     # The lease is longer than this wait, so its expiry cannot be the cause.
     await said_more(stage, second, "LanesTaken", taken, 30)
-    stage.check("the other relay is the only owner", books.owners(stage.places) == 1)
+    stage.check("the other relay is the only owner", inspection.owners(stage.places) == 1)
 
     services = [stage.start("orders", per_second=100) for _ in range(2)]
     await stage.moving(40)

@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from postroom.lab.kill import Point
-from postroom.lab.plants import NO_SAVEPOINT_CHECK
+from postroom.lab.faults.kill_points import Point
+from postroom.lab.faults.planted_bugs import NO_SAVEPOINT_CHECK
+from postroom.lab.harness import Stage
 from postroom.lab.scenario import Scenario
-from postroom.lab.stage import Stage
 
 
 async def commit_fails(stage: Stage) -> None:

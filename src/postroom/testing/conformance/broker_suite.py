@@ -6,8 +6,8 @@ Example:
         async def sever(self, broker): ...
 """
 
-from postroom.testing.conformance.broker_delivering import AnswerTests, LosingTests
-from postroom.testing.conformance.broker_keeping import DeadLetterTests, DeployTests
+from postroom.testing.conformance.broker_acknowledgements import AnswerTests, LosingTests
+from postroom.testing.conformance.broker_dead_letters import DeadLetterTests, DeployTests
 from postroom.testing.conformance.broker_publishing import (
     ConnectingTests,
     LimitTests,

@@ -6,15 +6,15 @@ Example:
         def transaction(self, store): ...
 """
 
-from postroom.testing.conformance.store_desk import ChangingTests, FindingTests
-from postroom.testing.conformance.store_keeping import KeepingTests
-from postroom.testing.conformance.store_leasing import LeasingTests
-from postroom.testing.conformance.store_life import LifeTests, WaitingTests
-from postroom.testing.conformance.store_marking import MarkingTests
+from postroom.testing.conformance.store_admin import ChangingTests, FindingTests
+from postroom.testing.conformance.store_inbox import MarkingTests
+from postroom.testing.conformance.store_leases import LeasingTests
+from postroom.testing.conformance.store_lifecycle import LifeTests, WaitingTests
 from postroom.testing.conformance.store_ordering import OrderTests
-from postroom.testing.conformance.store_pruning import PruningTests
 from postroom.testing.conformance.store_reading import ReadingTests
+from postroom.testing.conformance.store_retention import PruningTests
 from postroom.testing.conformance.store_settling import FenceTests, SettlingTests
+from postroom.testing.conformance.store_stored_messages import KeepingTests
 from postroom.testing.conformance.store_sweeping import SweepingTests
 from postroom.testing.conformance.store_writing import WritingTests
 

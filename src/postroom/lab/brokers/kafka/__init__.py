@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 from pathlib import Path
 
-from postroom.lab.broker import Kind
-from postroom.lab.brokers.address import address
+from postroom.lab.brokers.base import Kind
 from postroom.lab.brokers.by_name import ByName
 from postroom.lab.brokers.kafka.shop import KafkaShop
+from postroom.lab.brokers.urls import address
 from postroom.lab.servers.kafka import KafkaServer, libraries
 from postroom.lab.servers.postgresql import free_port
 

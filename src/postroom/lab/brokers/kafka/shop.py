@@ -14,9 +14,9 @@ from confluent_kafka.admin import (
 )
 
 from postroom.brokers.kafka import KafkaBroker
-from postroom.lab.broker import Grave
-from postroom.lab.brokers.address import behind, host_and_port, parted
-from postroom.lab.brokers.kafka.reading import PORT, Reader, Tail, done
+from postroom.lab.brokers.base import Grave
+from postroom.lab.brokers.kafka.reader import PORT, Reader, Tail, done
+from postroom.lab.brokers.urls import behind, host_and_port, parted
 from postroom.lab.shop import CONSUMERS
 
 _PARTITIONS = 4

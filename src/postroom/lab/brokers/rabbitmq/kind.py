@@ -4,9 +4,9 @@ import secrets
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from postroom.lab.broker import Place
-from postroom.lab.brokers.address import parted
+from postroom.lab.brokers.base import Place
 from postroom.lab.brokers.rabbitmq.shop import DELAYS, NAMES, VHOST, RabbitmqShop, address
+from postroom.lab.brokers.urls import parted
 from postroom.lab.servers.rabbitmq import PID_FILES, RabbitmqServer, any_server, ask, make_vhost
 
 _MANAGEMENT = "15672"

@@ -12,11 +12,11 @@ from pamqp import commands
 from pamqp.base import Frame
 
 from postroom.brokers.rabbitmq import RabbitmqBroker
-from postroom.lab.broker import LEASE, Grave
-from postroom.lab.brokers import address as addresses
-from postroom.lab.brokers.rabbitmq.reading import MOST, Ears, consume, empty, ids, ready
-from postroom.lab.brokers.rabbitmq.wire import Content, Missing, Wire
-from postroom.lab.database import Unusable
+from postroom.lab.brokers import urls
+from postroom.lab.brokers.base import LEASE, Grave
+from postroom.lab.brokers.rabbitmq.amqp import Content, Missing, Wire
+from postroom.lab.brokers.rabbitmq.reader import MOST, Ears, consume, empty, ids, ready
+from postroom.lab.databases.base import Unusable
 from postroom.lab.servers.rabbitmq import make_vhost, remove_vhost
 from postroom.lab.shop import CONSUMERS, TOPIC
 
@@ -37,7 +37,7 @@ def address(
     shared: bool = False,
 ) -> str:
     """Return a shop's RabbitMQ URL, with the options that its processes need."""
-    return addresses.address(
+    return urls.address(
         url,
         exchange=exchange,
         made=made,
@@ -56,7 +56,7 @@ class RabbitmqShop:
 
     def __init__(self, address: str) -> None:
         """Use the server, virtual host and exchange in this URL."""
-        self.url, options = addresses.parted(address)
+        self.url, options = urls.parted(address)
         self._address = address
         self._exchange = options["exchange"]
         self._made = options["made"]
@@ -78,7 +78,7 @@ class RabbitmqShop:
 
     def through(self, port: int) -> str:
         """Return the URL through a proxy on this port."""
-        return addresses.behind(self._address, port)
+        return urls.behind(self._address, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> RabbitmqBroker:
         """Return the driver."""

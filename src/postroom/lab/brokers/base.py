@@ -1,0 +1,252 @@
+"""Protocols through which the lab uses, disrupts and inspects any broker."""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from pathlib import Path
+from signal import Signals
+from typing import Protocol, runtime_checkable
+
+from postroom.broker import Broker
+
+EMBEDDED = "embedded"
+LEASE = 2.0
+"""The relays' lease in seconds: the shortest that works with most brokers."""
+
+FILE = "file"
+BARE = "bare"
+WIRE = "wire"
+ROUTES = "routes"
+SERVER = "own server"
+ALARM = "alarm"
+LIMIT = "limit"
+WHY_NOT: Mapping[str, str] = {
+    FILE: "it is about the file of the embedded broker",
+    BARE: "it needs a broker in which something has to be made before messages flow",
+    WIRE: "it needs a broker with a wire that can be cut",
+    ROUTES: "it needs a broker with routes that can be taken away",
+    SERVER: "it needs a broker that the lab starts, and may kill",
+    ALARM: "it needs a broker that can be made to take nothing",
+    LIMIT: "it needs a broker with a limit of its own for messages",
+}
+"""Broker capabilities that a scenario may need, each with the reason given for a skip."""
+
+
+class NoBroker(Exception):
+    """The broker is unreachable or denies access. The message includes its URL."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Grave:
+    """A consumer's dead letter."""
+
+    group: str
+    message_id: str
+    key: str | None
+    reason: str
+    died_at: float
+    """Unix time in seconds."""
+
+
+class ShopBroker(Protocol):
+    """The broker of one shop.
+
+    The inspection methods bypass Postroom's driver, and raise `lab.databases.base.Unusable`.
+    """
+
+    @property
+    def topic(self) -> str:
+        """The topic that orders are published to."""
+        ...
+
+    @property
+    def tells_hands(self) -> bool:
+        """Whether `left` includes unacknowledged deliveries."""
+        ...
+
+    @property
+    def lease(self) -> float:
+        """The relays' lease in seconds. Half must suffice for a publish, even under load."""
+        ...
+
+    def client(self, *, max_message_bytes: int = ...) -> Broker:
+        """Return Postroom's driver, not opened. It permanently refuses larger messages."""
+        ...
+
+    async def create(self, groups: Sequence[str]) -> None:
+        """Create the topology for these groups, and start recording arrivals."""
+        ...
+
+    def arrivals(self) -> Sequence[str]:
+        """Return the ids of accepted messages in arrival order, including duplicates."""
+        ...
+
+    def left(self) -> tuple[int, str]:
+        """Return the number of deliveries left, and a string that changes on each attempt."""
+        ...
+
+    def waiting(self) -> Mapping[str, Collection[str]]:
+        """Return the remaining ids by group. Complete only while no consumer runs."""
+        ...
+
+    def graves(self) -> Sequence[Grave]:
+        """Return all dead letters."""
+        ...
+
+    def remove(self) -> None:
+        """Remove what the shop created on the server; `create` may be called again."""
+        ...
+
+    def close(self) -> None:
+        """Disconnect; the object remains usable."""
+        ...
+
+
+@runtime_checkable
+class Wired(Protocol):
+    """A broker that is reached over TCP (capability WIRE)."""
+
+    @property
+    def port(self) -> int:
+        """The broker's port."""
+        ...
+
+    @property
+    def host(self) -> str:
+        """The broker's host."""
+        ...
+
+    @property
+    def proxy_port(self) -> int:
+        """The port on which a proxy must listen; 0 for any."""
+        ...
+
+    def through(self, port: int) -> str:
+        """Return the shop's broker URL through a proxy on this loopback port."""
+        ...
+
+
+@runtime_checkable
+class Routed(Protocol):
+    """A broker that refuses unroutable messages (capability ROUTES)."""
+
+    def unbind(self) -> None:
+        """Make every new message unroutable; queued messages are kept."""
+        ...
+
+    def bind(self) -> None:
+        """Restore routing, atomically for all groups."""
+        ...
+
+
+class BrokerServer(Protocol):
+    """A broker server started by the lab (capability SERVER)."""
+
+    def start(self) -> None:
+        """Start the server and wait until it accepts connections."""
+        ...
+
+    def stop(self) -> None:
+        """Shut the server down cleanly."""
+        ...
+
+    def kill(self) -> None:
+        """Kill all of the server's processes with SIGKILL."""
+        ...
+
+    def signal(self, number: Signals) -> None:
+        """Send the server a signal; SIGSTOP freezes it."""
+        ...
+
+    def flush(self) -> None:
+        """Persist recently created topology. Does not flush messages."""
+        ...
+
+
+@runtime_checkable
+class Starved(Protocol):
+    """A broker or server that can be made to block publishes (capability ALARM)."""
+
+    def starve(self) -> None:
+        """Block publishers, but not consumers."""
+        ...
+
+    def feed(self) -> None:
+        """Accept publishes again."""
+        ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Berth:
+    """The location of one shop's broker."""
+
+    address: str = ""
+    """The `broker_address` for `Places`; empty for the embedded broker."""
+    server: BrokerServer | None = None
+    """Its server, if the lab started it."""
+
+
+class Harbour(Protocol):
+    """Provides a broker to each shop of a run."""
+
+    @property
+    def name(self) -> str:
+        """The name of the broker, for the report."""
+        ...
+
+    def berth(self, root: Path, *, alone: bool, shared: bool) -> AbstractAsyncContextManager[Berth]:
+        """Provide a broker for one shop.
+
+        `alone` requests a dedicated server, if the lab starts the servers. `shared` lets several
+        processes of a consumer receive at once.
+        """
+        ...
+
+
+Place = Callable[[str, bool], str]
+"""Maps a name to the URL of an isolated namespace on a server.
+
+The second argument is whether several processes of a consumer receive at once.
+"""
+
+
+class Server(BrokerServer, Protocol):
+    """A broker server that the lab owns."""
+
+    @property
+    def url(self) -> str:
+        """The server's URL, with the options that `Kind.place` needs."""
+        ...
+
+    def remove(self) -> None:
+        """Stop the server and delete its files."""
+        ...
+
+
+class Kind(Protocol):
+    """The operations specific to one kind of broker server."""
+
+    @property
+    def pid_files(self) -> Sequence[str]:
+        """The server's PID files, relative to its folder."""
+        ...
+
+    def server(self, home: Path | None = None) -> Server:
+        """Return a server, not started. Raises ServerMissing if none is installed."""
+        ...
+
+    def place(self, url: str) -> Place:
+        """Return a `Place` for a server that the lab started. Creates nothing yet."""
+        ...
+
+    def visit(self, url: str) -> tuple[Place, Sequence[str]]:
+        """Return a `Place` for a user's server, and the URLs of resources that shops share.
+
+        The caller removes the shared resources after the shops. Raises Unusable if the server is
+        unreachable or denies access.
+        """
+        ...
+
+    def shop(self, address: str) -> ShopBroker:
+        """Return the `ShopBroker` for a URL from a `Place`."""
+        ...

@@ -1,0 +1,177 @@
+"""Inspect Kafka with the client library alone, without joining a consumer group."""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import contextmanager, suppress
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import unquote, urlsplit
+
+from confluent_kafka import (
+    OFFSET_BEGINNING,
+    Consumer,
+    ConsumerGroupTopicPartitions,
+    KafkaException,
+    TopicPartition,
+)
+from confluent_kafka.admin import (
+    AdminClient,
+    AlterConfigOpType,
+    ConfigEntry,
+    ConfigResource,
+    OffsetSpec,
+    ResourceType,
+)
+
+from postroom.lab.brokers.urls import host_and_port
+from postroom.lab.databases.base import Unusable
+from postroom.lab.servers.kafka import answers
+
+T = TypeVar("T")
+PATIENCE = 10.0
+_AT_ONCE = 1000
+PORT = 9092
+
+
+class Line(NamedTuple):
+    """A record in a topic."""
+
+    partition: int
+    offset: int
+    key: str | None
+    headers: Mapping[str, str]
+
+
+class Reader:
+    """Admin access to one Kafka server. All requests raise Unusable on failure."""
+
+    def __init__(self, url: str) -> None:
+        """Prepare the client, which connects on first use."""
+        self._host, self._port = host_and_port(url, port=PORT)
+        self._config = _config(url, f"{self._host}:{self._port}")
+        self._admin: AdminClient | None = None
+
+    @contextmanager
+    def asking(self) -> Iterator[AdminClient]:
+        """Yield the admin client; fail fast if the server is unreachable."""
+        if not answers(self._host, self._port):
+            raise Unusable(f"Kafka: nobody answers at port {self._port}")
+        try:
+            self._admin = self._admin or AdminClient(self._config)
+            yield self._admin
+        except (KafkaException, TimeoutError) as error:
+            raise Unusable(f"Kafka: {str(error) or type(error).__name__}") from error
+
+    def committed(
+        self, groups: Sequence[str], topic: str, partitions: int
+    ) -> Sequence[Mapping[int, int]]:
+        """Return each group's committed offsets, by partition."""
+        asked = [TopicPartition(topic, number) for number in range(partitions)]
+        with self.asking() as admin:
+            answers = [
+                answer
+                for group in groups
+                for answer in admin.list_consumer_group_offsets(
+                    [ConsumerGroupTopicPartitions(group, asked)]
+                ).values()
+            ]
+            return [
+                {one.partition: max(one.offset, 0) for one in done(answer).topic_partitions}
+                for answer in answers
+            ]
+
+    def configure(self, topic: str, **settings: str) -> None:
+        """Change settings of a topic."""
+        entries = [
+            ConfigEntry(name.replace("_", "."), value, incremental_operation=AlterConfigOpType.SET)
+            for name, value in settings.items()
+        ]
+        resource = ConfigResource(ResourceType.TOPIC, topic, incremental_configs=entries)
+        with self.asking() as admin:
+            for answer in admin.incremental_alter_configs([resource]).values():
+                done(answer)
+
+    def tail(self, topic: str, partitions: int) -> "Tail":
+        """Return a reader that starts at the beginning of a topic."""
+        return Tail(self, self._config, topic, partitions)
+
+    def close(self) -> None:
+        """Disconnect."""
+        self._admin = None
+
+
+class Tail:
+    """Reads a topic incrementally and keeps the records."""
+
+    def __init__(
+        self, reader: Reader, config: Mapping[str, Any], topic: str, partitions: int
+    ) -> None:
+        """Prepare the reader, which connects on first use."""
+        self._reader = reader
+        self._config = {**config, "group.id": "postroom-lab", "enable.auto.commit": "false"}
+        self._places = [
+            TopicPartition(topic, number, OFFSET_BEGINNING) for number in range(partitions)
+        ]
+        self._consumer: Consumer | None = None
+        self._next = dict.fromkeys(range(partitions), 0)
+        self._lines: list[Line] = []
+
+    def ends(self) -> dict[int, int]:
+        """Return the end offset of each partition."""
+        latest: Callable[[], OffsetSpec] = OffsetSpec.latest
+        with self._reader.asking() as admin:
+            answers = admin.list_offsets({place: latest() for place in self._places})
+            return {place.partition: done(answer).offset for place, answer in answers.items()}
+
+    def lines(self) -> Sequence[Line]:
+        """Return all records up to the current end offsets."""
+        ends = self.ends()
+        with self._reader.asking():
+            if self._consumer is None:
+                self._consumer = Consumer(self._config)
+                self._consumer.assign(self._places)
+            while any(self._next[number] < end for number, end in ends.items()):
+                first = self._consumer.poll(PATIENCE)
+                if first is None:
+                    raise TimeoutError("it hands out nothing")
+                for message in (first, *self._consumer.consume(_AT_ONCE, 0)):
+                    if message.error() is None:
+                        self._take(message)
+        return self._lines
+
+    def close(self) -> None:
+        """Disconnect, keeping the records read so far."""
+        consumer, self._consumer = self._consumer, None
+        if consumer is not None:
+            self._places = [
+                TopicPartition(one.topic, one.partition, self._next[one.partition])
+                for one in self._places
+            ]
+            with suppress(KafkaException, RuntimeError):
+                consumer.close()
+
+    def _take(self, message: Any) -> None:
+        headers = {name: (value or b"").decode() for name, value in message.headers() or ()}
+        key = message.key()
+        line = Line(
+            message.partition(), message.offset(), None if key is None else key.decode(), headers
+        )
+        self._lines.append(line)
+        self._next[line.partition] = line.offset + 1
+
+
+def done(answer: "Future[T]") -> T:
+    """Wait for the server's reply. Raises KafkaException or TimeoutError."""
+    return answer.result(PATIENCE)
+
+
+def _config(url: str, place: str) -> dict[str, Any]:
+    parts = urlsplit(url)
+    config: dict[str, Any] = {"bootstrap.servers": place, "log_level": "0"}
+    if parts.username:
+        config |= {
+            "security.protocol": "SASL_PLAINTEXT",
+            "sasl.mechanism": "PLAIN",
+            "sasl.username": unquote(parts.username),
+            "sasl.password": unquote(parts.password or ""),
+        }
+    return config

@@ -1,0 +1,1 @@
+"""Fault injection: kill points, server outages, broker errors, planted bugs and the storm."""

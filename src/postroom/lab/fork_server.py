@@ -1,0 +1,188 @@
+"""A fork server that starts the lab's processes from one preloaded parent.
+
+Forking takes a few milliseconds, so restarts during a storm spend no time on imports. The lab and
+the fork server exchange lines of JSON. When the lab exits or is killed, the fork server kills its
+children and runs the cleanup manifest.
+"""
+
+import ctypes
+import json
+import os
+import select
+import signal
+import subprocess
+import sys
+import time
+import traceback
+from collections.abc import Mapping
+from importlib.util import find_spec
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Self
+
+from postroom.lab.brokers import KINDS, kind
+from postroom.lab.cleanup import execute
+
+_PR_SET_PDEATHSIG = 1
+_GLANCE = 0.01
+_PATIENCE = 30.0
+
+
+class Nursery:
+    """The client of the fork server: starts processes and collects their exit codes."""
+
+    def __init__(self, will: Path) -> None:
+        """Start the fork server, which runs the cleanup manifest at `will` when the lab exits."""
+        self._process = subprocess.Popen(
+            [sys.executable, "-m", "postroom.lab.fork_server", str(will)],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            start_new_session=True,
+        )
+        self._unread = b""
+        self._started: list[int] = []
+        self._ended: dict[int, int] = {}
+
+    def __enter__(self) -> Self:
+        """Return self."""
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        """Stop the fork server and all remaining processes."""
+        for pipe in (self._process.stdin, self._process.stdout):
+            if pipe is not None:
+                pipe.close()
+        self._process.wait(_PATIENCE)
+
+    def start(self, brief: str, errors: Path) -> int:
+        """Start a process with this JSON-encoded `Brief`; return its PID."""
+        if self._process.stdin is None:
+            raise RuntimeError("the nursery has no ear")
+        request = json.dumps({"brief": brief, "errors": str(errors)})
+        self._process.stdin.write(request.encode() + b"\n")
+        self._process.stdin.flush()
+        end = time.monotonic() + _PATIENCE
+        while not self._started:
+            if time.monotonic() > end:
+                raise RuntimeError("the nursery does not answer")
+            self._listen(end - time.monotonic())
+        return self._started.pop()
+
+    def exit_code(self, pid: int) -> int | None:
+        """Return the exit code (the negated signal number if killed), or None while running."""
+        self._listen(0)
+        return self._ended.get(pid)
+
+    def _listen(self, timeout: float) -> None:
+        pipe = self._process.stdout
+        if pipe is None:
+            return
+        while select.select([pipe], [], [], timeout)[0]:
+            fresh = os.read(pipe.fileno(), 65536)
+            if not fresh:
+                raise RuntimeError("the nursery is gone")
+            *lines, self._unread = (self._unread + fresh).split(b"\n")
+            for line in lines:
+                news = json.loads(line)
+                if "started" in news:
+                    # PIDs are reused: drop the exit code of an earlier process.
+                    self._ended.pop(news["started"], None)
+                    self._started.append(news["started"])
+                else:
+                    self._ended[news["ended"]] = news["code"]
+            timeout = 0
+
+
+def main() -> None:
+    """Fork processes on request until the lab closes the pipe, then clean up."""
+    # Exit only when the pipe closes, so that a signal sent to both processes cannot skip cleanup.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.SIG_IGN)
+    _load()
+    children: set[int] = set()
+    unread = b""
+    while True:
+        if select.select([0], [], [], _GLANCE)[0]:
+            fresh = os.read(0, 65536)
+            if not fresh:
+                break
+            *lines, unread = (unread + fresh).split(b"\n")
+            for line in lines:
+                children.add(_fork(json.loads(line)))
+        _reap(children)
+    for pid in children:
+        os.kill(pid, signal.SIGKILL)
+    for pid in children:
+        os.waitpid(pid, 0)
+    execute(Path(sys.argv[1]))
+
+
+def _load() -> None:
+    """Preload the modules that the children need, if installed."""
+    from postroom.lab.roles.main import play  # noqa: F401, PLC0415 - preloaded for the children
+
+    if find_spec("asyncpg") is not None:
+        import postroom.lab.databases.postgresql  # noqa: PLC0415 - preloaded
+    if find_spec("psycopg") is not None and find_spec("psycopg_pool") is not None:
+        import postroom.lab.databases.psycopg  # noqa: F401, PLC0415 - preloaded
+    for name, about in KINDS.items():
+        if find_spec(about.package) is not None:
+            kind(name)
+
+
+def _fork(request: Mapping[str, Any]) -> int:
+    parent = os.getpid()
+    pid = os.fork()
+    if pid == 0:
+        code = 1
+        try:
+            _become(request, parent)
+            code = 0
+        except BaseException:  # noqa: BLE001 - the child must exit here
+            traceback.print_exc()
+        finally:
+            sys.stderr.flush()
+            os._exit(code)
+    _tell({"started": pid})
+    return pid
+
+
+def _become(request: Mapping[str, Any], parent: int) -> None:
+    """Set up the forked child and run its role."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    if os.getppid() != parent:
+        return
+    os.setsid()
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.SIG_DFL)
+    errors = os.open(request["errors"], os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+    nothing = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(nothing, 0)
+    os.dup2(errors, 1)
+    os.dup2(errors, 2)
+    from postroom.lab.roles.main import play  # noqa: PLC0415 - loaded once, by the parent
+
+    play(request["brief"])
+
+
+def _reap(children: set[int]) -> None:
+    while children:
+        pid, status = os.waitpid(-1, os.WNOHANG)
+        if pid == 0:
+            return
+        children.discard(pid)
+        _tell({"ended": pid, "code": os.waitstatus_to_exitcode(status)})
+
+
+def _tell(news: Mapping[str, int]) -> None:
+    os.write(1, json.dumps(news).encode() + b"\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,64 @@
+"""An order service that calls `put` outside a transaction and then applies the suggested fix.
+
+The outbox refuses the put with an error that names the fix. Without that check the message would be
+committed at once, even if its order is then rolled back.
+"""
+
+import sqlite3
+from contextlib import closing
+from importlib.util import find_spec
+
+from postroom.errors import NoTransaction
+from postroom.lab import shop
+from postroom.lab.faults import planted_bugs
+from postroom.lab.journal import Journal
+from postroom.lab.roles.config import Brief
+
+
+class Mishap(Exception):
+    """A deliberate failure after the put."""
+
+
+def run(brief: Brief, journal: Journal) -> None:
+    """Write orders with sqlite3 and, if installed, SQLAlchemy; roll back every second one."""
+    journal.write("ready")
+    with closing(sqlite3.connect(brief.places.file("shop"), timeout=10)) as connection:
+        connection.isolation_level = None
+        for number in range(brief.orders):
+            try:
+                _in_autocommit(connection, brief, journal, number)
+            except Mishap:
+                connection.rollback()
+    if find_spec("sqlalchemy") is not None:
+        from postroom.lab.roles import sqlalchemy_savepoint  # noqa: PLC0415 - needs SQLAlchemy
+
+        sqlalchemy_savepoint.run(brief, journal)
+    journal.write("done", orders=brief.orders)
+
+
+def _in_autocommit(
+    connection: sqlite3.Connection, brief: Brief, journal: Journal, number: int
+) -> None:
+    """Call `put` before BEGIN; if that is refused, repeat it inside the transaction."""
+    outbox = planted_bugs.outbox(brief)
+    name = shop.customer(number % brief.customers)
+    fails = number % 2 == 1
+    try:
+        order = shop.OrderPlaced(customer=name, n=_count(connection, name) + 1, amount=number)
+        (sent,) = outbox.put(connection, order)
+        connection.execute("BEGIN IMMEDIATE")
+    except NoTransaction as error:
+        journal.write("put-refused", error=error.reason)
+        connection.execute("BEGIN IMMEDIATE")
+        order = shop.OrderPlaced(customer=name, n=_count(connection, name) + 1, amount=number)
+        (sent,) = outbox.put(connection, order)
+    connection.execute("UPDATE customers SET orders = ? WHERE name = ?", (order.n, name))
+    connection.execute(*shop.order_row(order, sent))
+    if fails:
+        raise Mishap
+    connection.execute("COMMIT")
+
+
+def _count(connection: sqlite3.Connection, name: str) -> int:
+    row = connection.execute("SELECT orders FROM customers WHERE name = ?", (name,)).fetchone()
+    return int(row[0])

@@ -1,0 +1,83 @@
+"""The configuration passed to each child process of the lab."""
+
+import json
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any, Literal
+
+from postroom.consumer import Mode
+from postroom.lab.environment import Places
+from postroom.lab.faults.kill_points import Point
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Brief:
+    """The role and settings of one process. Fields that its role does not use are ignored."""
+
+    role: str
+    name: str
+    root: str
+    address: str = ""
+    """URL of the PostgreSQL database with the shop's schemas; empty for SQLite."""
+    schema: str = ""
+    """Prefix of the schema names."""
+    broker: str = ""
+    """URL of the shop's broker; empty for the embedded broker."""
+    number: int = 0
+    """Ordinal of the process among those of its role."""
+    seed: int = 0
+    point: Point | None = None
+    """The point at which the process sends itself a signal."""
+    plant: str = ""
+    """Name of the planted bug to run with, if any."""
+
+    # order services
+    orders: int = 0
+    """Orders to write before exiting; 0 means until SIGTERM."""
+    per_second: float = 100
+    customers: int = 10
+    careful: bool = True
+    """Whether to mix in rollbacks, savepoints and failing commits."""
+    dawdles: float = 0
+    """Fraction of transactions that stay open for up to 50 ms before the commit."""
+    smudged: float = 0
+    """Fraction of orders whose first attempts fail in the consumers."""
+
+    # relays
+    lease: float = 2
+    on_dead: Literal["continue", "park"] = "continue"
+    attempts: int = 6
+    publish_timeout: float = 1
+    max_message_bytes: int = 262_144
+
+    # consumers
+    consumer: str = ""
+    mode: Mode = "direct"
+    """The consumer's `mode`: what happens to a message that it cannot finish now."""
+    starts: int = 3
+    """How many times a handler may start on a message without finishing before it is dead."""
+    pause: float = 0
+    """Seconds that the handler sleeps per message."""
+
+    # lockers
+    database: str = ""
+
+    @property
+    def places(self) -> Places:
+        """The locations of the shop's files and databases."""
+        return Places(Path(self.root), self.address, self.schema, self.broker)
+
+    def but(self, **changes: Any) -> "Brief":
+        """Return a copy with some fields changed."""
+        return replace(self, **changes)
+
+    def to_json(self) -> str:
+        """Serialize the configuration for the child process."""
+        return json.dumps(asdict(self))
+
+    @staticmethod
+    def from_json(text: str) -> "Brief":
+        """Parse the output of `to_json`."""
+        fields = json.loads(text)
+        point = fields.pop("point")
+        return Brief(**fields, point=Point(**point) if point else None)

@@ -1,0 +1,282 @@
+"""Scenarios with a broker server that is killed, cut off, out of memory or missing its routes."""
+
+import time
+from collections.abc import Mapping, Sequence
+
+from postroom.lab import inspection, shop
+from postroom.lab.brokers.base import ALARM, BARE, LIMIT, ROUTES, SERVER, WIRE
+from postroom.lab.faults import broker_outages
+from postroom.lab.faults.planted_bugs import NO_CONFIRM
+from postroom.lab.harness import Stage
+from postroom.lab.processes import Actor
+from postroom.lab.scenario import Scenario
+from postroom.lab.scenarios.helpers import SOON, close_shop, nobodys_fault, open_shop, said_more
+
+_WORDS = {"relay": "Paused", "consumer": "ConsumerPaused"}
+"""The event that each role logs when the broker is unavailable."""
+_SILENCE = 20
+"""Seconds allowed for detecting a dead connection, and for other processes to take over."""
+_LARGE = "x" * 500_000
+"""Above the limit of the lab's servers, and below the limit of the relay in `too_large`."""
+_LARGE_LIMIT = 1_048_576
+_SIBLINGS = 20
+
+
+async def broker_killed(stage: Stage) -> None:
+    """The broker is killed under load and restarted; then it is shut down and restarted."""
+    services = await open_shop(stage)
+    for how in (broker_outages.crash, broker_outages.shut_down):
+        before = _said(stage, "relay", "consumer")
+        async with broker_outages.down(stage, how):
+            await _noticed(stage, before)
+            await _orders_come(stage)
+            # Stop ordering, to measure recovery time and not how fast a backlog drains.
+            await close_shop(stage, services)
+        stage.healed()
+        await stage.goes_on("the broker's return", SOON)
+        for service in services:
+            service.start()
+        await stage.moving(10)
+    await close_shop(stage, services)
+    await nobodys_fault(stage)
+
+
+async def broker_killed_retrying(stage: Stage) -> None:
+    """The broker is killed while messages wait in it for a retry."""
+    poisoned = {stage.place(number, note=shop.POISON) for number in range(10)}
+    for number in range(10):
+        stage.place(number)
+    stage.start("relay")
+    consumers = stage.start_consumers(attempts=10, mode="broker")
+    for consumer in consumers:
+        await said_more(stage, consumer, "HandlerFailed", 2 * len(poisoned))
+    before = _said(stage, "consumer")
+    async with broker_outages.down(stage, broker_outages.crash):
+        await _noticed(stage, before)
+    stage.healed()
+    await stage.still()
+    given_up = sum(len(one.said("DeadLettered")) for one in consumers)
+    stage.check("all of them were given up afterwards", given_up >= 2 * len(poisoned))
+    graves = {(grave.group, grave.message_id) for grave in stage.places.broker.graves()}
+    every = {(group, id_) for group in stage.places.consumers for id_ in poisoned}
+    stage.check("they are dead letters of both consumers", graves == every)
+    reasons = inspection.reasons(stage.places).values()
+    stage.check("the reason says why", all("nobody can read" in text for text in reasons))
+
+
+async def broker_cut(stage: Stage) -> None:
+    """One relay's and one consumer's packets to the broker are silently dropped."""
+    with broker_outages.behind_proxy(stage) as (proxy, address):
+        relay = stage.start("relay", "cut relay", broker=address)
+        consumer = stage.start("consumer", "shipping-1", consumer="shipping", broker=address)
+        stage.start("consumer", "billing-1", consumer="billing")
+        services = [stage.start("orders", per_second=10) for _ in range(2)]
+        await stage.moving(10)
+        stage.start("relay", "successor")
+        stage.start("consumer", "colleague", consumer="shipping")
+        await stage.ready()
+        proxy.silence()
+        stage.marks.begin("wire", "fault", "cut")
+        await said_more(stage, relay, "Paused", 0, _SILENCE)
+        await said_more(stage, consumer, "ConsumerPaused", 0, _SILENCE)
+        await stage.goes_on("a relay and a consumer noticed the cut", _SILENCE)
+        given = bool(relay.said("LanesGiven"))
+        stage.check("the relay gave its lanes to one that reaches the broker", given)
+        proxy.restore()
+        stage.marks.end("wire", "fault")
+        stage.healed()
+        await said_more(stage, relay, "Resumed", 0)
+        await said_more(stage, consumer, "ConsumerResumed", 0)
+        await close_shop(stage, services)
+        await stage.still()
+        for actor in (relay, consumer):
+            actor.terminate()
+        await stage.ended(relay, consumer)
+    await nobodys_fault(stage)
+    for actor in (relay, consumer):
+        actor.start(broker=stage.places.broker_address)
+
+
+async def broker_frozen(stage: Stage) -> None:
+    """The broker is frozen with its connections open, and later resumed."""
+    services = await open_shop(stage)
+    before = _said(stage, "relay")
+    async with broker_outages.frozen(stage):
+        await _noticed(stage, before)
+        await _orders_come(stage)
+    stage.healed()
+    await stage.goes_on("the broker's thaw", SOON)
+    await close_shop(stage, services)
+    await nobodys_fault(stage)
+
+
+async def broker_bare(stage: Stage) -> None:
+    """All processes start before the topology is created."""
+    async with broker_outages.bare(stage):
+        relays = [stage.start("relay", attempts=100) for _ in range(2)]
+        stage.start_consumers()
+        services = [stage.start("orders", per_second=20) for _ in range(2)]
+        await _orders_come(stage, 60)
+        if not stage.plant:
+            await stage.until("the relays cannot send", lambda: all(map(_waits, relays)))
+            stage.check("every order waits", stage.states()["sent"] == 0)
+    stage.healed()
+    await stage.goes_on("everything was made", SOON)
+    await close_shop(stage, services)
+    await stage.still()
+    stage.check("nothing was given up", not inspection.reasons(stage.places))
+
+
+async def broker_blocked(stage: Stage) -> None:
+    """The broker blocks publishes for a while, but keeps delivering."""
+    services = await open_shop(stage)
+    relays, consumers = stage.actors_of("relay"), stage.actors_of("consumer")
+    async with broker_outages.starved(stage):
+        await _noticed(stage, _said(stage, "relay"))
+        await _orders_come(stage)
+        disturbed = [actor.name for actor in consumers if actor.said("ConsumerPaused")]
+        stage.check(f"consumers go on ({disturbed} did not)", not disturbed)
+    stage.healed()
+    until = time.monotonic() + SOON
+    await stage.goes_on("the alarm", SOON)
+    for relay in relays:
+        # Each relay resumes after its own probe, and the order may have gone through the other.
+        await said_more(stage, relay, "Resumed", 0, until - time.monotonic())
+    await close_shop(stage, services)
+    await nobodys_fault(stage)
+
+
+async def broker_unbound(stage: Stage) -> None:
+    """Messages are unroutable for a while, so they are refused and retried."""
+    relays = [stage.start("relay", attempts=100) for _ in range(2)]
+    stage.start_consumers()
+    services = [stage.start("orders", per_second=40) for _ in range(2)]
+    # A relay that got its lanes later would find only messages already waiting for a retry.
+    await stage.until("both relays send", lambda: all(relay.said("Sent") for relay in relays))
+    await stage.moving(10)
+    async with broker_outages.unbound(stage):
+        for relay in () if stage.plant else relays:
+            await said_more(stage, relay, "Retried", 0)
+        await _orders_come(stage)
+    stage.healed()
+    await close_shop(stage, services)
+    await stage.still()
+    stage.check("nothing was given up", not inspection.reasons(stage.places))
+    stage.check("what was refused was counted", inspection.attempts(stage.places) > 0)
+
+
+async def too_large(stage: Stage) -> None:
+    """One of a key's twenty messages exceeds the broker's limit, in a batch with other keys."""
+    large = ""
+    for number in range(_SIBLINGS):
+        if number == _SIBLINGS // 2:
+            large = stage.place(0, note=_LARGE)
+        else:
+            stage.place(0)
+        for other in range(1, 4):
+            stage.place(other)
+    stage.start_consumers()
+    relay = stage.start("relay", attempts=3, max_message_bytes=_LARGE_LIMIT)
+    service = stage.start("orders", orders=40)
+    await stage.ended(service)
+    await stage.still()
+    # If the broker does not report its limit, the relay finds the message by retrying.
+    blamed = {line["id"] for line in (*relay.said("Retried"), *relay.said("Dead"))}
+    stage.check("it alone was blamed", blamed == {large})
+    reasons = inspection.reasons(stage.places)
+    stage.check("it alone is dead", set(reasons) == {large})
+    told = str(reasons.get(large))
+    stage.check(f"the reason is its size ({told})", any(w in told for w in ("size", "bytes")))
+
+
+def _waits(relay: Actor) -> bool:
+    """Return whether a relay has paused or scheduled a retry."""
+    return bool(relay.said("Paused") or relay.said("Retried"))
+
+
+def _said(stage: Stage, *roles: str) -> Mapping[Actor, int]:
+    """Return how many broker outages each process with these roles has reported."""
+    return {
+        actor: len(actor.said(_WORDS[role])) for role in roles for actor in stage.actors_of(role)
+    }
+
+
+async def _noticed(stage: Stage, before: Mapping[Actor, int]) -> None:
+    """Wait until every process has reported a new outage. Raises Unmet on timeout."""
+    for actor, count in before.items():
+        await said_more(stage, actor, _WORDS[actor.brief.role], count)
+
+
+async def _orders_come(stage: Stage, count: int = 20) -> None:
+    """Wait until `count` more orders are committed."""
+    before = inspection.order_count(stage.places)
+    await stage.until(
+        "orders are taken", lambda: inspection.order_count(stage.places) >= before + count
+    )
+
+
+SCENARIOS: Sequence[Scenario] = (
+    Scenario(
+        name="broker-killed",
+        summary="the broker dies by SIGKILL, then is shut down, while everybody works",
+        play=broker_killed,
+        of_broker=SERVER,
+        alone_at_broker=True,
+        timed=True,
+    ),
+    Scenario(
+        name="broker-killed-retrying",
+        summary="the broker dies by SIGKILL while messages wait in it for their next try",
+        play=broker_killed_retrying,
+        of_broker=SERVER,
+        alone_at_broker=True,
+    ),
+    Scenario(
+        name="broker-cut",
+        summary="the wire of a relay and of a consumer to the broker goes dead without a word",
+        play=broker_cut,
+        of_broker=WIRE,
+        timed=True,
+    ),
+    Scenario(
+        name="broker-frozen",
+        summary="the broker stops in its tracks and answers nobody for a while",
+        play=broker_frozen,
+        of_broker=SERVER,
+        alone_at_broker=True,
+        timed=True,
+    ),
+    Scenario(
+        name="broker-bare",
+        summary="everybody works before topics, streams or queues were made",
+        play=broker_bare,
+        of_broker=BARE,
+        plants=(NO_CONFIRM,),
+        figures=("lost",),
+        timed=True,
+    ),
+    Scenario(
+        name="broker-blocked",
+        summary="the broker takes nothing for a while, and hands out what it has",
+        play=broker_blocked,
+        of_broker=ALARM,
+        alone_at_broker=True,
+        timed=True,
+    ),
+    Scenario(
+        name="broker-unbound",
+        summary="nobody is to receive for a while: every message comes back",
+        play=broker_unbound,
+        # With fewer keys, one relay sometimes owns the lanes of all of them.
+        customers=40,
+        of_broker=ROUTES,
+        plants=(NO_CONFIRM,),
+        figures=("lost",),
+    ),
+    Scenario(
+        name="too-large",
+        summary="one of twenty messages of a key is larger than the broker takes",
+        play=too_large,
+        of_broker=LIMIT,
+    ),
+)

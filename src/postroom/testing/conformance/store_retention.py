@@ -1,0 +1,123 @@
+"""Test the pruning of sent rows and old inbox ids."""
+
+from collections.abc import Mapping
+from datetime import datetime
+
+from postroom.store import inbox_route
+from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message
+from postroom.testing.conformance.store_admin import one_of_each
+
+
+class PruningTests(StoreHooks):
+    """`prune` and `inboxes`."""
+
+    async def test_prune_takes_what_is_older_and_was_sent(self, stage: Stage) -> None:
+        await one_of_each(stage)
+        at = stage.clock.now()
+        await stage.mark("shipping", "1")
+        stage.clock.advance(1)
+        await stage.mark("shipping", "2")
+
+        assert await prune(stage, at, at, dry_run=True) == (0, 0)
+        assert await prune(stage, at, at) == (0, 0)
+        assert await prune(stage, at + SECOND, None) == (1, 0)
+        assert await prune(stage, None, at + SECOND) == (0, 1)
+
+        assert "sent" not in await stage.ids()
+        assert len(await stage.ids()) == 6
+        assert await stage.mark("shipping", "2") == 0
+        assert await stage.mark("shipping", "1") == 1
+
+    async def test_prune_goes_on_until_nothing_older_is_left(self, stage: Stage) -> None:
+        lanes = await stage.lease()
+        await stage.put(*(message(str(n)) for n in range(25)))
+        await stage.send_all(lanes)
+        for number in range(7):
+            await stage.mark("shipping", str(number))
+        later = stage.clock.now() + SECOND
+
+        dry = await prune(stage, later, later, dry_run=True)
+        rows = len(await stage.ids())
+        real = await prune(stage, later, later)
+
+        assert dry == real == (25, 7)
+        assert rows == 25
+        assert await stage.ids() == []
+        (record,) = await stage.store.audit(limit=9)
+        assert (record.actor, record.action, record.count) == ("ada", "prune", 32)
+        moment = later.isoformat()
+        assert record.detail == f"sent before {moment}, inbox before {moment}"
+
+    async def test_a_consumer_may_have_a_window_of_its_own(self, stage: Stage) -> None:
+        for consumer in ("billing", "billing ", "shipping"):
+            for number in range(12):
+                await stage.mark(consumer, str(number))
+        later = stage.clock.now() + SECOND
+        before = {"billing": later, "unknown": later, "shipping": later - SECOND}
+
+        dry = await prune(stage, None, before, dry_run=True)
+        real = await prune(stage, None, before)
+
+        assert dry == real == (0, 12)
+        assert await stage.mark("billing", "3") == 1
+        assert await stage.mark("billing ", "3") == await stage.mark("shipping", "3") == 0
+
+    async def test_time_in_which_a_consumer_did_nothing_does_not_make_its_rows_old(
+        self, stage: Stage
+    ) -> None:
+        """One consumer works while the other is down, which must still detect duplicates later."""
+        window = 100 * SECOND
+        began = stage.clock.now()
+        await work(stage, 105, "busy", "down")
+        await work(stage, 150, "busy")
+
+        busy, down = await stage.store.inboxes(window=window)
+
+        assert (busy.consumer, down.consumer) == ("busy", "down")
+        assert busy.first_at == down.first_at == began
+        assert busy.last_at == stage.clock.now() - 1.001 * SECOND
+        assert down.last_at == busy.last_at - 150 * 1.001 * SECOND
+        assert busy.old_before is not None
+        assert down.old_before is not None
+        assert 100 * SECOND <= busy.last_at - busy.old_before <= 102 * SECOND
+        assert 100 * SECOND <= down.last_at - down.old_before <= 102 * SECOND
+        (fresh,) = [one for one in await stage.store.inboxes(window=2 * window) if one.old_before]
+        assert fresh.consumer == "busy"
+
+    async def test_a_consumer_lives_while_somebody_works_off_its_inbox(self, stage: Stage) -> None:
+        for consumer in ("billing", "shipping"):
+            await stage.mark(consumer, "1")
+        await stage.lease("worker", routes={inbox_route("billing"): True})
+
+        found = await stage.store.inboxes(window=SECOND)
+
+        assert [(one.consumer, one.alive) for one in found] == [
+            ("billing", True),
+            ("shipping", False),
+        ]
+
+
+async def work(stage: Stage, seconds: int, *consumers: str) -> None:
+    """Mark one message per consumer, `seconds` times, a little over a second apart."""
+    async with stage.hooks.transaction(stage.store) as run:
+        for _ in range(seconds):
+            for consumer in consumers:
+                await run(stage.store.mark(consumer, stage.clock.now().isoformat()))
+            stage.clock.advance(1.001)
+
+
+async def prune(
+    stage: Stage,
+    sent_before: datetime | None,
+    inbox_before: datetime | Mapping[str, datetime] | None,
+    *,
+    dry_run: bool = False,
+) -> tuple[int, int]:
+    """Prune ten rows at a time, as a test actor."""
+    return await stage.store.prune(
+        sent_before=sent_before,
+        inbox_before=inbox_before,
+        limit=10,
+        actor="ada",
+        dry_run=dry_run,
+    )
