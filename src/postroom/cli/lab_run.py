@@ -23,9 +23,8 @@ from postroom._redact import redacted
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import eprint, err, out, print_json, print_table
 from postroom.lab import brokers, html_report, runner
-from postroom.lab.brokers.base import EMBEDDED, NoBroker
-from postroom.lab.databases.base import Unusable
-from postroom.lab.databases.provider import DriverMissing
+from postroom.lab.brokers.base import EMBEDDED
+from postroom.lab.errors import DriverMissing, NoBroker, Unusable
 from postroom.lab.faults.planted_bugs import PLANTS
 from postroom.lab.report import FIGURES, Report, Result
 from postroom.lab.runner import Plan, Skipped, Started

@@ -1,16 +1,21 @@
-"""Run coroutines from synchronous code, even while an event loop runs in the calling thread."""
+"""Call between synchronous and asynchronous code, and open clients for a block."""
 
 import asyncio
 import threading
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
+from postroom.broker import Broker
+from postroom.store import Store
+
 T = TypeVar("T")
+C = TypeVar("C", bound=Store | Broker)
 _LONGEST = 120.0
 
 
 class Line:
-    """An event loop in a thread of its own, started by the first call."""
+    """Runs coroutines for synchronous code, on an event loop that starts at the first call."""
 
     def __init__(self) -> None:
         """Create the object without starting the thread."""
@@ -22,7 +27,7 @@ class Line:
         if self._loop is None:
             self._loop = asyncio.new_event_loop()
             self._thread = threading.Thread(
-                target=self._loop.run_forever, name="postroom-lab-line", daemon=True
+                target=self._loop.run_forever, name="postroom-lab-loop", daemon=True
             )
             self._thread.start()
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(_LONGEST)
@@ -35,3 +40,23 @@ class Line:
             loop.call_soon_threadsafe(loop.stop)
             thread.join()
             loop.close()
+
+
+async def to_its_end(work: Callable[[], None]) -> None:
+    """Run `work` in a thread, and defer cancellation until it has finished."""
+    task = asyncio.ensure_future(asyncio.to_thread(work))
+    try:
+        await asyncio.shield(task)
+    except asyncio.CancelledError:
+        await asyncio.wait((task,))
+        raise
+
+
+@asynccontextmanager
+async def connected(client: C) -> AsyncIterator[C]:
+    """Open a store or a broker, and close it after the block."""
+    await client.open()
+    try:
+        yield client
+    finally:
+        await client.close()

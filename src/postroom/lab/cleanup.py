@@ -5,12 +5,18 @@ import os
 import shutil
 import signal
 import time
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from importlib.util import find_spec
 from pathlib import Path
+from typing import Protocol, TypeVar
 
-from postroom.lab.databases.base import Unusable
+from postroom.lab.async_helpers import to_its_end
+from postroom.lab.brokers import shop_broker
+from postroom.lab.environment import run_sql
+from postroom.lab.errors import Unusable
+from postroom.lab.servers.postgresql import new_home
 
 _PATIENCE = 10.0
 _GLANCE = 0.02
@@ -59,6 +65,31 @@ class Will:
         fresh.replace(self.path)
 
 
+class _Server(Protocol):
+    def start(self) -> None: ...
+
+    def remove(self) -> None: ...
+
+
+_S = TypeVar("_S", bound=_Server)
+
+
+@asynccontextmanager
+async def running_server(
+    will: Will, name: str, pid_files: Sequence[str], create: Callable[[Path], _S]
+) -> AsyncIterator[_S]:
+    """Start a server in a new folder, and remove it after the block or if the lab is killed."""
+    home = new_home(name)
+    will.add_server(home, *pid_files)
+    server = create(home)
+    try:
+        await to_its_end(server.start)
+        yield server
+    finally:
+        server.remove()
+        will.drop_server(home)
+
+
 def execute(path: Path) -> None:
     """Remove everything in the manifest, ignoring what no longer exists."""
     try:
@@ -67,7 +98,7 @@ def execute(path: Path) -> None:
         return
     # Schemas and topologies first: they may be on servers that are stopped below.
     for address, prefix in record["schemas"]:
-        drop_schemas(address, prefix)
+        _drop_schemas(address, prefix)
     for address in record["brokers"]:
         _clear(address)
     for home, pid_files in record["servers"].items():
@@ -79,29 +110,18 @@ def execute(path: Path) -> None:
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def drop_schemas(address: str, prefix: str) -> None:
+def _drop_schemas(address: str, prefix: str) -> None:
     """Drop every schema in the database whose name starts with `prefix`."""
     if find_spec("asyncpg") is None:
         return
-    from postroom.lab.async_helpers import Line  # noqa: PLC0415 - an extra
-    from postroom.lab.databases.postgresql import PostgresqlDatabase  # noqa: PLC0415
-
-    line = Line()
-    database = PostgresqlDatabase(address, "public", name="public", line=line)
+    sql = "SELECT nspname FROM pg_namespace WHERE starts_with(nspname, ?)"
     with suppress(Unusable):
-        names = database.read(
-            "SELECT nspname FROM pg_namespace WHERE starts_with(nspname, ?)", prefix
-        )
-        for (name,) in names:
-            database.read(f"DROP SCHEMA IF EXISTS {name} CASCADE")
-    database.close()
-    line.close()
+        for (name,) in run_sql(address, sql, prefix):
+            run_sql(address, f"DROP SCHEMA IF EXISTS {name} CASCADE")
 
 
 def _clear(address: str) -> None:
     """Remove what the lab created in a broker, if it is still reachable."""
-    from postroom.lab.brokers import shop_broker  # noqa: PLC0415 - loaded only when needed
-
     with suppress(Unusable):
         shop_broker(address, Path()).remove()
 

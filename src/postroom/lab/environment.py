@@ -1,13 +1,23 @@
-"""Locate and open a shop's files, databases and broker."""
+"""Locate, create and open a shop's files, databases and broker."""
 
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from contextlib import closing
+from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
-from postroom.lab.async_helpers import Line
+from postroom.errors import BrokerUnavailable, StoreUnavailable
+from postroom.lab.async_helpers import Line, connected
 from postroom.lab.brokers import shop_broker
 from postroom.lab.brokers.base import ShopBroker
-from postroom.lab.databases.base import Database, Till
+from postroom.lab.databases.base import Database, Rows, Till
 from postroom.lab.databases.sqlite import SqliteDatabase
-from postroom.lab.shop import CONSUMERS
+from postroom.lab.errors import Unusable
+from postroom.lab.shop import CONSUMERS, open_effects, open_shop
+
+_SETUP_TIMEOUT, _PAUSE = 60.0, 0.1
 
 
 class Places:
@@ -90,8 +100,7 @@ class Places:
     def remove(self) -> None:
         """Drop the PostgreSQL schemas, if any; the folder is kept."""
         for name in ("shop", *self.consumers):
-            database = self.database(name)
-            database.remove()
+            self.database(name).remove()
 
     def close(self) -> None:
         """Disconnect from the databases."""
@@ -108,3 +117,42 @@ class Places:
 
         schema = f"{self.schema}_{name}"
         return PostgresqlDatabase(self.address, schema, name=name, line=self._line)
+
+
+async def prepare(places: Places, customers: int) -> None:
+    """Create all tables and the broker topology, and start recording arrivals at the broker."""
+    databases = [places.shop, *(places.effects(consumer) for consumer in places.consumers)]
+    for database in databases:
+        await _retry(partial(_migrate, database))
+    open_shop(places.shop, customers)
+    for consumer in places.consumers:
+        open_effects(places.effects(consumer))
+    await furnish(places)
+
+
+async def furnish(places: Places) -> None:
+    """Create the broker topology, with retries because the server may have just started."""
+    await _retry(partial(places.broker.create, places.consumers))
+
+
+async def _migrate(database: Database) -> None:
+    async with connected(database.store(patience=timedelta(seconds=10))) as store:
+        await store.migrate()
+
+
+async def _retry(setup: Callable[[], Awaitable[None]]) -> None:
+    """Repeat a setup step that timed out: other scenarios' reads may block the event loop."""
+    until = time.monotonic() + _SETUP_TIMEOUT
+    while True:
+        try:
+            return await setup()
+        except (BrokerUnavailable, StoreUnavailable, Unusable, OSError):
+            if time.monotonic() > until:
+                raise
+        await asyncio.sleep(_PAUSE)
+
+
+def run_sql(address: str, sql: str, *values: object) -> Rows:
+    """Run a statement in the PostgreSQL database at `address`. Raises Unusable."""
+    with closing(Places(Path(), address, "none")) as places:
+        return places.shop.read(sql, *values)

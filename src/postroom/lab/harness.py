@@ -11,9 +11,11 @@ from typing import Any
 
 from postroom.desk import Desk
 from postroom.lab import inspection, shop
+from postroom.lab.async_helpers import connected
 from postroom.lab.brokers.base import LEASE
-from postroom.lab.databases.base import Unusable
 from postroom.lab.databases.provider import Site
+from postroom.lab.environment import prepare
+from postroom.lab.errors import Unmet, Unusable
 from postroom.lab.faults.faulty_broker import Faults
 from postroom.lab.fork_server import Nursery
 from postroom.lab.processes import Actor, end, kill
@@ -29,10 +31,6 @@ _GLANCE = 0.03
 _SAMPLE = 0.25
 _SELDOM = 20
 """The minimum pause between samples, as a multiple of a sample's duration, to limit overhead."""
-
-
-class Unmet(Exception):
-    """A scenario timed out waiting for a condition."""
 
 
 class Stage:
@@ -82,7 +80,7 @@ class Stage:
     async def open(self) -> None:
         """Create the files, tables and topology, and start monitoring processes."""
         self.places.create()
-        await inspection.prepare(self.places, self.customers)
+        await prepare(self.places, self.customers)
         self._tending = asyncio.create_task(self._tend())
 
     async def rest(self) -> None:
@@ -117,7 +115,7 @@ class Stage:
 
     def start(self, role: str, name: str = "", **fields: Any) -> Actor:
         """Start a process with this role."""
-        number = sum(actor.brief.role == role for actor in self.actors.values()) + 1
+        number = len(self.actors_of(role)) + 1
         brief = Brief(
             role=role,
             name=name or f"{role}-{number}",
@@ -184,6 +182,12 @@ class Stage:
         for actor in actors:
             await self.until(f"{actor.name} ends", partial(_has_ended, actor), seconds)
 
+    async def stop(self, *actors: Actor) -> None:
+        """Send SIGTERM to these processes, and wait until they have exited."""
+        for actor in actors:
+            actor.terminate()
+        await self.ended(*actors)
+
     async def frozen(self, actor: Actor, seconds: float = 30) -> None:
         """Wait until a process is frozen."""
         await self.until(f"{actor.name} freezes", lambda: actor.frozen, seconds)
@@ -193,6 +197,14 @@ class Stage:
         before = inspection.effect_count(self.places)
         await self.until(
             "effects go on", lambda: inspection.effect_count(self.places) >= before + count, seconds
+        )
+
+    async def wait_for_orders(self, count: int = 20) -> None:
+        """Wait until that many more orders have been committed."""
+        before = inspection.order_count(self.places)
+        await self.until(
+            f"{count} more orders are committed",
+            lambda: inspection.order_count(self.places) >= before + count,
         )
 
     async def goes_on(self, after: str, seconds: float) -> None:
@@ -259,8 +271,8 @@ class Stage:
         await self.ended(*services)
 
     def _start_missing(self, role: str, count: int) -> None:
-        running = [a for a in self.actors.values() if a.brief.role == role and a.running]
-        ended = [a for a in self.actors.values() if a.brief.role == role and not a.running]
+        running = [actor for actor in self.actors_of(role) if actor.running]
+        ended = [actor for actor in self.actors_of(role) if not actor.running]
         for _ in range(count - len(running)):
             if ended:
                 ended.pop(0).start(point=None)
@@ -296,8 +308,7 @@ class Stage:
 
     async def unlock(self, locker: Actor) -> None:
         """Release the lock by stopping the process that holds it."""
-        locker.terminate()
-        await self.ended(locker)
+        await self.stop(locker)
         self.marks.end(locker.brief.database, "fault")
 
     def healed(self) -> None:
@@ -325,12 +336,8 @@ class Stage:
     @asynccontextmanager
     async def desk(self) -> AsyncIterator[Desk]:
         """Yield a `Desk` for the shop's outbox."""
-        store = self.places.shop.store(patience=timedelta(seconds=LIMIT))
-        await store.open()
-        try:
+        async with connected(self.places.shop.store(patience=timedelta(seconds=LIMIT))) as store:
             yield Desk(store, actor="lab")
-        finally:
-            await store.close()
 
     # Checks
 

@@ -1,19 +1,12 @@
-"""Set up a shop, and read its databases and queues directly, bypassing the code under test."""
+"""Read a shop's databases and queues directly, bypassing the code under test."""
 
-import asyncio
-import time
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from datetime import timedelta
-from functools import partial
+from collections.abc import Collection, Mapping, Sequence
 
-from postroom.errors import BrokerUnavailable, StoreUnavailable
-from postroom.lab import shop
 from postroom.lab.brokers.base import Grave
-from postroom.lab.databases.base import Database, Unusable
+from postroom.lab.databases.base import Database
 from postroom.lab.environment import Places
 from postroom.lab.verification import Books, Effect, Order, Row
 
-_PATIENCE, _PAUSE = 60.0, 0.1
 _UNSENT = """
 SELECT count(*) FROM postroom_outbox AS entry
 WHERE state IN ('scheduled', 'ready', 'waiting') OR (state = 'held' AND NOT EXISTS (
@@ -26,43 +19,6 @@ WHERE state IN ('scheduled', 'ready', 'waiting') OR (state = 'held' AND NOT EXIS
 _DEAD = "SELECT id, key, error, settled_at FROM postroom_outbox WHERE state = 'dead'"
 _FINISHED = "SELECT message_id FROM effects UNION SELECT id FROM postroom_outbox"
 """Ids that a consumer has handled or stored."""
-
-
-async def prepare(places: Places, customers: int) -> None:
-    """Create all tables and the broker topology, and start recording arrivals at the broker."""
-    databases = [places.shop, *(places.effects(consumer) for consumer in places.consumers)]
-    for database in databases:
-        await _retry(partial(_migrate, database))
-    shop.open_shop(places.shop, customers)
-    for consumer in places.consumers:
-        shop.open_effects(places.effects(consumer))
-    await furnish(places)
-
-
-async def furnish(places: Places) -> None:
-    """Create the broker topology, with retries because the server may have just started."""
-    await _retry(partial(places.broker.create, places.consumers))
-
-
-async def _migrate(database: Database) -> None:
-    store = database.store(patience=timedelta(seconds=10))
-    await store.open()
-    try:
-        await store.migrate()
-    finally:
-        await store.close()
-
-
-async def _retry(setup: Callable[[], Awaitable[None]]) -> None:
-    """Repeat a setup step that timed out: other scenarios' reads may block the event loop."""
-    until = time.monotonic() + _PATIENCE
-    while True:
-        try:
-            return await setup()
-        except (BrokerUnavailable, StoreUnavailable, Unusable, OSError):
-            if time.monotonic() > until:
-                raise
-        await asyncio.sleep(_PAUSE)
 
 
 def read(places: Places, excused: Collection[str] = ()) -> Books:

@@ -1,5 +1,6 @@
 """Protocols through which the lab uses, disrupts and inspects any broker."""
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
@@ -8,6 +9,8 @@ from signal import Signals
 from typing import Protocol, runtime_checkable
 
 from postroom.broker import Broker
+from postroom.lab.brokers.urls import address, parted
+from postroom.lab.servers.process import PID_FILE
 
 EMBEDDED = "embedded"
 LEASE = 2.0
@@ -32,10 +35,6 @@ WHY_NOT: Mapping[str, str] = {
 """Broker capabilities that a scenario may need, each with the reason given for a skip."""
 
 
-class NoBroker(Exception):
-    """The broker is unreachable or denies access. The message includes its URL."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Grave:
     """A consumer's dead letter."""
@@ -51,7 +50,7 @@ class Grave:
 class ShopBroker(Protocol):
     """The broker of one shop.
 
-    The inspection methods bypass Postroom's driver, and raise `lab.databases.base.Unusable`.
+    The inspection methods bypass Postroom's driver, and raise `Unusable`.
     """
 
     @property
@@ -250,3 +249,34 @@ class Kind(Protocol):
     def shop(self, address: str) -> ShopBroker:
         """Return the `ShopBroker` for a URL from a `Place`."""
         ...
+
+
+class Greeted(ShopBroker, Protocol):
+    """A `ShopBroker` with a connection check."""
+
+    def greet(self) -> None:
+        """Raise Unusable if the server is unreachable or denies access."""
+        ...
+
+
+class ByName(ABC):
+    """The shared part of `Kind` for brokers on which a name prefix isolates a shop."""
+
+    pid_files = (PID_FILE,)
+
+    @abstractmethod
+    def shop(self, address: str) -> Greeted:
+        """Return the `ShopBroker` for this URL."""
+
+    def place(self, url: str) -> Place:
+        """Return a `Place` that adds the name to the URL and keeps the server's options."""
+        server, options = parted(url)
+        return lambda name, shared: address(
+            server, name=name, shared="1" if shared else "", **options
+        )
+
+    def visit(self, url: str) -> tuple[Place, Sequence[str]]:
+        """Check access to a user's server, and return a `Place` for it."""
+        place = self.place(parted(url)[0])
+        self.shop(place("postroom-lab", False)).greet()  # noqa: FBT003 - `Place` is positional
+        return place, ()

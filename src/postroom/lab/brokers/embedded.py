@@ -6,6 +6,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from postroom.brokers.sqlite import EmbeddedBroker
+from postroom.lab.async_helpers import connected
 from postroom.lab.brokers.base import EMBEDDED, LEASE, Berth, Grave
 from postroom.lab.databases.sqlite import SqliteDatabase
 from postroom.lab.shop import TOPIC
@@ -40,16 +41,12 @@ class EmbeddedShop:
 
     async def create(self, groups: Sequence[str]) -> None:
         """Create the file, the groups, and a trigger that records arrivals."""
-        broker = self.client()
-        await broker.open()
-        try:
+        async with connected(self.client()) as broker:
             # Only a write creates the file, and `groups` may be empty.
             await broker.drop_group("nobody")
             for group in groups:
                 async with broker.subscribe([TOPIC], group=group, prefetch=1):
                     pass
-        finally:
-            await broker.close()
         self._database.create(_ARRIVALS)
 
     def arrivals(self) -> Sequence[str]:

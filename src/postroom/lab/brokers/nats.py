@@ -14,11 +14,10 @@ from nats.js.api import AckPolicy, ConsumerConfig, ConsumerInfo, DeliverPolicy, 
 from nats.js.errors import NotFoundError
 
 from postroom.brokers.nats import NatsBroker
-from postroom.lab.async_helpers import Line
-from postroom.lab.brokers.base import LEASE, Grave, Kind
-from postroom.lab.brokers.by_name import ByName
+from postroom.lab.async_helpers import Line, connected
+from postroom.lab.brokers.base import LEASE, ByName, Grave, Kind
 from postroom.lab.brokers.urls import behind, host_and_port, parted
-from postroom.lab.databases.base import Unusable
+from postroom.lab.errors import Unusable
 from postroom.lab.servers.nats import NatsServer, any_server
 
 T = TypeVar("T")
@@ -73,12 +72,8 @@ class NatsShop:
 
     async def create(self, groups: Sequence[str]) -> None:
         """Apply the topology with the driver, and set the stream's size limit."""
-        broker = self.client()
-        await broker.open()
-        try:
+        async with connected(self.client()) as broker:
             await broker.apply_topology({group: [self.topic] for group in groups})
-        finally:
-            await broker.close()
         self._groups = tuple(groups)
         self._change(lambda config: replace(config, max_msg_size=_LIMIT))
         self.bind()

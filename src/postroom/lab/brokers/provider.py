@@ -8,13 +8,12 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from postroom._redact import redacted
+from postroom.lab.async_helpers import to_its_end
 from postroom.lab.brokers import KINDS, kind, name_of
-from postroom.lab.brokers.base import EMBEDDED, Berth, Harbour, Kind, NoBroker, Place, Server
+from postroom.lab.brokers.base import EMBEDDED, Berth, Harbour, Kind, Place, Server
 from postroom.lab.brokers.embedded import Folders
-from postroom.lab.cleanup import Will
-from postroom.lab.databases.base import Unusable
-from postroom.lab.databases.provider import DriverMissing, to_its_end
-from postroom.lab.servers.postgresql import new_home
+from postroom.lab.cleanup import Will, running_server
+from postroom.lab.errors import DriverMissing, NoBroker, Unusable
 
 
 class OwnServers:
@@ -54,20 +53,8 @@ class OwnServers:
         self._spare = server
 
     async def _started(self) -> Server:
-        return await self._stack.enter_async_context(self._running())
-
-    @asynccontextmanager
-    async def _running(self) -> AsyncIterator[Server]:
-        """Yield a running server, and remove it afterwards."""
-        home = new_home(self.name)
-        self._will.add_server(home, *self._kind.pid_files)
-        server = self._kind.server(home)
-        try:
-            await to_its_end(server.start)
-            yield server
-        finally:
-            server.remove()
-            self._will.drop_server(home)
+        server = running_server(self._will, self.name, self._kind.pid_files, self._kind.server)
+        return await self._stack.enter_async_context(server)
 
 
 class Named:

@@ -10,10 +10,10 @@ from redis import Redis
 from redis.exceptions import RedisError
 
 from postroom.brokers.redis import RedisBroker
-from postroom.lab.brokers.base import LEASE, Grave, Kind
-from postroom.lab.brokers.by_name import ByName
+from postroom.lab.async_helpers import connected
+from postroom.lab.brokers.base import LEASE, ByName, Grave, Kind
 from postroom.lab.brokers.urls import behind, host_and_port, parted
-from postroom.lab.databases.base import Unusable
+from postroom.lab.errors import Unusable
 from postroom.lab.servers.redis import RedisServer, any_server
 from postroom.lab.shop import TOPIC
 
@@ -68,12 +68,8 @@ class RedisShop:
 
     async def create(self, groups: Sequence[str]) -> None:
         """Apply the topology with the driver."""
-        broker = self.client()
-        await broker.open()
-        try:
+        async with connected(self.client()) as broker:
             await broker.apply_topology({group: [TOPIC] for group in (*groups, _NOBODY)})
-        finally:
-            await broker.close()
         self._groups = tuple(groups)
 
     def arrivals(self) -> Sequence[str]:

@@ -19,8 +19,8 @@ import asyncpg
 from postroom.connections import asyncpg_transactions
 from postroom.errors import NoTransaction
 from postroom.lab.async_helpers import Line
-from postroom.lab.databases.base import Rows, Unusable, Violated, Write
-from postroom.lab.databases.part import part
+from postroom.lab.databases.base import Rows, Write, part
+from postroom.lab.errors import Unusable, Violated
 from postroom.message import Message
 from postroom.outbox import Outbox
 from postroom.route import Routes
@@ -92,7 +92,7 @@ class AsyncpgTill:
         """Disconnect."""
         connection, self._connection = self._connection, None
         if connection is not None:
-            self._line.run(_close(connection))
+            self._line.run(terminate(connection))
 
     async def _start(self) -> None:
         if self._connection is None or self._connection.is_closed():
@@ -170,5 +170,6 @@ def translated() -> Iterator[None]:
         raise Unusable(error.reason) from error
 
 
-async def _close(connection: Any) -> None:
+async def terminate(connection: Any) -> None:
+    """Close the connection at once, on its event loop."""
     connection.terminate()

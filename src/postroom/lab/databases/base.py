@@ -1,7 +1,7 @@
 """Protocols through which the lab writes to and inspects any database."""
 
-from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from datetime import timedelta
 from typing import Any, Protocol
 
@@ -11,14 +11,6 @@ from postroom.store import Store
 Rows = Sequence[Any]
 Write = tuple[str, tuple[object, ...]]
 """A statement with `?` placeholders, and its values."""
-
-
-class Unusable(Exception):
-    """The database is unreachable, locked or read-only, or it aborted the transaction."""
-
-
-class Violated(Exception):
-    """The transaction violated a constraint."""
 
 
 class Till(Protocol):
@@ -142,3 +134,16 @@ class Database(Protocol):
     def close(self) -> None:
         """Disconnect; the object remains usable."""
         ...
+
+
+@contextmanager
+def part(run: Callable[[str], object]) -> Iterator[None]:
+    """Set a savepoint for the block, and roll back to it if the block raises."""
+    run("SAVEPOINT lab_savepoint")
+    try:
+        yield
+    except BaseException:
+        run("ROLLBACK TO lab_savepoint")
+        run("RELEASE lab_savepoint")
+        raise
+    run("RELEASE lab_savepoint")

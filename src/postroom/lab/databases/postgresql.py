@@ -15,6 +15,7 @@ from postroom.lab.databases.asyncpg import (
     AsyncpgTill,
     connect,
     numbered,
+    terminate,
     translated,
 )
 from postroom.lab.databases.base import Hands, Rows, Till, Write
@@ -127,7 +128,7 @@ class PostgresqlDatabase:
         """Disconnect."""
         reader, self._reader = self._reader, None
         if reader is not None:
-            self._line.run(_terminated(reader))
+            self._line.run(terminate(reader))
 
     async def _create(self, tables: str, rows: Sequence[Write]) -> None:
         reader = await self._connected()
@@ -152,7 +153,3 @@ class PostgresqlDatabase:
                 self._address, server_settings={"search_path": self.schema}
             )
         return self._reader
-
-
-async def _terminated(connection: Any) -> None:
-    connection.terminate()

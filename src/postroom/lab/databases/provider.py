@@ -1,8 +1,7 @@
 """Provide each shop's databases: SQLite files, a user's PostgreSQL, or a server the lab starts."""
 
-import asyncio
 import secrets
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from importlib.util import find_spec
@@ -10,16 +9,13 @@ from pathlib import Path
 from typing import Protocol
 
 from postroom.lab.brokers.base import Berth, BrokerServer
-from postroom.lab.cleanup import Will
-from postroom.lab.environment import Places
-from postroom.lab.servers.postgresql import PID_FILE, PostgresqlServer, any_server, new_home
+from postroom.lab.cleanup import Will, running_server
+from postroom.lab.environment import Places, run_sql
+from postroom.lab.errors import DriverMissing
+from postroom.lab.servers.postgresql import PID_FILE, PostgresqlServer, any_server
 
 SQLITE = "sqlite"
 POSTGRESQL = "postgresql"
-
-
-class DriverMissing(Exception):
-    """A required client library is not installed; the message explains how to install it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,7 +126,7 @@ class OwnServers:
         async with AsyncExitStack() as stack:
             server = self._server
             if alone:
-                server = await stack.enter_async_context(started(self._will))
+                server = await stack.enter_async_context(_new_server(self._will))
             places = Places(root, server.url, f"lab_{_slug(root)}", berth.address)
             stack.callback(places.close)
             yield Site(places=places, server=server, broker=berth.server, will=self._will)
@@ -151,45 +147,16 @@ async def ground(store: str, will: Will, *, keep: bool = False) -> AsyncIterator
             "the lab needs asyncpg for PostgreSQL: install the extra `postgresql` of postroom"
         )
     if store != POSTGRESQL:
-        require_answer(store)
+        run_sql(store, "SELECT 1")  # fail early if it is unreachable
         yield Address(will, store, keep=keep)
         return
-    async with started(will) as server:
+    async with _new_server(will) as server:
         yield OwnServers(will, server)
-
-
-@asynccontextmanager
-async def started(will: Will) -> AsyncIterator[PostgresqlServer]:
-    """Yield a running server, and remove it afterwards."""
-    home = new_home("postgresql")
-    will.add_server(home, PID_FILE)
-    server = any_server(home=home)
-    try:
-        await to_its_end(server.start)
-        yield server
-    finally:
-        server.remove()
-        will.drop_server(home)
-
-
-async def to_its_end(work: Callable[[], None]) -> None:
-    """Run `work` in a thread, and defer cancellation until it has finished."""
-    task = asyncio.ensure_future(asyncio.to_thread(work))
-    try:
-        await asyncio.shield(task)
-    except asyncio.CancelledError:
-        await asyncio.wait((task,))
-        raise
-
-
-def require_answer(address: str) -> None:
-    """Raise Unusable unless the database at `address` answers a query."""
-    places = Places(Path(), address, "none")
-    try:
-        places.shop.read("SELECT 1")
-    finally:
-        places.close()
 
 
 def _slug(root: Path) -> str:
     return root.name.replace("-", "_")
+
+
+def _new_server(will: Will) -> AbstractAsyncContextManager[PostgresqlServer]:
+    return running_server(will, "postgresql", [PID_FILE], lambda home: any_server(home=home))

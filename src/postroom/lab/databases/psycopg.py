@@ -15,8 +15,8 @@ from psycopg_pool import ConnectionPool
 
 from postroom.connections import psycopg_transactions
 from postroom.errors import NoTransaction
-from postroom.lab.databases.base import Rows, Unusable, Violated, Write
-from postroom.lab.databases.part import part
+from postroom.lab.databases.base import Rows, Write, part
+from postroom.lab.errors import Unusable, Violated
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
 from postroom.route import Routes

@@ -8,8 +8,8 @@ from datetime import timedelta
 from pathlib import Path
 
 from postroom.connections import sqlite3_transactions
-from postroom.lab.databases.base import Rows, Unusable, Violated, Write
-from postroom.lab.databases.part import part
+from postroom.lab.databases.base import Rows, Write, part
+from postroom.lab.errors import Unusable, Violated
 from postroom.lab.shop import TOPIC, routes
 from postroom.message import Message
 from postroom.outbox import SyncOutbox

@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 
-from postroom.lab import inspection
+from postroom.lab.async_helpers import to_its_end
 from postroom.lab.brokers.base import BrokerServer, Routed, Starved, Wired
-from postroom.lab.databases.provider import to_its_end
+from postroom.lab.environment import furnish
 from postroom.lab.harness import Stage
 from postroom.lab.servers.proxy import Proxy
 
@@ -114,7 +114,7 @@ async def bare(stage: Stage) -> AsyncIterator[None]:
     try:
         yield
     finally:
-        await inspection.furnish(stage.places)
+        await furnish(stage.places)
         stage.marks.end(_LANE, "fault")
 
 

@@ -3,12 +3,11 @@
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from pathlib import Path
 
-from postroom.lab.databases.base import Rows
-from postroom.lab.databases.provider import to_its_end
-from postroom.lab.environment import Places
-from postroom.lab.harness import Stage, Unmet
+from postroom.lab.async_helpers import to_its_end
+from postroom.lab.environment import run_sql
+from postroom.lab.errors import Unmet
+from postroom.lab.harness import Stage
 from postroom.lab.servers.postgresql import PostgresqlServer
 
 _LANE = "server"
@@ -68,7 +67,7 @@ async def promote(stage: Stage, standby: PostgresqlServer) -> None:
     """Promote the standby and wait until it accepts writes."""
 
     def promoted() -> None:
-        _asked(standby.url, "SELECT pg_promote()")
+        run_sql(standby.url, "SELECT pg_promote()")
 
     await to_its_end(promoted)
     stage.marks.end(_LANE, "fault")
@@ -85,22 +84,13 @@ async def down(stage: Stage, how: Callable[[Stage], Awaitable[None]]) -> AsyncIt
 
 
 def _wait_for_both(address: str) -> None:
-    _asked(address, "ALTER SYSTEM SET synchronous_standby_names = '*'")
-    _asked(address, "SELECT pg_reload_conf()")
+    run_sql(address, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+    run_sql(address, "SELECT pg_reload_conf()")
     until = time.monotonic() + _PATIENCE
-    while not _asked(address, _SYNCHRONOUS)[0][0]:
+    while not run_sql(address, _SYNCHRONOUS)[0][0]:
         if time.monotonic() > until:
             raise Unmet("the standby follows")
         time.sleep(_GLANCE)
-
-
-def _asked(address: str, sql: str) -> Rows:
-    """Run a query on the server at `address`, which need not be the shop's."""
-    places = Places(Path(), address, "none")
-    try:
-        return places.shop.read(sql)
-    finally:
-        places.close()
 
 
 def end_sessions(stage: Stage, most: int) -> tuple[int, int]:

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from postroom.lab import inspection
-from postroom.lab.databases.base import Unusable
+from postroom.lab.errors import Unmet, Unusable
 from postroom.lab.faults import broker_outages, database_outages
-from postroom.lab.harness import LIMIT, Stage, Unmet
+from postroom.lab.harness import LIMIT, Stage
 from postroom.lab.processes import Actor
 from postroom.lab.shop import CONSUMERS
 

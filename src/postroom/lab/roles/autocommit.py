@@ -10,13 +10,10 @@ from importlib.util import find_spec
 
 from postroom.errors import NoTransaction
 from postroom.lab import shop
+from postroom.lab.errors import Mishap
 from postroom.lab.faults import planted_bugs
 from postroom.lab.journal import Journal
 from postroom.lab.roles.config import Brief
-
-
-class Mishap(Exception):
-    """A deliberate failure after the put."""
 
 
 def run(brief: Brief, journal: Journal) -> None:

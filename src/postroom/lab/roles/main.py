@@ -7,7 +7,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
 
 from postroom.broker import Broker
-from postroom.lab.databases.base import Unusable
+from postroom.lab.async_helpers import connected
+from postroom.lab.errors import Unusable
 from postroom.lab.faults import planted_bugs
 from postroom.lab.faults.faulty_broker import FaultyBroker
 from postroom.lab.faults.kill_points import WRITE_LOCKED, Trap, TrappedSqliteStore
@@ -93,12 +94,8 @@ async def _with_broker(
     journal: Journal,
     work: Callable[[Brief, Journal, Broker], Awaitable[None]],
 ) -> None:
-    broker = open_broker(brief)
-    await broker.open()
-    try:
+    async with connected(open_broker(brief)) as broker:
         await work(brief, journal, broker)
-    finally:
-        await broker.close()
 
 
 def _retries(brief: Brief) -> RetryPolicy:

@@ -14,7 +14,8 @@ from postroom.broker import Broker
 from postroom.codecs import decode, encode
 from postroom.errors import PostroomError
 from postroom.lab import shop
-from postroom.lab.databases.base import Till, Unusable
+from postroom.lab.databases.base import Till
+from postroom.lab.errors import Unusable
 from postroom.lab.journal import Journal
 from postroom.lab.roles.config import Brief
 from postroom.lab.roles.lifecycle import stop_on_sigterm

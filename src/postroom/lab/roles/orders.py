@@ -7,7 +7,7 @@ from contextlib import suppress
 from types import FrameType
 
 from postroom.lab import shop
-from postroom.lab.databases.base import Unusable, Violated
+from postroom.lab.errors import Mishap, Unusable, Violated
 from postroom.lab.faults.kill_points import Trap
 from postroom.lab.journal import Journal
 from postroom.lab.roles.config import Brief
@@ -15,10 +15,6 @@ from postroom.lab.roles.config import Brief
 _PAUSE = 0.05
 _DAWDLE = 0.05
 """The longest deliberate delay before a commit, in seconds."""
-
-
-class Mishap(Exception):
-    """A deliberate failure in the middle of an order."""
 
 
 class OrderService:

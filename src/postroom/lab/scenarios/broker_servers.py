@@ -1,7 +1,7 @@
 """Scenarios with a broker server that is killed, cut off, out of memory or missing its routes."""
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 
 from postroom.lab import inspection, shop
 from postroom.lab.brokers.base import ALARM, BARE, LIMIT, ROUTES, SERVER, WIRE
@@ -10,15 +10,20 @@ from postroom.lab.faults.planted_bugs import NO_CONFIRM
 from postroom.lab.harness import Stage
 from postroom.lab.processes import Actor
 from postroom.lab.scenario import Scenario
-from postroom.lab.scenarios.helpers import SOON, close_shop, nobodys_fault, open_shop, said_more
+from postroom.lab.scenarios.helpers import (
+    BROKER_OUTAGE,
+    RAISED_LIMIT,
+    SOON,
+    Complaints,
+    nobodys_fault,
+    open_shop,
+    said_more,
+)
 
-_WORDS = {"relay": "Paused", "consumer": "ConsumerPaused"}
-"""The event that each role logs when the broker is unavailable."""
 _SILENCE = 20
 """Seconds allowed for detecting a dead connection, and for other processes to take over."""
 _LARGE = "x" * 500_000
 """Above the limit of the lab's servers, and below the limit of the relay in `too_large`."""
-_LARGE_LIMIT = 1_048_576
 _SIBLINGS = 20
 
 
@@ -26,18 +31,18 @@ async def broker_killed(stage: Stage) -> None:
     """The broker is killed under load and restarted; then it is shut down and restarted."""
     services = await open_shop(stage)
     for how in (broker_outages.crash, broker_outages.shut_down):
-        before = _said(stage, "relay", "consumer")
+        complaints = Complaints(stage, BROKER_OUTAGE, "relay", "consumer")
         async with broker_outages.down(stage, how):
-            await _noticed(stage, before)
-            await _orders_come(stage)
+            await complaints.of_all()
+            await stage.wait_for_orders()
             # Stop ordering, to measure recovery time and not how fast a backlog drains.
-            await close_shop(stage, services)
+            await stage.stop(*services)
         stage.healed()
         await stage.goes_on("the broker's return", SOON)
         for service in services:
             service.start()
         await stage.moving(10)
-    await close_shop(stage, services)
+    await stage.stop(*services)
     await nobodys_fault(stage)
 
 
@@ -50,9 +55,9 @@ async def broker_killed_retrying(stage: Stage) -> None:
     consumers = stage.start_consumers(attempts=10, mode="broker")
     for consumer in consumers:
         await said_more(stage, consumer, "HandlerFailed", 2 * len(poisoned))
-    before = _said(stage, "consumer")
+    complaints = Complaints(stage, BROKER_OUTAGE, "consumer")
     async with broker_outages.down(stage, broker_outages.crash):
-        await _noticed(stage, before)
+        await complaints.of_all()
     stage.healed()
     await stage.still()
     given_up = sum(len(one.said("DeadLettered")) for one in consumers)
@@ -87,11 +92,9 @@ async def broker_cut(stage: Stage) -> None:
         stage.healed()
         await said_more(stage, relay, "Resumed", 0)
         await said_more(stage, consumer, "ConsumerResumed", 0)
-        await close_shop(stage, services)
+        await stage.stop(*services)
         await stage.still()
-        for actor in (relay, consumer):
-            actor.terminate()
-        await stage.ended(relay, consumer)
+        await stage.stop(relay, consumer)
     await nobodys_fault(stage)
     for actor in (relay, consumer):
         actor.start(broker=stage.places.broker_address)
@@ -100,13 +103,13 @@ async def broker_cut(stage: Stage) -> None:
 async def broker_frozen(stage: Stage) -> None:
     """The broker is frozen with its connections open, and later resumed."""
     services = await open_shop(stage)
-    before = _said(stage, "relay")
+    complaints = Complaints(stage, BROKER_OUTAGE, "relay")
     async with broker_outages.frozen(stage):
-        await _noticed(stage, before)
-        await _orders_come(stage)
+        await complaints.of_all()
+        await stage.wait_for_orders()
     stage.healed()
     await stage.goes_on("the broker's thaw", SOON)
-    await close_shop(stage, services)
+    await stage.stop(*services)
     await nobodys_fault(stage)
 
 
@@ -116,13 +119,13 @@ async def broker_bare(stage: Stage) -> None:
         relays = [stage.start("relay", attempts=100) for _ in range(2)]
         stage.start_consumers()
         services = [stage.start("orders", per_second=20) for _ in range(2)]
-        await _orders_come(stage, 60)
+        await stage.wait_for_orders(60)
         if not stage.plant:
             await stage.until("the relays cannot send", lambda: all(map(_waits, relays)))
             stage.check("every order waits", stage.states()["sent"] == 0)
     stage.healed()
     await stage.goes_on("everything was made", SOON)
-    await close_shop(stage, services)
+    await stage.stop(*services)
     await stage.still()
     stage.check("nothing was given up", not inspection.reasons(stage.places))
 
@@ -132,8 +135,8 @@ async def broker_blocked(stage: Stage) -> None:
     services = await open_shop(stage)
     relays, consumers = stage.actors_of("relay"), stage.actors_of("consumer")
     async with broker_outages.starved(stage):
-        await _noticed(stage, _said(stage, "relay"))
-        await _orders_come(stage)
+        await Complaints(stage, BROKER_OUTAGE, "relay").of_all()
+        await stage.wait_for_orders()
         disturbed = [actor.name for actor in consumers if actor.said("ConsumerPaused")]
         stage.check(f"consumers go on ({disturbed} did not)", not disturbed)
     stage.healed()
@@ -142,7 +145,7 @@ async def broker_blocked(stage: Stage) -> None:
     for relay in relays:
         # Each relay resumes after its own probe, and the order may have gone through the other.
         await said_more(stage, relay, "Resumed", 0, until - time.monotonic())
-    await close_shop(stage, services)
+    await stage.stop(*services)
     await nobodys_fault(stage)
 
 
@@ -157,9 +160,9 @@ async def broker_unbound(stage: Stage) -> None:
     async with broker_outages.unbound(stage):
         for relay in () if stage.plant else relays:
             await said_more(stage, relay, "Retried", 0)
-        await _orders_come(stage)
+        await stage.wait_for_orders()
     stage.healed()
-    await close_shop(stage, services)
+    await stage.stop(*services)
     await stage.still()
     stage.check("nothing was given up", not inspection.reasons(stage.places))
     stage.check("what was refused was counted", inspection.attempts(stage.places) > 0)
@@ -176,7 +179,7 @@ async def too_large(stage: Stage) -> None:
         for other in range(1, 4):
             stage.place(other)
     stage.start_consumers()
-    relay = stage.start("relay", attempts=3, max_message_bytes=_LARGE_LIMIT)
+    relay = stage.start("relay", attempts=3, max_message_bytes=RAISED_LIMIT)
     service = stage.start("orders", orders=40)
     await stage.ended(service)
     await stage.still()
@@ -192,27 +195,6 @@ async def too_large(stage: Stage) -> None:
 def _waits(relay: Actor) -> bool:
     """Return whether a relay has paused or scheduled a retry."""
     return bool(relay.said("Paused") or relay.said("Retried"))
-
-
-def _said(stage: Stage, *roles: str) -> Mapping[Actor, int]:
-    """Return how many broker outages each process with these roles has reported."""
-    return {
-        actor: len(actor.said(_WORDS[role])) for role in roles for actor in stage.actors_of(role)
-    }
-
-
-async def _noticed(stage: Stage, before: Mapping[Actor, int]) -> None:
-    """Wait until every process has reported a new outage. Raises Unmet on timeout."""
-    for actor, count in before.items():
-        await said_more(stage, actor, _WORDS[actor.brief.role], count)
-
-
-async def _orders_come(stage: Stage, count: int = 20) -> None:
-    """Wait until `count` more orders are committed."""
-    before = inspection.order_count(stage.places)
-    await stage.until(
-        "orders are taken", lambda: inspection.order_count(stage.places) >= before + count
-    )
 
 
 SCENARIOS: Sequence[Scenario] = (

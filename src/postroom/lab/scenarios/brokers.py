@@ -7,7 +7,6 @@ from postroom.lab.brokers.base import FILE
 from postroom.lab.faults import broker_outages
 from postroom.lab.harness import Stage
 from postroom.lab.scenario import Scenario
-from postroom.lab.scenarios.helpers import close_shop
 
 
 async def broker_locked(stage: Stage) -> None:
@@ -18,7 +17,7 @@ async def broker_locked(stage: Stage) -> None:
     await stage.moving(10)
     locker = await stage.lock("broker")
     await stage.until("the relay pauses", lambda: bool(relay.said("Paused")), 20)
-    await close_shop(stage, services)
+    await stage.stop(*services)
     locker.kill()
     await stage.ended(locker)
     stage.marks.end("broker", "fault")
@@ -33,9 +32,7 @@ async def broker_missing(stage: Stage) -> None:
     service = stage.start("orders", orders=30)
     await stage.ended(service)
     await stage.still()
-    for actor in everyone:
-        actor.terminate()
-    await stage.ended(*everyone)
+    await stage.stop(*everyone)
     folder = stage.places.broker_file.parent
     away = folder.rename(folder.with_name("broker-away"))
     stage.marks.begin("broker", "fault", "missing")
@@ -62,7 +59,7 @@ async def broker_hung(stage: Stage) -> None:
     await stage.moving(10)
     stage.fault("hung", hang=True)
     await stage.until("the relay pauses", lambda: bool(relay.said("Paused")))
-    await close_shop(stage, services)
+    await stage.stop(*services)
     stage.fault()
     stage.healed()
     await stage.until("the relay goes on", lambda: bool(relay.said("Resumed")))
@@ -78,18 +75,13 @@ async def peak_day(stage: Stage) -> None:
         way.saturate()
         services = [stage.start("orders", per_second=100) for _ in range(3)]
         await stage.until("answers time out", lambda: any(relay.said("Paused") for relay in relays))
-        before = inspection.order_count(stage.places)
-        await stage.until(
-            "orders are taken", lambda: inspection.order_count(stage.places) >= before + 100
-        )
-        await close_shop(stage, services)
+        await stage.wait_for_orders(100)
+        await stage.stop(*services)
         way.relieve()
         stage.healed()
         _nobodys_fault(stage)
         await stage.still()
-        for relay in relays:
-            relay.terminate()
-        await stage.ended(*relays)
+        await stage.stop(*relays)
 
 
 def _nobodys_fault(stage: Stage) -> None:

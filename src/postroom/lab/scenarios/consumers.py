@@ -171,8 +171,7 @@ async def consumer_locked(stage: Stage) -> None:
     locker = await stage.lock("shipping")
     shipping = stage.actors["shipping-1"]
     await stage.until("it pauses", lambda: bool(shipping.said("ConsumerPaused")), 20)
-    service.terminate()
-    await stage.ended(service)
+    await stage.stop(service)
     await stage.unlock(locker)
     stage.healed()
     await stage.still()

@@ -76,8 +76,7 @@ async def _blow(stage: Stage, relay: Actor, turn: int) -> None:
             relay.thaw()
             return
         case _:
-            relay.terminate()
-    await stage.ended(relay)
+            await stage.stop(relay)
     relay.start()
 
 

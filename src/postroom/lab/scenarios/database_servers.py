@@ -2,26 +2,26 @@
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
+from functools import partial
 
 from postroom.lab import inspection, shop
-from postroom.lab.databases.provider import to_its_end
+from postroom.lab.cleanup import running_server
 from postroom.lab.faults import database_outages
 from postroom.lab.faults.kill_points import Point
 from postroom.lab.faults.planted_bugs import BY_POSITION
 from postroom.lab.harness import Stage
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios.helpers import (
+    DATABASE_OUTAGE,
     SOON,
     Complaints,
-    close_shop,
     nobodys_fault,
     open_shop,
     said_more,
 )
 from postroom.lab.servers import pgbouncer
-from postroom.lab.servers.postgresql import new_home
 from postroom.lab.servers.proxy import Proxy
 
 _LATE = 8
@@ -39,27 +39,23 @@ _ENDED = 40
 
 async def server_restart(stage: Stage) -> None:
     """The server is shut down and restarted twice under load."""
-    services = await open_shop(stage)
-    for _ in range(2):
-        complaints = Complaints(stage, "relay", "orders")
-        async with database_outages.down(stage, database_outages.shut_down):
-            await complaints.of_all()
-        stage.healed()
-        await stage.goes_on("the server's return", SOON)
-    await close_shop(stage, services)
-    await nobodys_fault(stage)
+    await _restart(stage, database_outages.shut_down, times=2)
 
 
 async def server_killed(stage: Stage) -> None:
     """The server and all its processes die by SIGKILL, three times, and recover."""
+    await _restart(stage, database_outages.crash, times=3)
+
+
+async def _restart(stage: Stage, how: Callable[[Stage], Awaitable[None]], *, times: int) -> None:
     services = await open_shop(stage)
-    for _ in range(3):
-        complaints = Complaints(stage, "relay", "orders")
-        async with database_outages.down(stage, database_outages.crash):
+    for _ in range(times):
+        complaints = Complaints(stage, DATABASE_OUTAGE, "relay", "orders")
+        async with database_outages.down(stage, how):
             await complaints.of_all()
         stage.healed()
         await stage.goes_on("the server's return", SOON)
-    await close_shop(stage, services)
+    await stage.stop(*services)
     await nobodys_fault(stage)
 
 
@@ -67,7 +63,7 @@ async def backend_terminated(stage: Stage) -> None:
     """At least forty sessions, of all roles, are terminated in the middle of a transaction."""
     services = await open_shop(stage, per_second=20)
     parts = {"relay", "consumer", "orders"}
-    complaints = Complaints(stage, *parts)
+    complaints = Complaints(stage, DATABASE_OUTAGE, *parts)
     ended = wrote = 0
     until = time.monotonic() + 30
     while (ended < _ENDED or complaints.parts() < parts) and time.monotonic() < until:
@@ -79,7 +75,7 @@ async def backend_terminated(stage: Stage) -> None:
     stage.check(f"some of them had written ({wrote})", wrote >= _ENDED // 4)
     stage.check("services, relays and consumers were struck", complaints.parts() == parts)
     await stage.goes_on("the last session was ended", SOON)
-    await close_shop(stage, services)
+    await stage.stop(*services)
     await nobodys_fault(stage)
 
 
@@ -105,11 +101,9 @@ async def wire_cut(stage: Stage) -> None:
         stage.healed()
         await said_more(stage, relay, "StoreBack", 0)
         await said_more(stage, consumer, "ConsumerResumed", 0)
-        await close_shop(stage, services)
+        await stage.stop(*services)
         await stage.still()
-        for actor in (relay, consumer):
-            actor.terminate()
-        await stage.ended(relay, consumer)
+        await stage.stop(relay, consumer)
     await nobodys_fault(stage)
     for actor in (relay, consumer):
         actor.start(address=stage.through)
@@ -121,11 +115,10 @@ async def read_only(stage: Stage) -> None:
     # An idle consumer would not notice, and nothing is published during the fault, so queue some
     # messages for it first.
     shipping = stage.actors["shipping-1"]
-    shipping.terminate()
-    await stage.ended(shipping)
+    await stage.stop(shipping)
     before = _published(stage)
     await stage.until("messages wait for shipping", lambda: _published(stage) > before + _WAITING)
-    complaints = Complaints(stage, "relay", "orders")
+    complaints = Complaints(stage, DATABASE_OUTAGE, "relay", "orders")
     async with database_outages.read_only(stage):
         told = len(shipping.said("ConsumerPaused"))
         shipping.start()
@@ -133,7 +126,7 @@ async def read_only(stage: Stage) -> None:
         await complaints.of_all()
     stage.healed()
     await stage.goes_on("writes were allowed again", SOON)
-    await close_shop(stage, services)
+    await stage.stop(*services)
     await nobodys_fault(stage)
 
 
@@ -151,7 +144,7 @@ async def held_snapshot(stage: Stage) -> None:
         services = await open_shop(stage, per_second=40)
         await stage.ended(mortal)
         await stage.moving(400, seconds=60)
-        await close_shop(stage, services)
+        await stage.stop(*services)
         await stage.still()
         ((after,),) = other.rows("SELECT count(*) FROM orders")
         stage.check("the snapshot was held", (before, after) == (0, 0))
@@ -169,7 +162,7 @@ async def late_commit(stage: Stage) -> None:
             shop.place(late, f"late-{number}", amount=1)
         services = await open_shop(stage, per_second=40)
         await stage.moving(400, seconds=60)
-        await close_shop(stage, services)
+        await stage.stop(*services)
         await stage.still()
         before = inspection.effect_count(stage.places)
         late.commit()
@@ -186,16 +179,10 @@ async def late_commit(stage: Stage) -> None:
 
 async def pooled(stage: Stage) -> None:
     """All processes connect through pgbouncer in transaction mode; a relay and a consumer die."""
-    home = new_home("pgbouncer")
-    stage.site.will.add_server(home, pgbouncer.PID_FILE)
-    pooler = pgbouncer.Pgbouncer(database_outages.server(stage).port, home)
-    try:
-        await to_its_end(pooler.start)
+    create = partial(pgbouncer.Pgbouncer, database_outages.server(stage).port)
+    async with running_server(stage.site.will, "pgbouncer", [pgbouncer.PID_FILE], create) as pooler:
         stage.through = pooler.url
         await _work_through_pooler(stage)
-    finally:
-        pooler.remove()
-        stage.site.will.drop_server(home)
 
 
 async def _work_through_pooler(stage: Stage) -> None:
@@ -206,7 +193,7 @@ async def _work_through_pooler(stage: Stage) -> None:
     await stage.moving(20)
     consumers[0].kill()
     await stage.ended(relay, consumers[0])
-    await close_shop(stage, services)
+    await stage.stop(*services)
     consumers[0].start()
     relay.start(point=None)
     stage.healed()
@@ -219,9 +206,7 @@ async def _work_through_pooler(stage: Stage) -> None:
     told = other.complaints().count("transaction pooler")
     stage.check(f"a relay says once that it only polls ({told})", told == 1)
     await nobodys_fault(stage)
-    for actor in stage.actors.values():
-        actor.terminate()
-    await stage.ended(*stage.actors.values())
+    await stage.stop(*stage.actors.values())
     stage.through = stage.places.address
     for actor in (other, *consumers):
         actor.start(address=stage.through)

@@ -5,7 +5,13 @@ from collections.abc import Sequence
 from postroom.lab.faults import database_outages
 from postroom.lab.harness import Stage
 from postroom.lab.scenario import Scenario
-from postroom.lab.scenarios.helpers import SOON, Complaints, close_shop, nobodys_fault, open_shop
+from postroom.lab.scenarios.helpers import (
+    DATABASE_OUTAGE,
+    SOON,
+    Complaints,
+    nobodys_fault,
+    open_shop,
+)
 from postroom.lab.servers.postgresql import PID_FILE, PostgresqlServer, new_home
 
 
@@ -18,7 +24,7 @@ async def failover(stage: Stage) -> None:
     await database_outages.follow(second, first)
     services = await open_shop(stage)
     for primary, standby in ((first, second), (second, first)):
-        complaints = Complaints(stage, "relay", "orders")
+        complaints = Complaints(stage, DATABASE_OUTAGE, "relay", "orders")
         await database_outages.crash(stage, primary)
         try:
             await complaints.of_all()
@@ -29,7 +35,7 @@ async def failover(stage: Stage) -> None:
         # One of the two hosts in the URL now becomes a read-only standby.
         await database_outages.follow(primary, standby)
         await stage.goes_on("the old primary was back, as a standby", SOON)
-    await close_shop(stage, services)
+    await stage.stop(*services)
     await nobodys_fault(stage)
 
 

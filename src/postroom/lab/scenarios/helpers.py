@@ -1,4 +1,4 @@
-"""Helpers for scenarios that disrupt the database or broker of a fully running shop."""
+"""Constants, steps and checks that several scenarios share."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -11,8 +11,14 @@ SOON = 10
 """The recovery deadline in seconds."""
 LONG_LEASE: Mapping[str, Any] = {"lease": 60, "publish_timeout": 15}
 """For a relay whose duplicates or attempts are counted: load must not cause a timeout."""
+OVERSIZED = "x" * 300_000
+"""A note that makes a message larger than the relays' default limit."""
+RAISED_LIMIT = 1_048_576
+"""A relay's size limit in bytes that admits every message."""
 _PER_SECOND = 8
-_WORDS = {"relay": "StoreLost", "consumer": "ConsumerPaused", "orders": "refused"}
+BROKER_OUTAGE = {"relay": "Paused", "consumer": "ConsumerPaused"}
+"""The event that each role logs when the broker is unavailable."""
+DATABASE_OUTAGE = {"relay": "StoreLost", "consumer": "ConsumerPaused", "orders": "refused"}
 """The event that each role logs when its database is unavailable."""
 
 
@@ -28,13 +34,6 @@ async def open_shop(stage: Stage, *, per_second: float = _PER_SECOND) -> Sequenc
     services = [stage.start("orders", per_second=per_second) for _ in range(3)]
     await stage.moving(10)
     return services
-
-
-async def close_shop(stage: Stage, services: Sequence[Actor]) -> None:
-    """Stop the order services and wait for them to exit."""
-    for service in services:
-        service.terminate()
-    await stage.ended(*services)
 
 
 async def nobodys_fault(stage: Stage) -> None:
@@ -55,13 +54,14 @@ async def said_more(
 
 
 class Complaints:
-    """Tracks which processes report that their database is unavailable."""
+    """Tracks which processes report an outage."""
 
-    def __init__(self, stage: Stage, *roles: str) -> None:
-        """Record the current counts for the processes with these roles."""
+    def __init__(self, stage: Stage, events: Mapping[str, str], *roles: str) -> None:
+        """Record how often each process with these roles has logged its role's event."""
         self._stage = stage
+        self._events = events
         self._before = [
-            (actor, len(actor.said(_WORDS[role])))
+            (actor, len(actor.said(events[role])))
             for role in roles
             for actor in stage.actors_of(role)
         ]
@@ -69,12 +69,12 @@ class Complaints:
     async def of_all(self) -> None:
         """Wait until every process has reported a new outage. Raises Unmet on timeout."""
         for actor, before in self._before:
-            await said_more(self._stage, actor, _WORDS[actor.brief.role], before)
+            await said_more(self._stage, actor, self._events[actor.brief.role], before)
 
     def parts(self) -> set[str]:
         """Return the roles in which some process has reported a new outage."""
         return {
             actor.brief.role
             for actor, before in self._before
-            if len(actor.said(_WORDS[actor.brief.role])) > before
+            if len(actor.said(self._events[actor.brief.role])) > before
         }

@@ -7,12 +7,9 @@ from postroom.lab.faults.planted_bugs import NO_HOLD
 from postroom.lab.harness import Stage
 from postroom.lab.processes import Actor
 from postroom.lab.scenario import Scenario
-from postroom.lab.scenarios.helpers import LONG_LEASE
+from postroom.lab.scenarios.helpers import LONG_LEASE, OVERSIZED, RAISED_LIMIT
 from postroom.message import State
 from postroom.store import Query
-
-_LARGE = "x" * 300_000
-_LARGE_LIMIT = 1_048_576
 
 
 async def refused_for_now(stage: Stage) -> None:
@@ -32,7 +29,7 @@ async def refused_for_now(stage: Stage) -> None:
 
 async def refused_for_good(stage: Stage) -> None:
     """An oversized message becomes dead, its key continues, and it is replayed later."""
-    large = stage.place(0, note=_LARGE)
+    large = stage.place(0, note=OVERSIZED)
     stage.place(0)
     stage.start_consumers()
     relay = stage.start("relay", **LONG_LEASE)
@@ -95,7 +92,7 @@ async def ends_connection(stage: Stage) -> None:
 
 
 async def _park(stage: Stage) -> tuple[str, Actor]:
-    large = stage.place(0, note=_LARGE)
+    large = stage.place(0, note=OVERSIZED)
     stage.place(0)
     stage.place(0)
     stage.start_consumers()
@@ -110,9 +107,8 @@ async def _park(stage: Stage) -> tuple[str, Actor]:
 
 
 async def _with_larger_limit(stage: Stage, relay: Actor) -> None:
-    relay.terminate()
-    await stage.ended(relay)
-    relay.start(max_message_bytes=_LARGE_LIMIT)
+    await stage.stop(relay)
+    relay.start(max_message_bytes=RAISED_LIMIT)
     await stage.ready(relay)
 
 

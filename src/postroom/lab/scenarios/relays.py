@@ -9,10 +9,13 @@ from postroom.lab.faults.planted_bugs import MARK_FIRST, NO_FENCE
 from postroom.lab.harness import Stage
 from postroom.lab.processes import Actor
 from postroom.lab.scenario import Scenario
-from postroom.lab.scenarios.helpers import LONG_LEASE, close_shop, nobodys_fault, said_more
-
-_LARGE = "x" * 300_000
-_LARGE_LIMIT = 1_048_576
+from postroom.lab.scenarios.helpers import (
+    LONG_LEASE,
+    OVERSIZED,
+    RAISED_LIMIT,
+    nobodys_fault,
+    said_more,
+)
 
 
 async def crash_before_publish(stage: Stage) -> None:
@@ -44,7 +47,7 @@ async def crash_before_settle(stage: Stage) -> None:
     await stage.ended(relay)
     relay.start(point=Point(event="Published", nth=2))
     await stage.ended(relay)
-    await close_shop(stage, [service])
+    await stage.stop(service)
     relay.start(point=None)
     stage.healed()
     stage.check("the relay was killed twice", relay.kills == 2)
@@ -58,7 +61,7 @@ async def frozen_relay(stage: Stage) -> None:
     first = stage.start("relay", point=Point(event="Published", nth=3, signal=signal.SIGSTOP))
     services = [stage.start("orders", per_second=100) for _ in range(2)]
     await stage.frozen(first)
-    await close_shop(stage, services)
+    await stage.stop(*services)
     stage.start("relay")
     await stage.ended(stage.start("orders", orders=80))
     await stage.still()
@@ -94,9 +97,7 @@ async def frozen_with_lock(stage: Stage) -> None:
         await said_more(stage, other, "StoreBack", 0, 30)
         await stage.ended(service)
         await nobodys_fault(stage)
-        for relay in (holder, other):
-            relay.terminate()
-        await stage.ended(holder, other)
+        await stage.stop(holder, other)
     stage.check("the batch of the killed relay was sent again", stage.resent() > 0)
 
 
@@ -109,12 +110,12 @@ async def late_verdict(stage: Stage) -> None:
     point = Point(event="Published", signal=signal.SIGSTOP)
     old = stage.start("relay", "old relay", point=point)
     await stage.until("it has reached the broker", lambda: bool(old.said("Reached")))
-    large = stage.place(0, note=_LARGE)
+    large = stage.place(0, note=OVERSIZED)
     second, _ = stage.place(0), stage.place(0)
     await stage.frozen(old)
     stage.fault("slow for one message", gate=(large,))
     new = stage.start(
-        "relay", "new relay", lease=30, publish_timeout=20, max_message_bytes=_LARGE_LIMIT
+        "relay", "new relay", lease=30, publish_timeout=20, max_message_bytes=RAISED_LIMIT
     )
     await stage.until(
         "the successor sends it",
@@ -162,8 +163,7 @@ async def sigterm(stage: Stage) -> None:
     await stage.until("the relays share", lambda: inspection.owners(stage.places) == 2)
     await stage.until("both report it", lambda: all(r.said("LanesTaken") for r in (first, second)))
     given, taken = len(first.said("LanesGiven")), len(second.said("LanesTaken"))
-    first.terminate()
-    await stage.ended(first)
+    await stage.stop(first)
     stage.check("idle lanes were given back", len(first.said("LanesGiven")) > given)
     # The lease is longer than this wait, so its expiry cannot be the cause.
     await said_more(stage, second, "LanesTaken", taken, 30)
@@ -172,9 +172,7 @@ async def sigterm(stage: Stage) -> None:
     services = [stage.start("orders", per_second=100) for _ in range(2)]
     await stage.moving(40)
     everyone = [actor for actor in stage.actors.values() if actor.running]
-    for actor in everyone:
-        actor.terminate()
-    await stage.ended(*everyone)
+    await stage.stop(*everyone)
     for actor in (first, second, *services, *stage.actors_of("consumer")):
         stage.check(f"{actor.name} ended with exit code 0", actor.exit_code == 0)
     stage.healed()

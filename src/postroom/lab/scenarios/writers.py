@@ -48,9 +48,7 @@ async def database_locked(stage: Stage) -> None:
     stage.healed()
     await stage.until("the relay is back", lambda: bool(relay.said("StoreBack")))
     await stage.moving(10)
-    for service in services:
-        service.terminate()
-    await stage.ended(*services)
+    await stage.stop(*services)
 
 
 SCENARIOS: Sequence[Scenario] = (

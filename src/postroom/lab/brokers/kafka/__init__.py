@@ -3,8 +3,7 @@
 from collections.abc import Mapping
 from pathlib import Path
 
-from postroom.lab.brokers.base import Kind
-from postroom.lab.brokers.by_name import ByName
+from postroom.lab.brokers.base import ByName, Kind
 from postroom.lab.brokers.kafka.shop import KafkaShop
 from postroom.lab.brokers.urls import address
 from postroom.lab.servers.kafka import KafkaServer, libraries

@@ -23,7 +23,7 @@ from confluent_kafka.admin import (
 )
 
 from postroom.lab.brokers.urls import host_and_port
-from postroom.lab.databases.base import Unusable
+from postroom.lab.errors import Unusable
 from postroom.lab.servers.kafka import answers
 
 T = TypeVar("T")

@@ -14,6 +14,7 @@ from confluent_kafka.admin import (
 )
 
 from postroom.brokers.kafka import KafkaBroker
+from postroom.lab.async_helpers import connected
 from postroom.lab.brokers.base import Grave
 from postroom.lab.brokers.kafka.reader import PORT, Reader, Tail, done
 from postroom.lab.brokers.urls import behind, host_and_port, parted
@@ -73,12 +74,8 @@ class KafkaShop:
 
     async def create(self, groups: Sequence[str]) -> None:
         """Apply the topology with the driver, and set the topic's size limit."""
-        broker = self.client()
-        await broker.open()
-        try:
+        async with connected(self.client()) as broker:
             await broker.apply_topology({group: [self.topic] for group in (*groups, _NOBODY)})
-        finally:
-            await broker.close()
         self._reader.configure(self.topic, max_message_bytes=_LIMIT)
         self._groups = tuple(groups)
         self._dead = {

@@ -1,6 +1,74 @@
-"""RabbitMQ as the shop's broker."""
+"""RabbitMQ as the shop's broker: provide servers, and isolate shops on them."""
 
-from postroom.lab.brokers.base import Kind
-from postroom.lab.brokers.rabbitmq.kind import RabbitmqKind
+import secrets
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from postroom.lab.brokers.base import Kind, Place
+from postroom.lab.brokers.rabbitmq.shop import DELAYS, NAMES, VHOST, RabbitmqShop, address
+from postroom.lab.brokers.urls import parted
+from postroom.lab.servers.rabbitmq import PID_FILES, RabbitmqServer, any_server, ask, make_vhost
+
+_MANAGEMENT = "15672"
+SETTINGS: Mapping[str, str] = {"max_message_size": "400000"}
+"""The server's size limit in bytes: above most scenarios' messages, below the outbox's limit."""
+
+
+class RabbitmqKind:
+    """Isolates each shop with a virtual host, or with unique names if it cannot create one."""
+
+    pid_files = PID_FILES
+
+    def server(self, home: Path | None = None) -> RabbitmqServer:
+        """Return a server, not started."""
+        return any_server(home=home, settings=SETTINGS)
+
+    def place(self, url: str) -> Place:
+        """Return a `Place` that maps each name to a virtual host."""
+        server, management = _parted(url)
+
+        def vhost(name: str, shared: bool) -> str:
+            own = f"{server.rpartition('/')[0]}/{name}"
+            return address(own, made=VHOST, management=management, shared=shared)
+
+        return vhost
+
+    def visit(self, url: str) -> tuple[Place, Sequence[str]]:
+        """Use new virtual hosts if the user may create them, else unique names in the URL's."""
+        server, management = _parted(url)
+        if _makes_hosts(server, management):
+            return self.place(url), ()
+
+        def names(name: str, shared: bool) -> str:
+            return address(server, exchange=name, made=NAMES, management=management, shared=shared)
+
+        # The virtual host shares its delay queues: remove them only if the lab creates them.
+        delays = address(server, made=DELAYS, management=management)
+        return names, () if RabbitmqShop(delays).has_delays() else (delays,)
+
+    def shop(self, address: str) -> RabbitmqShop:
+        """Return the `ShopBroker` for this URL."""
+        return RabbitmqShop(address)
+
+
+def _parted(url: str) -> tuple[str, str]:
+    """Return the URL with its virtual host, and the management plugin's port."""
+    server, options = parted(url)
+    # A URL without a path means the virtual host `/`.
+    server = server if "/" in server.partition("://")[2] else f"{server}/"
+    return server, options.get("management", _MANAGEMENT)
+
+
+def _makes_hosts(url: str, management: str) -> bool:
+    """Test whether this user may create a virtual host."""
+    server = f"{url}?management={management}"
+    name = f"postroom-lab-{secrets.token_hex(4)}"
+    try:
+        make_vhost(server, name)
+        ask(server, "DELETE", f"/vhosts/{name}")
+    except (OSError, ValueError):
+        return False
+    return True
+
 
 KIND: Kind = RabbitmqKind()

@@ -15,7 +15,7 @@ from pamqp.base import Frame
 from pamqp.body import ContentBody
 from pamqp.header import ContentHeader, ProtocolHeader
 
-from postroom.lab.databases.base import Unusable
+from postroom.lab.errors import Unusable
 
 F = TypeVar("F", bound=Frame)
 _PATIENCE = 5.0

@@ -12,11 +12,12 @@ from pamqp import commands
 from pamqp.base import Frame
 
 from postroom.brokers.rabbitmq import RabbitmqBroker
+from postroom.lab.async_helpers import connected
 from postroom.lab.brokers import urls
 from postroom.lab.brokers.base import LEASE, Grave
 from postroom.lab.brokers.rabbitmq.amqp import Content, Missing, Wire
 from postroom.lab.brokers.rabbitmq.reader import MOST, Ears, consume, empty, ids, ready
-from postroom.lab.databases.base import Unusable
+from postroom.lab.errors import Unusable
 from postroom.lab.servers.rabbitmq import make_vhost, remove_vhost
 from postroom.lab.shop import CONSUMERS, TOPIC
 
@@ -95,12 +96,8 @@ class RabbitmqShop:
         """Apply the topology with the driver, and add the audit queue."""
         if self._made == VHOST:
             make_vhost(self._server, self._vhost)
-        broker = self.client()
-        await broker.open()
-        try:
+        async with connected(self.client()) as broker:
             await broker.apply_topology({group: [TOPIC] for group in groups})
-        finally:
-            await broker.close()
         self._groups = tuple(groups)
         self._ears.dead = {self._dead(group): group for group in groups}
         self._do(
