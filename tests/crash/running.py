@@ -37,7 +37,7 @@ class Run:
         return found[0]
 
     def wrong(self, name: str) -> list[str]:
-        """Return the figures of a scenario that are not zero, and what did not hold."""
+        """Return the figures of a scenario that are not zero, and its failed checks."""
         scenario = self.scenario(name)
         figures = [f"{scenario[figure]} {figure}" for figure in FIGURES if scenario[figure]]
         return figures + [each["what"] for each in scenario["checks"] if not each["held"]]

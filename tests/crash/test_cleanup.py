@@ -43,5 +43,5 @@ def test_figures_go_to_standard_output_alone(tmp_path: Path) -> None:
 
     assert run.returncode == 0, run.stderr
     assert json.loads(run.stdout)["naive"]["messages"] > 0
-    assert "naive alone, which proves nothing" in run.stderr
+    assert "only the baseline ran, so nothing was verified" in run.stderr
     assert list(tmp_path.iterdir()) == []

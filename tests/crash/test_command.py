@@ -56,7 +56,7 @@ def test_wrong_use_ends_with_two(arguments: Sequence[str]) -> None:
 def test_a_variant_that_nothing_catches_here_is_told_where_it_is_caught() -> None:
     done = lab("--plant", "by-position")
 
-    assert "nothing catches by-position on sqlite" in done.stderr
+    assert "no scenario catches by-position on sqlite" in done.stderr
     assert "--store postgresql --broker embedded" in done.stderr
 
 

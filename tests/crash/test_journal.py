@@ -1,4 +1,4 @@
-"""What processes of the lab say of themselves, when they are killed while they say it."""
+"""A journal stays readable when its process is killed in the middle of a write."""
 
 from pathlib import Path
 

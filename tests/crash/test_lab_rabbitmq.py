@@ -67,7 +67,7 @@ def test_the_broker_dies_and_comes_back(run: Run) -> None:
     asked = [
         check["held"]
         for check in run.scenario("broker-killed")["checks"]
-        if check["what"].startswith("an order was in effect")
+        if check["what"].startswith("an order took effect")
     ]
 
     assert run.scenario("broker-killed")["killed"] == {"broker": 1}
@@ -202,7 +202,7 @@ def test_nothing_is_left_on_a_server_when_the_lab_is_killed(owner: Account, tmp_
 @pytest.mark.parametrize("server", OWN)
 def test_no_server_is_left_when_the_lab_is_killed(server: Server, tmp_path: Path) -> None:
     lab = start_storm(server.url, tmp_path)
-    (will,) = tmp_path.glob("*/will.json")
+    (will,) = tmp_path.glob("*/cleanup.json")
     homes = [Path(home) for home in json.loads(will.read_text())["servers"]]
     pids = [int((home / name).read_text()) for home in homes for name in PID_FILES]
 

@@ -75,7 +75,7 @@ def test_a_new_order_is_in_effect_soon_after_the_server_is_back(run: Run, name: 
     asked = [
         check["held"]
         for check in run.scenario(name)["checks"]
-        if check["what"].startswith("an order was in effect")
+        if check["what"].startswith("an order took effect")
     ]
 
     assert asked == [True] * RETURNS[name]
@@ -140,7 +140,7 @@ def test_no_server_is_left_when_the_lab_is_ended(
     server: Server, number: signal.Signals, tmp_path: Path
 ) -> None:
     lab = start_storm(server.url, tmp_path)
-    (will,) = tmp_path.glob("*/will.json")
+    (will,) = tmp_path.glob("*/cleanup.json")
     homes = [Path(home) for home in json.loads(will.read_text())["servers"]]
     pids = [int((home / PID_FILE).read_text().split()[0]) for home in homes]
 

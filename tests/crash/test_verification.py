@@ -1,4 +1,4 @@
-"""The judge itself, on books written by hand."""
+"""The lab's verification, on constructed final states."""
 
 from collections.abc import Mapping, Sequence
 

@@ -29,7 +29,7 @@ _EPILOG = examples(
 
 
 class _LabCommand(TyperCommand):
-    """Loads the lab for the names of the `--plant` variants only when its own help is shown."""
+    """Loads the lab for the names of the `--plant` bugs only when its own help is shown."""
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         from postroom.cli.lab_run import PLANTS  # noqa: PLC0415 - only this command loads the lab
@@ -42,14 +42,17 @@ class _LabCommand(TyperCommand):
 def lab_command(  # noqa: PLR0913 - each is an option of the command
     *,
     seconds: Annotated[
-        float, typer.Option("--seconds", min=1, max=_MAX_SECONDS, help="How long the storm lasts.")
+        float,
+        typer.Option(
+            "--seconds", min=1, max=_MAX_SECONDS, help="Duration of the storm of random faults."
+        ),
     ] = 15,
     seed: Annotated[
-        int | None, typer.Option("--seed", min=0, help="Repeat the storm of an earlier run.")
+        int | None, typer.Option("--seed", min=0, help="Repeat an earlier storm's fault schedule.")
     ] = None,
     only: Annotated[
         list[str] | None,
-        typer.Option("--only", metavar="NAME", help="Only this scenario; repeatable."),
+        typer.Option("--only", metavar="NAME", help="Run only this scenario; repeatable."),
     ] = None,
     listed: Annotated[bool, typer.Option("--list", help="List the scenarios and exit.")] = False,
     store: Annotated[
@@ -57,7 +60,8 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
         typer.Option(
             "--store",
             metavar="STORE",
-            help="sqlite; postgresql: the lab starts a server; or postgresql://user@host/database.",
+            help="sqlite; postgresql, to start a temporary server; or a URL such as "
+            "postgresql://user@host/database.",
         ),
     ] = "sqlite",
     broker: Annotated[
@@ -65,8 +69,8 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
         typer.Option(
             "--broker",
             metavar="BROKER",
-            help="embedded; rabbitmq, kafka, nats, redis: the lab starts a server; or the URL "
-            "of one, such as amqp://user:password@host/vhost.",
+            help="embedded; rabbitmq, kafka, nats or redis, to start a temporary server; or a URL "
+            "such as amqp://user:password@host/vhost.",
         ),
     ] = "embedded",
     messages: Annotated[
@@ -75,12 +79,12 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
             "--messages",
             min=0,
             show_default="3000",
-            help="How many orders contending-writers places.",
+            help="Number of orders in the scenario contending-writers.",
         ),
     ] = 0,
     plant: Annotated[
         str,
-        typer.Option("--plant", metavar="VARIANT", help="Inject a known bug."),
+        typer.Option("--plant", metavar="BUG", help="Inject a known bug."),
     ] = "",
     keep: Annotated[
         Path | None, typer.Option("--keep", metavar="DIR", help="Keep all files in this folder.")
@@ -97,8 +101,9 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
 ) -> None:
     """Run a sample shop, kill, freeze and disconnect its processes, and check the results.
 
-    Five figures must be zero: lost, duplicate effects, out of order, stuck, ghosts.
-    Exits with 0 if they are in every scenario, else with 1; naive is only for comparison.
+    Five counts must be zero: lost, duplicate effects, out of order, stuck and ghosts
+    (messages without a committed order). Exits with 0 if every scenario passes, else with 1.
+    The naive baseline runs without Postroom and does not affect the exit code.
 
     With --plant, a known bug is injected, and the run must exit with 1.
     """

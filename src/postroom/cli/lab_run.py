@@ -39,7 +39,11 @@ _HEADERS = {
     "out_of_order": "out of\norder",
 }
 """Column headers that are too long for one line."""
-_NAIVE = "naive (save, then\npublish): to compare,\nnot judged"
+_NAIVE = "naive (baseline\nwithout Postroom)"
+_LEGEND = (
+    "ghosts: messages without a committed order; resent: duplicates that reached the broker;\n"
+    "kills: processes killed with SIGKILL; recovery: time from the last fault until drained"
+)
 
 
 class _Display:
@@ -54,7 +58,7 @@ class _Display:
         self._failed = 0
         text = f"failure lab, seed {plan.seed}, storm of {plan.seconds:g} s"
         if plan.plant:
-            text += f", planted: {plan.plant} ({PLANTS[plan.plant]})"
+            text += f", planted bug: {plan.plant} ({PLANTS[plan.plant]})"
         self._console.print(Text(text, style="bold"), soft_wrap=True)
 
     def __enter__(self) -> Self:
@@ -96,19 +100,21 @@ class _Display:
     def print_report(self, report: Report, console: Console) -> None:
         """Print the results table and the failed checks."""
         console.print(_table(report))
+        console.print(Text(_LEGEND, style="dim"), soft_wrap=True)
         for result in report.scenarios:
             for what in result.failed:
-                console.print(Text(f"{result.name}: did not hold: {what}", style="red"))
+                console.print(Text(f"{result.name}: check failed: {what}", style="red"))
         if report.plant:
             _print_plant(report, console)
         if report.kept:
-            console.print(f"the schemas {report.kept}_* are left in the database")
+            console.print(f"the schemas {report.kept}_* were kept in the database")
         verdict = "passed" if report.passed else "FAILED"
         kills = sum(result.kills for result in report.scenarios)
         number = len(report.scenarios)
         text = f"{verdict}: {counted(number, 'scenario')}, {counted(kills, 'kill')}"
         if report.naive is not None and not report.scenarios:
-            text = f"naive alone, which proves nothing: {counted(report.naive.kills, 'kill')}"
+            naive_kills = counted(report.naive.kills, "kill")
+            text = f"only the baseline ran, so nothing was verified: {naive_kills}"
         text += f", seed {report.seed}"
         if report.skipped:
             text += f"; skipped: {', '.join(report.skipped)}"
@@ -125,13 +131,17 @@ class _Display:
 def _line(result: Result) -> Text:
     line = Text()
     naive = result.name == "naive"
-    mark = ("--", "yellow") if naive else (("ok", "green") if result.passed else ("NO", "bold red"))
+    mark = (
+        ("--", "yellow")
+        if naive
+        else (("ok", "green") if result.passed else ("FAILED", "bold red"))
+    )
     line.append(f"{mark[0]} ", style=mark[1])
     messages = counted(result.verdict.messages, "message")
     line.append(f"{result.name}: {messages}, {counted(result.kills, 'kill')}")
     if naive:
-        line.append(" (to compare, not judged)", style="dim")
-    bad = [f"{count} {name}" for name, count in result.figures().items() if count]
+        line.append(" (baseline without Postroom, expected to fail)", style="dim")
+    bad = [f"{count} {name.replace('_', ' ')}" for name, count in result.figures().items() if count]
     if bad:
         line.append(f": {', '.join(bad)}", style="yellow" if naive else "red")
     line.append(f" ({result.seconds:.1f} s)", style="dim")
@@ -202,14 +212,14 @@ def _check(plan: Plan) -> None:
     if not re.fullmatch("sqlite|postgresql|postgres(ql)?://.+", plan.store):
         raise CommandFailed(
             Exit.USAGE,
-            f"there is no store {redacted(plan.store)!r}",
-            fix="sqlite, postgresql, or the URL of a PostgreSQL database",
+            f"unknown store {redacted(plan.store)!r}",
+            fix="use sqlite, postgresql, or the URL of a PostgreSQL database",
         )
     if plan.broker != EMBEDDED and not brokers.name_of(plan.broker):
         raise CommandFailed(
             Exit.USAGE,
-            f"there is no broker {redacted(plan.broker)!r}",
-            fix=f"embedded, {', '.join(brokers.KINDS)}, or a URL such as "
+            f"unknown broker {redacted(plan.broker)!r}",
+            fix=f"use embedded, {', '.join(brokers.KINDS)}, or a URL such as "
             "amqp://user:password@host:port/vhost",
         )
     known = [name for name, _, _ in runner.names()]
@@ -217,22 +227,23 @@ def _check(plan: Plan) -> None:
     for name in plan.only:
         if name not in known:
             raise CommandFailed(
-                Exit.USAGE, f"there is no scenario {name!r}", fix="`postroom lab --list` lists them"
+                Exit.USAGE, f"unknown scenario {name!r}", fix="see `postroom lab --list`"
             )
         if name not in runnable:
             raise CommandFailed(
                 Exit.USAGE,
-                f"{name} needs another store or broker",
-                fix="`postroom lab --list` says which",
+                f"{name} cannot run on this store and broker",
+                fix="see what it needs in `postroom lab --list`",
             )
     if plan.plant and plan.plant not in PLANTS:
         raise CommandFailed(
-            Exit.USAGE, f"there is no variant {plan.plant!r}", fix=f"one of {', '.join(PLANTS)}"
+            Exit.USAGE, f"unknown planted bug {plan.plant!r}", fix=f"use one of {', '.join(PLANTS)}"
         )
     if not plan.chosen() and not any(map(plan.includes, runner.OTHERS)):
         raise CommandFailed(
             Exit.USAGE,
-            f"nothing catches {plan.plant} on {redacted(plan.store)} and {redacted(plan.broker)}",
+            f"no scenario catches {plan.plant} on {redacted(plan.store)} "
+            f"and {redacted(plan.broker)}",
             fix=_options_that_catch(plan),
         )
 
@@ -242,13 +253,13 @@ def _options_that_catch(plan: Plan) -> str:
     for broker in (EMBEDDED, *brokers.KINDS):
         for store in ("sqlite", "postgresql"):
             if replace(plan, store=store, broker=broker).chosen():
-                return f"--store {store} --broker {broker}"
-    return "leave --only out"
+                return f"use --store {store} --broker {broker}"
+    return "omit --only"
 
 
 def _writable(path: Path | None) -> None:
     if path is not None and not path.absolute().parent.is_dir():
-        raise CommandFailed(Exit.USAGE, f"there is no folder {path.absolute().parent}")
+        raise CommandFailed(Exit.USAGE, f"the folder {path.absolute().parent} does not exist")
 
 
 @contextmanager
@@ -256,10 +267,12 @@ def _folder(keep: Path | None) -> Iterator[Path]:
     """Yield a folder for the run's files: `keep`, or a temporary one that is removed afterwards."""
     if keep is not None:
         if keep.exists() and (not keep.is_dir() or any(keep.iterdir())):
-            raise CommandFailed(Exit.USAGE, f"{keep} is not an empty folder")
+            raise CommandFailed(
+                Exit.USAGE, f"--keep needs a new or empty folder, and {keep} is not one"
+            )
         keep.mkdir(parents=True, exist_ok=True)
         yield keep.absolute()
-        eprint(f"all files are in {keep.absolute()}")
+        eprint(f"all files were kept in {keep.absolute()}")
         return
     root = Path(tempfile.mkdtemp(prefix="postroom-lab-"))
     try:

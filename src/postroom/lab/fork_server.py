@@ -62,14 +62,14 @@ class Nursery:
     def start(self, brief: str, errors: Path) -> int:
         """Start a process with this JSON-encoded `Brief`; return its PID."""
         if self._process.stdin is None:
-            raise RuntimeError("the nursery has no ear")
+            raise RuntimeError("the fork server has no input pipe")
         request = json.dumps({"brief": brief, "errors": str(errors)})
         self._process.stdin.write(request.encode() + b"\n")
         self._process.stdin.flush()
         end = time.monotonic() + _PATIENCE
         while not self._started:
             if time.monotonic() > end:
-                raise RuntimeError("the nursery does not answer")
+                raise RuntimeError("the fork server does not respond")
             self._listen(end - time.monotonic())
         return self._started.pop()
 
@@ -85,7 +85,7 @@ class Nursery:
         while select.select([pipe], [], [], timeout)[0]:
             fresh = os.read(pipe.fileno(), 65536)
             if not fresh:
-                raise RuntimeError("the nursery is gone")
+                raise RuntimeError("the fork server has exited")
             *lines, self._unread = (self._unread + fresh).split(b"\n")
             for line in lines:
                 news = json.loads(line)

@@ -180,7 +180,7 @@ class Stage:
     async def ended(self, *actors: Actor, seconds: float = 30) -> None:
         """Wait until these processes have ended."""
         for actor in actors:
-            await self.until(f"{actor.name} ends", partial(_has_ended, actor), seconds)
+            await self.until(f"{actor.name} exits", partial(_has_ended, actor), seconds)
 
     async def stop(self, *actors: Actor) -> None:
         """Send SIGTERM to these processes, and wait until they have exited."""
@@ -196,7 +196,9 @@ class Stage:
         """Wait until that many more effects have been committed."""
         before = inspection.effect_count(self.places)
         await self.until(
-            "effects go on", lambda: inspection.effect_count(self.places) >= before + count, seconds
+            "more orders take effect",
+            lambda: inspection.effect_count(self.places) >= before + count,
+            seconds,
         )
 
     async def wait_for_orders(self, count: int = 20) -> None:
@@ -210,7 +212,7 @@ class Stage:
     async def goes_on(self, after: str, seconds: float) -> None:
         """Check that an order placed now takes effect in every consumer within `seconds`."""
         if not self._timed:
-            raise RuntimeError("its neighbours would decide how soon that is: say `timed=True`")
+            raise RuntimeError("set `timed=True`: concurrent scenarios distort recovery time")
         began = time.monotonic()
         placed: list[str] = []
 
@@ -218,14 +220,14 @@ class Stage:
             placed.append(self.place(0))
             return True
 
-        await self.until(f"an order is taken after {after}", place, seconds)
+        await self.until(f"an order is committed after {after}", place, seconds)
         await self.until(
-            f"it is in effect within {seconds:g} s",
+            f"the order takes effect within {seconds:g} s",
             lambda: inspection.in_effect(self.places, placed[-1]),
             seconds - (time.monotonic() - began),
         )
         took = time.monotonic() - began
-        self.check(f"an order was in effect {took:.1f} s after {after}", took <= seconds)
+        self.check(f"an order took effect {took:.1f} s after {after}", took <= seconds)
 
     async def still(self, seconds: float = LIMIT) -> None:
         """Wait until every message is finished.

@@ -36,9 +36,9 @@ _LEGEND = (
     ("alive", "running"),
     ("frozen", "frozen (SIGSTOP)"),
     ("killed", "killed (SIGKILL)"),
-    ("fault", "broker or database cannot be used"),
-    ("curve", "messages not sent"),
-    ("undone", "orders without all effects"),
+    ("fault", "broker or database fault"),
+    ("curve", "unsent messages"),
+    ("undone", "orders not yet handled by every consumer"),
 )
 
 
@@ -54,7 +54,7 @@ def _page(report: Report) -> Iterator[str]:
     yield f"<title>Postroom: failure lab, seed {report.seed}</title>"
     yield f"<style>{_STYLE}</style></head><body>"
     yield f"<h1>Failure lab: {outcome}</h1>"
-    plant = f", with the wrong variant <b>{escape(report.plant)}</b>" if report.plant else ""
+    plant = f", with the planted bug <b>{escape(report.plant)}</b>" if report.plant else ""
     yield f"<p class='soft'>seed {report.seed}, store {report.store}, broker {report.broker}"
     yield f"{plant}</p><div class='scroll'>"
     yield from _table(report)
@@ -93,7 +93,7 @@ def _picture(result: Result) -> Iterator[str]:
     yield f"<h2>{escape(result.name)} <small>{verdict}, {result.kills} kills</small></h2>"
     yield f"<p class='soft'>{escape(result.summary)}</p>"
     for what in result.failed:
-        yield f"<p class='bad'>did not hold: {escape(what)}</p>"
+        yield f"<p class='bad'>check failed: {escape(what)}</p>"
     yield "<div class='scroll'>"
     yield from _svg(result.marks, f"Timeline of {result.name}")
     yield "</div>"

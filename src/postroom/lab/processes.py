@@ -87,7 +87,9 @@ class Actor:
             self.kills += 1
             self._marks.point(self.name, "killed")
         elif code != 0 and not (code == -signal.SIGTERM and not self.said_now("ready")):
-            self.accidents.append(f"{self.name} ended with exit code {code}: {self.complaint()}")
+            self.accidents.append(
+                f"{self.name} exited unexpectedly with code {code}: {self.complaint()}"
+            )
 
     def said(self, event: str = "") -> Sequence[Record]:
         """Return its journal records across all restarts, optionally of one event only."""

@@ -26,7 +26,7 @@ _NEEDS = {
     "": "",
     "sqlite": "SQLite",
     "postgresql": "PostgreSQL",
-    "server": "PostgreSQL of its own",
+    "server": "PostgreSQL started by the lab",
 }
 TOGETHER = 3
 """The number of concurrent scenarios. They mostly wait for leases to expire."""
@@ -110,7 +110,7 @@ async def run(plan: Plan, root: Path, progress: Progress, *, keep: bool = False)
     Raises DriverMissing, ServerMissing, Unusable or NoBroker if the plan's store or broker is
     unavailable.
     """
-    will = Will(root / "will.json", folders=[] if keep else [str(root)])
+    will = Will(root / "cleanup.json", folders=[] if keep else [str(root)])
     will.write()
     with Nursery(will.path) as nursery:
         async with (
@@ -223,7 +223,7 @@ def _storm(seconds: float, seed: int) -> Scenario:
     storm = Storm(seconds, seed)
     return Scenario(
         name=STORM,
-        summary="random kills, freezes and locks of everything",
+        summary="processes are killed, frozen and stopped, and databases locked, at random",
         play=storm.play,
         patience=storm.patience,
         customers=20,
@@ -235,7 +235,7 @@ def _storm(seconds: float, seed: int) -> Scenario:
 def _naive(seconds: float, seed: int) -> Scenario:
     return Scenario(
         name=NAIVE,
-        summary="the same storm on `save, then publish`",
+        summary="the same storm without an outbox or inbox, as a baseline",
         play=Storm(seconds, seed, naive=True).play,
         customers=20,
         alone=True,

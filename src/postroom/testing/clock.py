@@ -43,7 +43,7 @@ class ManualClock:
         """
         step = by if isinstance(by, timedelta) else timedelta(seconds=by)
         if step < timedelta(0):
-            raise ValueError("a clock that runs backwards needs set_back()")
+            raise ValueError("advance() cannot go backwards: use set_back()")
         self._now += step
         self._passed += step
         for future, until in list(self._sleepers.items()):

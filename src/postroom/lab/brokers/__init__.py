@@ -91,8 +91,8 @@ def offered_by(need: str) -> str:
     every = [name for name, about in KINDS.items() if need in about.offers]
     own = [name for name, about in KINDS.items() if need in about.own]
     return "; ".join(
-        ("any server" if len(names) == len(KINDS) else ", ".join(names)) + suffix
-        for names, suffix in ((every, ""), (own, " of its own"))
+        ("any broker server" if len(names) == len(KINDS) else ", ".join(names)) + suffix
+        for names, suffix in ((every, ""), (own, " started by the lab"))
         if names
     )
 

@@ -24,13 +24,13 @@ SERVER = "own server"
 ALARM = "alarm"
 LIMIT = "limit"
 WHY_NOT: Mapping[str, str] = {
-    FILE: "it is about the file of the embedded broker",
-    BARE: "it needs a broker in which something has to be made before messages flow",
-    WIRE: "it needs a broker with a wire that can be cut",
-    ROUTES: "it needs a broker with routes that can be taken away",
-    SERVER: "it needs a broker that the lab starts, and may kill",
-    ALARM: "it needs a broker that can be made to take nothing",
-    LIMIT: "it needs a broker with a limit of its own for messages",
+    FILE: "needs the embedded broker",
+    BARE: "needs a broker whose topology must be created first",
+    WIRE: "needs a broker that can be reached through a TCP proxy",
+    ROUTES: "needs a broker whose routing the lab can remove",
+    SERVER: "needs a broker server started by the lab",
+    ALARM: "needs a broker on which the lab can block publishes",
+    LIMIT: "needs a broker with a known message size limit",
 }
 """Broker capabilities that a scenario may need, each with the reason given for a skip."""
 

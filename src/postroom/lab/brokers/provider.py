@@ -101,7 +101,7 @@ async def harbour(choice: str, will: Will) -> AsyncIterator[Harbour]:
     name = name_of(choice)
     package = KINDS[name].package
     if find_spec(package) is None:
-        raise DriverMissing(f"the lab needs {package}: install the extra `{name}` of postroom")
+        raise DriverMissing(f"the lab needs {package}: install `postroom[{name}]`")
     found = kind(name)
     async with AsyncExitStack() as stack:
         if choice == name:

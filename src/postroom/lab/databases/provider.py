@@ -143,9 +143,7 @@ async def ground(store: str, will: Will, *, keep: bool = False) -> AsyncIterator
         yield Files(will)
         return
     if find_spec("asyncpg") is None:
-        raise DriverMissing(
-            "the lab needs asyncpg for PostgreSQL: install the extra `postgresql` of postroom"
-        )
+        raise DriverMissing("the lab needs asyncpg for PostgreSQL: install `postroom[postgresql]`")
     if store != POSTGRESQL:
         run_sql(store, "SELECT 1")  # fail early if it is unreachable
         yield Address(will, store, keep=keep)

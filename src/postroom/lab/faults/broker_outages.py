@@ -63,7 +63,7 @@ async def starved(stage: Stage) -> AsyncIterator[None]:
     """Block publishes at the broker during the block."""
     broker = _starved(stage)
     await to_its_end(broker.starve)
-    stage.marks.begin(_LANE, "fault", "takes nothing")
+    stage.marks.begin(_LANE, "fault", "publishes blocked")
     try:
         yield
     finally:
@@ -76,9 +76,9 @@ async def unbound(stage: Stage) -> AsyncIterator[None]:
     """Make all messages unroutable during the block."""
     broker = stage.places.broker
     if not isinstance(broker, Routed):
-        raise TypeError("this broker has no bindings")
+        raise TypeError("this broker's routing cannot be removed")
     broker.unbind()
-    stage.marks.begin(_LANE, "fault", "nothing is bound")
+    stage.marks.begin(_LANE, "fault", "routing removed")
     try:
         yield
     finally:
@@ -90,7 +90,7 @@ def _starved(stage: Stage) -> Starved:
     for one in (stage.places.broker, stage.site.broker):
         if isinstance(one, Starved):
             return one
-    raise TypeError("this broker always takes messages")
+    raise TypeError("this broker cannot block publishes")
 
 
 @asynccontextmanager
@@ -110,7 +110,7 @@ async def bare(stage: Stage) -> AsyncIterator[None]:
     """Remove the shop's topology, and create it again after the block."""
     broker = stage.places.broker
     await to_its_end(broker.remove)
-    stage.marks.begin(_LANE, "fault", "nothing is made")
+    stage.marks.begin(_LANE, "fault", "topology missing")
     try:
         yield
     finally:
@@ -123,7 +123,7 @@ def behind_proxy(stage: Stage) -> Iterator[tuple[Proxy, str]]:
     """Yield a proxy to the broker, and the shop's broker URL through that proxy."""
     broker = stage.places.broker
     if not isinstance(broker, Wired):
-        raise TypeError("this broker has no wire")
+        raise TypeError("this broker cannot be reached through a proxy")
     with Proxy(broker.host, broker.port, at=broker.proxy_port) as proxy:
         yield proxy, broker.through(proxy.port)
 

@@ -89,7 +89,7 @@ def _wait_for_both(address: str) -> None:
     until = time.monotonic() + _PATIENCE
     while not run_sql(address, _SYNCHRONOUS)[0][0]:
         if time.monotonic() > until:
-            raise Unmet("the standby follows")
+            raise Unmet("the standby replicates synchronously")
         time.sleep(_GLANCE)
 
 

@@ -91,7 +91,7 @@ class FaultyBroker:
     async def ping(self) -> None:
         """Ping the broker; raise BrokerUnavailable while `hang` is set."""
         if Faults.read(self._path).hang:
-            raise BrokerUnavailable("the broker accepts connections and says nothing")
+            raise BrokerUnavailable("the broker accepts connections but does not reply")
         await self._broker.ping()
 
     async def _waits(self, messages: Sequence[Message], timeout: timedelta) -> bool:
@@ -138,7 +138,8 @@ class FaultyBroker:
         answers.extend(_no_answer() for _ in range(late))
         rest = iter(answers)
         return [
-            RefusedForNow("no queue is bound for it yet") if no else next(rest) for no in refused
+            RefusedForNow("no queue is bound for the message yet") if no else next(rest)
+            for no in refused
         ]
 
     def _refuses(self, message: Message, faults: Faults) -> bool:
@@ -156,4 +157,4 @@ class FaultyBroker:
 
 
 def _no_answer() -> OutcomeUnknown:
-    return OutcomeUnknown("no answer within the time-out", timed_out=True)
+    return OutcomeUnknown("no reply within the timeout", timed_out=True)

@@ -35,22 +35,22 @@ INBOX_MARK_FIRST = "inbox-mark-first"
 INBOX_NO_HOLD = "inbox-no-hold"
 
 PLANTS: Mapping[str, str] = {
-    MARK_FIRST: "the relay marks a message as sent before it publishes it",
-    NO_FENCE: "a relay's writes count although its lanes have another owner",
-    INBOX_OUTSIDE: "the consumer remembers a message in another transaction than its effect",
-    NO_HOLD: "a message is sent although an earlier one of its key waits",
-    NO_SAVEPOINT_CHECK: "a message may be put where no transaction holds it",
-    BY_POSITION: "the relay reads on from the last number that was sent",
-    NO_CONFIRM: "a message counts as sent once it is written, whatever the broker answers",
-    INBOX_MARK_FIRST: "a stored message counts as done before its handler has run",
-    INBOX_NO_HOLD: "a stored message takes effect although an earlier one of its key waits",
+    MARK_FIRST: "the relay marks a message as sent before publishing it",
+    NO_FENCE: "a relay can still write after losing its lanes",
+    INBOX_OUTSIDE: "the inbox row and the effect are separate transactions",
+    NO_HOLD: "a message overtakes a waiting one with the same key",
+    NO_SAVEPOINT_CHECK: "`put` is allowed outside a transaction",
+    BY_POSITION: "the relay reads only past the last sent sequence number",
+    NO_CONFIRM: "a message counts as sent without the broker's confirm",
+    INBOX_MARK_FIRST: "a stored message is marked done before its handler runs",
+    INBOX_NO_HOLD: "a stored message overtakes a waiting one with the same key",
 }
 
 _SEEN = "CREATE TABLE IF NOT EXISTS seen (id TEXT PRIMARY KEY)"
 
 
 def outbox(brief: Brief) -> SyncOutbox:
-    """Return the SQLite outbox of the `careless` order service."""
+    """Return the SQLite outbox of the `autocommit` order service."""
     store = SqliteStore(brief.places.file("shop"))
     kind = _Unchecked if brief.plant == NO_SAVEPOINT_CHECK else SyncOutbox
     return kind(store, routes=routes(brief.places.broker.topic))

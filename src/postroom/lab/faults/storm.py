@@ -139,7 +139,7 @@ class Storm:
         if not self._naive:
             await stage.settle_down()
             await stage.still(self.patience)
-            stage.check("nothing was given up", not inspection.reasons(stage.places))
+            stage.check("no message became a dead letter", not inspection.reasons(stage.places))
 
     async def _start(self, stage: Stage) -> None:
         prefix = "naive-" if self._naive else ""

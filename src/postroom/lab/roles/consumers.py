@@ -69,7 +69,7 @@ def _handler(brief: Brief, hands: Hands) -> Callable[[Any, Any], Any]:
 
 def _read(order: shop.OrderPlaced, look: int) -> None:
     if not shop.readable(order, look):
-        raise ValueError("an order that nobody can read")
+        raise ValueError("the order is unreadable")
 
 
 def _retries(brief: Brief) -> RetryPolicy:

@@ -119,7 +119,7 @@ def _relay_options(brief: Brief) -> RelayOptions:
 
 ROLES: Mapping[str, Callable[[Brief, Journal, Trap], None]] = {
     "orders": _orders,
-    "careless": _careless,
+    "autocommit": _careless,
     "relay": _relay,
     "consumer": consumers.run,
     "locker": _locker,

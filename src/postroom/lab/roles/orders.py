@@ -39,7 +39,7 @@ class OrderService:
             try:
                 self._one()
             except Mishap:
-                self._journal.write("mishap")
+                self._journal.write("rolled-back")
             except Unusable as error:
                 self._journal.write("refused", error=str(error))
                 time.sleep(_PAUSE)

@@ -1,4 +1,4 @@
-"""The `careless` order service on SQLAlchemy, with a default engine.
+"""The `autocommit` order service on SQLAlchemy, with a default engine.
 
 The sqlite3 driver sends no BEGIN before a SAVEPOINT, so SQLite commits when the savepoint is
 released, and a later rollback has no effect on it.

@@ -38,7 +38,7 @@ async def broker_killed(stage: Stage) -> None:
             # Stop ordering, to measure recovery time and not how fast a backlog drains.
             await stage.stop(*services)
         stage.healed()
-        await stage.goes_on("the broker's return", SOON)
+        await stage.goes_on("the broker restarted", SOON)
         for service in services:
             service.start()
         await stage.moving(10)
@@ -61,34 +61,36 @@ async def broker_killed_retrying(stage: Stage) -> None:
     stage.healed()
     await stage.still()
     given_up = sum(len(one.said("DeadLettered")) for one in consumers)
-    stage.check("all of them were given up afterwards", given_up >= 2 * len(poisoned))
+    stage.check("every poison message was dead-lettered", given_up >= 2 * len(poisoned))
     graves = {(grave.group, grave.message_id) for grave in stage.places.broker.graves()}
     every = {(group, id_) for group in stage.places.consumers for id_ in poisoned}
-    stage.check("they are dead letters of both consumers", graves == every)
+    stage.check("only the poison messages are dead letters of both consumers", graves == every)
     reasons = inspection.reasons(stage.places).values()
-    stage.check("the reason says why", all("nobody can read" in text for text in reasons))
+    stage.check(
+        "each dead letter names the handler's error", all("unreadable" in text for text in reasons)
+    )
 
 
 async def broker_cut(stage: Stage) -> None:
     """One relay's and one consumer's packets to the broker are silently dropped."""
     with broker_outages.behind_proxy(stage) as (proxy, address):
-        relay = stage.start("relay", "cut relay", broker=address)
+        relay = stage.start("relay", "partitioned relay", broker=address)
         consumer = stage.start("consumer", "shipping-1", consumer="shipping", broker=address)
         stage.start("consumer", "billing-1", consumer="billing")
         services = [stage.start("orders", per_second=10) for _ in range(2)]
         await stage.moving(10)
         stage.start("relay", "successor")
-        stage.start("consumer", "colleague", consumer="shipping")
+        stage.start("consumer", "shipping-2", consumer="shipping")
         await stage.ready()
         proxy.silence()
-        stage.marks.begin("wire", "fault", "cut")
+        stage.marks.begin("network", "fault", "packets dropped")
         await said_more(stage, relay, "Paused", 0, _SILENCE)
         await said_more(stage, consumer, "ConsumerPaused", 0, _SILENCE)
-        await stage.goes_on("a relay and a consumer noticed the cut", _SILENCE)
+        await stage.goes_on("a relay and a consumer detected the network partition", _SILENCE)
         given = bool(relay.said("LanesGiven"))
-        stage.check("the relay gave its lanes to one that reaches the broker", given)
+        stage.check("the relay released its lanes to one that can reach the broker", given)
         proxy.restore()
-        stage.marks.end("wire", "fault")
+        stage.marks.end("network", "fault")
         stage.healed()
         await said_more(stage, relay, "Resumed", 0)
         await said_more(stage, consumer, "ConsumerResumed", 0)
@@ -108,7 +110,7 @@ async def broker_frozen(stage: Stage) -> None:
         await complaints.of_all()
         await stage.wait_for_orders()
     stage.healed()
-    await stage.goes_on("the broker's thaw", SOON)
+    await stage.goes_on("the broker resumed", SOON)
     await stage.stop(*services)
     await nobodys_fault(stage)
 
@@ -121,13 +123,13 @@ async def broker_bare(stage: Stage) -> None:
         services = [stage.start("orders", per_second=20) for _ in range(2)]
         await stage.wait_for_orders(60)
         if not stage.plant:
-            await stage.until("the relays cannot send", lambda: all(map(_waits, relays)))
-            stage.check("every order waits", stage.states()["sent"] == 0)
+            await stage.until("the relays pause or retry", lambda: all(map(_waits, relays)))
+            stage.check("no message was marked sent", stage.states()["sent"] == 0)
     stage.healed()
-    await stage.goes_on("everything was made", SOON)
+    await stage.goes_on("the topology was created", SOON)
     await stage.stop(*services)
     await stage.still()
-    stage.check("nothing was given up", not inspection.reasons(stage.places))
+    stage.check("no message became a dead letter", not inspection.reasons(stage.places))
 
 
 async def broker_blocked(stage: Stage) -> None:
@@ -138,10 +140,10 @@ async def broker_blocked(stage: Stage) -> None:
         await Complaints(stage, BROKER_OUTAGE, "relay").of_all()
         await stage.wait_for_orders()
         disturbed = [actor.name for actor in consumers if actor.said("ConsumerPaused")]
-        stage.check(f"consumers go on ({disturbed} did not)", not disturbed)
+        stage.check(f"consumers kept running (paused: {disturbed})", not disturbed)
     stage.healed()
     until = time.monotonic() + SOON
-    await stage.goes_on("the alarm", SOON)
+    await stage.goes_on("publishes were unblocked", SOON)
     for relay in relays:
         # Each relay resumes after its own probe, and the order may have gone through the other.
         await said_more(stage, relay, "Resumed", 0, until - time.monotonic())
@@ -164,8 +166,8 @@ async def broker_unbound(stage: Stage) -> None:
     stage.healed()
     await stage.stop(*services)
     await stage.still()
-    stage.check("nothing was given up", not inspection.reasons(stage.places))
-    stage.check("what was refused was counted", inspection.attempts(stage.places) > 0)
+    stage.check("no message became a dead letter", not inspection.reasons(stage.places))
+    stage.check("refusals were counted as attempts", inspection.attempts(stage.places) > 0)
 
 
 async def too_large(stage: Stage) -> None:
@@ -185,11 +187,14 @@ async def too_large(stage: Stage) -> None:
     await stage.still()
     # If the broker does not report its limit, the relay finds the message by retrying.
     blamed = {line["id"] for line in (*relay.said("Retried"), *relay.said("Dead"))}
-    stage.check("it alone was blamed", blamed == {large})
+    stage.check("only the oversized message used attempts", blamed == {large})
     reasons = inspection.reasons(stage.places)
-    stage.check("it alone is dead", set(reasons) == {large})
+    stage.check("only the oversized message is dead", set(reasons) == {large})
     told = str(reasons.get(large))
-    stage.check(f"the reason is its size ({told})", any(w in told for w in ("size", "bytes")))
+    stage.check(
+        f"the dead letter's reason names its size ({told})",
+        any(w in told for w in ("size", "bytes")),
+    )
 
 
 def _waits(relay: Actor) -> bool:
@@ -200,7 +205,7 @@ def _waits(relay: Actor) -> bool:
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="broker-killed",
-        summary="the broker dies by SIGKILL, then is shut down, while everybody works",
+        summary="the broker is killed under load, and later shut down cleanly",
         play=broker_killed,
         of_broker=SERVER,
         alone_at_broker=True,
@@ -208,21 +213,21 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="broker-killed-retrying",
-        summary="the broker dies by SIGKILL while messages wait in it for their next try",
+        summary="the broker is killed while messages wait in it for a retry",
         play=broker_killed_retrying,
         of_broker=SERVER,
         alone_at_broker=True,
     ),
     Scenario(
         name="broker-cut",
-        summary="the wire of a relay and of a consumer to the broker goes dead without a word",
+        summary="a relay's and a consumer's packets to the broker are silently dropped",
         play=broker_cut,
         of_broker=WIRE,
         timed=True,
     ),
     Scenario(
         name="broker-frozen",
-        summary="the broker stops in its tracks and answers nobody for a while",
+        summary="the broker freezes for a while with its connections open",
         play=broker_frozen,
         of_broker=SERVER,
         alone_at_broker=True,
@@ -230,7 +235,7 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="broker-bare",
-        summary="everybody works before topics, streams or queues were made",
+        summary="all processes start before the topics, streams or queues exist",
         play=broker_bare,
         of_broker=BARE,
         plants=(NO_CONFIRM,),
@@ -239,7 +244,7 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="broker-blocked",
-        summary="the broker takes nothing for a while, and hands out what it has",
+        summary="the broker blocks publishes for a while, but keeps delivering",
         play=broker_blocked,
         of_broker=ALARM,
         alone_at_broker=True,
@@ -247,7 +252,7 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="broker-unbound",
-        summary="nobody is to receive for a while: every message comes back",
+        summary="messages are unroutable for a while, so they are refused and retried",
         play=broker_unbound,
         # With fewer keys, one relay sometimes owns the lanes of all of them.
         customers=40,
@@ -257,7 +262,7 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="too-large",
-        summary="one of twenty messages of a key is larger than the broker takes",
+        summary="one of a key's twenty messages exceeds the broker's size limit",
         play=too_large,
         of_broker=LIMIT,
     ),

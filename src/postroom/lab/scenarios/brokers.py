@@ -22,7 +22,7 @@ async def broker_locked(stage: Stage) -> None:
     await stage.ended(locker)
     stage.marks.end("broker", "fault")
     stage.healed()
-    await stage.until("the relay goes on", lambda: bool(relay.said("Resumed")))
+    await stage.until("the relay resumes", lambda: bool(relay.said("Resumed")))
     _nobodys_fault(stage)
 
 
@@ -41,11 +41,11 @@ async def broker_missing(stage: Stage) -> None:
     service.start()
     await stage.ended(service)
     await stage.until("the relay pauses", lambda: bool(everyone[0].said_now("Paused")))
-    stage.check("the orders wait", stage.states()["ready"] > 0)
+    stage.check("messages wait in the outbox", stage.states()["ready"] > 0)
     away.rename(folder)
     stage.marks.end("broker", "fault")
     stage.healed()
-    await stage.until("the relay goes on", lambda: bool(everyone[0].said_now("Resumed")))
+    await stage.until("the relay resumes", lambda: bool(everyone[0].said_now("Resumed")))
     _nobodys_fault(stage)
 
 
@@ -62,7 +62,7 @@ async def broker_hung(stage: Stage) -> None:
     await stage.stop(*services)
     stage.fault()
     stage.healed()
-    await stage.until("the relay goes on", lambda: bool(relay.said("Resumed")))
+    await stage.until("the relay resumes", lambda: bool(relay.said("Resumed")))
     _nobodys_fault(stage)
 
 
@@ -74,7 +74,9 @@ async def peak_day(stage: Stage) -> None:
         await stage.ready()
         way.saturate()
         services = [stage.start("orders", per_second=100) for _ in range(3)]
-        await stage.until("answers time out", lambda: any(relay.said("Paused") for relay in relays))
+        await stage.until(
+            "a publish times out", lambda: any(relay.said("Paused") for relay in relays)
+        )
         await stage.wait_for_orders(100)
         await stage.stop(*services)
         way.relieve()
@@ -85,31 +87,31 @@ async def peak_day(stage: Stage) -> None:
 
 
 def _nobodys_fault(stage: Stage) -> None:
-    stage.check("no attempt was charged", inspection.attempts(stage.places) == 0)
-    stage.check("no message was given up", stage.states()["dead"] == 0)
+    stage.check("no attempt was counted", inspection.attempts(stage.places) == 0)
+    stage.check("no message became a dead letter", stage.states()["dead"] == 0)
 
 
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="broker-locked",
-        summary="the broker's file is locked for seconds while orders keep coming",
+        summary="the broker's file is locked for several seconds under load",
         play=broker_locked,
         of_broker=FILE,
     ),
     Scenario(
         name="broker-missing",
-        summary="the broker's file is not there when relay and consumers start",
+        summary="the broker's file is missing when the relay and consumers start",
         play=broker_missing,
         of_broker=FILE,
     ),
     Scenario(
         name="broker-hung",
-        summary="the broker gets slow, then takes messages and does not answer",
+        summary="the broker slows down, then accepts messages without confirming them",
         play=broker_hung,
     ),
     Scenario(
         name="peak-day",
-        summary="the broker saturates and times out while orders keep coming",
+        summary="orders arrive faster than the broker accepts them, and publishes time out",
         play=peak_day,
         customers=80,
     ),

@@ -29,7 +29,7 @@ async def consumer_after_commit(stage: Stage) -> None:
     """Each consumer is killed twice between the commit and the acknowledgement."""
     await _killed_twice(stage, "Committed", "Committed")
     duplicates = sum(len(actor.said("Duplicate")) for actor in stage.actors_of("consumer"))
-    stage.check("the copies that came again were dropped", duplicates > 0)
+    stage.check("the inbox dropped the redelivered messages", duplicates > 0)
 
 
 async def _killed_twice(stage: Stage, first: str, second: str) -> None:
@@ -61,7 +61,7 @@ async def twice_in_parallel(stage: Stage) -> None:
         results += await broker.publish(copies, timeout=timedelta(seconds=10))
         await asyncio.sleep(_APART)
     await broker.close()
-    stage.check("the copies were taken", results == [None] * 3 * len(ids))
+    stage.check("the broker accepted the duplicates", results == [None] * 3 * len(ids))
     stage.start("relay", **LONG_LEASE)
     consumers = stage.start_consumers(2)
     await stage.ready()
@@ -69,9 +69,12 @@ async def twice_in_parallel(stage: Stage) -> None:
     await stage.still()
     # A rebalance may deliver a copy again, so there can be more than three.
     expected = Counter({(name, id_): 3 for name in shop.CONSUMERS for id_ in ids})
-    await stage.until("three of four copies are dropped", lambda: _dropped(consumers) >= expected)
+    await stage.until(
+        "three of each message's four deliveries are dropped",
+        lambda: _dropped(consumers) >= expected,
+    )
     effects = inspection.effect_count(stage.places)
-    stage.check(f"one of four copies took effect ({effects})", effects == len(expected))
+    stage.check(f"each message took effect once per consumer ({effects})", effects == len(expected))
 
 
 def _dropped(consumers: Sequence[Actor]) -> Counter[tuple[str, str]]:
@@ -92,10 +95,13 @@ async def poison(stage: Stage) -> None:
     stage.start("relay")
     await stage.still()
     reasons = inspection.reasons(stage.places)
-    stage.check("they are dead letters with a reason", set(reasons) == poisoned)
-    stage.check("the reason says why", all("nobody can read" in text for text in reasons.values()))
+    stage.check("only the poison messages are dead letters", set(reasons) == poisoned)
+    stage.check(
+        "each dead letter names the handler's error",
+        all("unreadable" in text for text in reasons.values()),
+    )
     early, total = inspection.before_first_death(stage.places)
-    stage.check(f"the others were not delayed ({early} of {total})", early >= total * 0.9 > 0)
+    stage.check(f"other messages were not delayed ({early} of {total})", early >= total * 0.9 > 0)
 
 
 async def handlers_fail(stage: Stage) -> None:
@@ -111,9 +117,11 @@ async def handlers_fail(stage: Stage) -> None:
     stage.healed()
     await stage.ended(service)
     await stage.still()
-    _check_stored(stage, "behind them the later ones of their keys", "Stored")
-    _check_stored(stage, "what was stored before the death came again", "Duplicate")
-    stage.check("no message was given up", not inspection.reasons(stage.places))
+    _check_stored(stage, "messages were stored behind a failed one of their key", "Stored")
+    _check_stored(
+        stage, "messages stored before the kill were redelivered and dropped", "Duplicate"
+    )
+    stage.check("no message became a dead letter", not inspection.reasons(stage.places))
 
 
 def _check_stored(stage: Stage, what: str, event: str) -> None:
@@ -131,8 +139,10 @@ async def left_to_broker(stage: Stage) -> None:
     await stage.still()
     buried = {(grave.group, grave.message_id) for grave in stage.places.broker.graves()}
     every = {(consumer, poisoned) for consumer in stage.places.consumers}
-    stage.check("the poison, and nothing else, is a dead letter of both consumers", buried == every)
-    stage.check("nothing was stored", not any(one.said("Stored") for one in consumers))
+    stage.check("only the poison message is a dead letter of both consumers", buried == every)
+    stage.check(
+        "no message was stored in an inbox", not any(one.said("Stored") for one in consumers)
+    )
 
 
 async def slow_consumer(stage: Stage) -> None:
@@ -145,17 +155,19 @@ async def slow_consumer(stage: Stage) -> None:
             stats = await desk.stats()
         ages.append(datetime.now(UTC) - stats.oldest_unsent_at["default"])
         await asyncio.sleep(0.1)
-    stage.check("the age of the oldest is seen without a relay", ages[1] > ages[0])
-    stage.check("so is their number", stats.counts["default"][State.READY] == 60)
+    stage.check("the backlog's age is visible without a relay", ages[1] > ages[0])
+    stage.check(
+        "the backlog's size is visible without a relay", stats.counts["default"][State.READY] == 60
+    )
     consumers = stage.start_consumers(pause=0.1)
     await stage.ready(*consumers)
     relay = stage.start("relay", **LONG_LEASE)
-    await stage.until("the relay has sent all", lambda: stage.states()["sent"] == 60)
+    await stage.until("the relay has sent every message", lambda: stage.states()["sent"] == 60)
     stage.healed()
     await stage.still()
     # Use the journals: on a busy machine the consumers may catch up before the lab polls.
     behind = _last("Handled", *consumers) > _last("Published", relay)
-    stage.check("the consumers were behind", behind)
+    stage.check("the consumers lagged behind the relay", behind)
 
 
 def _last(event: str, *actors: Actor) -> float:
@@ -170,13 +182,13 @@ async def consumer_locked(stage: Stage) -> None:
     await stage.moving(10)
     locker = await stage.lock("shipping")
     shipping = stage.actors["shipping-1"]
-    await stage.until("it pauses", lambda: bool(shipping.said("ConsumerPaused")), 20)
+    await stage.until("the consumer pauses", lambda: bool(shipping.said("ConsumerPaused")), 20)
     await stage.stop(service)
     await stage.unlock(locker)
     stage.healed()
     await stage.still()
-    stage.check("no message was given up", not inspection.reasons(stage.places))
-    stage.check("no failure was counted", not shipping.said("HandlerFailed"))
+    stage.check("no message became a dead letter", not inspection.reasons(stage.places))
+    stage.check("no handler failure was counted", not shipping.said("HandlerFailed"))
 
 
 SCENARIOS: Sequence[Scenario] = (
@@ -189,43 +201,43 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="consumer-after-commit",
-        summary="consumers are killed after the commit, before the broker is told",
+        summary="consumers are killed between the commit and the acknowledgement",
         play=consumer_after_commit,
     ),
     Scenario(
         name="twice-in-parallel",
-        summary="every message comes four times, to two processes at once",
+        summary="every message is delivered four times, to two processes at once",
         play=twice_in_parallel,
         shared=True,
         customers=40,
     ),
     Scenario(
         name="poison",
-        summary="three orders crash every handler: dead with a reason, others not delayed",
+        summary="three orders always fail and become dead letters without delaying others",
         play=poison,
     ),
     Scenario(
         name="handlers-fail",
-        summary="handlers fail for a while: the messages are stored, their keys wait behind them",
+        summary="handlers fail at first; messages are stored and retried in key order",
         play=handlers_fail,
         plants=(INBOX_MARK_FIRST, INBOX_NO_HOLD),
         figures=("lost", "out_of_order"),
     ),
     Scenario(
         name="left-to-broker",
-        summary="the broker delivers again what consumers could not finish, and keeps the dead",
+        summary="the broker redelivers failed messages and keeps the dead letters",
         play=left_to_broker,
         customers=40,
     ),
     Scenario(
         name="slow-consumer",
-        summary="a fast relay and slow consumers: the backlog's age can be seen",
+        summary="a fast relay feeds slow consumers; the backlog's age is visible",
         play=slow_consumer,
         customers=60,
     ),
     Scenario(
         name="consumer-locked",
-        summary="the shipping database is locked: the consumer waits, no attempt is spent",
+        summary="the shipping database is locked: the consumer waits, no attempt is counted",
         play=consumer_locked,
     ),
 )

@@ -25,7 +25,7 @@ _LONGEST = 1800.0
 async def contending_writers(stage: Stage) -> None:
     """Eight writers, 200 keys; relays join, leave, freeze and die; some messages are refused."""
     wanted = stage.messages or _MESSAGES
-    stage.fault("refuses one of a hundred", refuse_every=100)
+    stage.fault("refuses 1% of messages", refuse_every=100)
     services = [
         stage.start("orders", orders=wanted // _WRITERS, per_second=100_000, dawdles=_DAWDLES)
         for _ in range(_WRITERS)
@@ -37,7 +37,7 @@ async def contending_writers(stage: Stage) -> None:
     await stage.still(_LONGEST)
     retried = sum(len(relay.said("Retried")) for relay in stage.actors_of("relay"))
     stage.check(f"messages were refused ({retried})", retried > 0)
-    for event, what in (("LanesLost", "lost their lanes"), ("LanesGiven", "gave lanes back")):
+    for event, what in (("LanesLost", "lost their lanes"), ("LanesGiven", "released lanes")):
         relays_that = sum(bool(relay.said(event)) for relay in stage.actors_of("relay"))
         stage.check(f"relays {what} ({relays_that})", relays_that > 0)
     stage.check(f"relays were killed ({stage.kills})", stage.kills > 0)
@@ -83,7 +83,7 @@ async def _blow(stage: Stage, relay: Actor, turn: int) -> None:
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="contending-writers",
-        summary="eight writers on 200 keys; relays join, leave, freeze and die",
+        summary="eight writers on 200 keys; relays join, leave, freeze and are killed",
         play=contending_writers,
         customers=_KEYS,
         at_broker=True,

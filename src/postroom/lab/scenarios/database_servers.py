@@ -54,7 +54,7 @@ async def _restart(stage: Stage, how: Callable[[Stage], Awaitable[None]], *, tim
         async with database_outages.down(stage, how):
             await complaints.of_all()
         stage.healed()
-        await stage.goes_on("the server's return", SOON)
+        await stage.goes_on("the server restarted", SOON)
     await stage.stop(*services)
     await nobodys_fault(stage)
 
@@ -71,10 +71,10 @@ async def backend_terminated(stage: Stage) -> None:
         ended, wrote = ended + some, wrote + of_them_wrote
         await asyncio.sleep(0.05)
     stage.healed()
-    stage.check(f"many transactions were ended ({ended})", ended >= _ENDED)
-    stage.check(f"some of them had written ({wrote})", wrote >= _ENDED // 4)
-    stage.check("services, relays and consumers were struck", complaints.parts() == parts)
-    await stage.goes_on("the last session was ended", SOON)
+    stage.check(f"enough sessions were terminated mid-transaction ({ended})", ended >= _ENDED)
+    stage.check(f"some terminated sessions had written ({wrote})", wrote >= _ENDED // 4)
+    stage.check("services, relays and consumers all lost sessions", complaints.parts() == parts)
+    await stage.goes_on("the last session was terminated", SOON)
     await stage.stop(*services)
     await nobodys_fault(stage)
 
@@ -83,21 +83,21 @@ async def wire_cut(stage: Stage) -> None:
     """One relay's and one consumer's packets to the database are silently dropped."""
     with Proxy("127.0.0.1", database_outages.server(stage).port) as proxy:
         address = f"postgresql://postgres@127.0.0.1:{proxy.port}/postgres"
-        relay = stage.start("relay", "cut relay", address=address)
+        relay = stage.start("relay", "partitioned relay", address=address)
         consumer = stage.start("consumer", "shipping-1", consumer="shipping", address=address)
         stage.start("consumer", "billing-1", consumer="billing")
         services = [stage.start("orders", per_second=10) for _ in range(2)]
         await stage.moving(10)
         proxy.silence()
-        stage.marks.begin("wire", "fault", "cut")
+        stage.marks.begin("network", "fault", "packets dropped")
         await said_more(stage, relay, "StoreLost", 0)
         stage.start("relay", "successor")
         await said_more(stage, consumer, "ConsumerPaused", 0, _SILENCE)
-        stage.start("consumer", "colleague", consumer="shipping")
+        stage.start("consumer", "shipping-2", consumer="shipping")
         # The consumer releases its other deliveries as each handler times out.
-        await stage.goes_on("a relay and a consumer noticed the cut", _SILENCE)
+        await stage.goes_on("a relay and a consumer detected the network partition", _SILENCE)
         proxy.restore()
-        stage.marks.end("wire", "fault")
+        stage.marks.end("network", "fault")
         stage.healed()
         await said_more(stage, relay, "StoreBack", 0)
         await said_more(stage, consumer, "ConsumerResumed", 0)
@@ -140,7 +140,7 @@ async def held_snapshot(stage: Stage) -> None:
         other.begin()
         other.rows("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         ((before,),) = other.rows("SELECT count(*) FROM orders")
-        mortal = stage.start("relay", "mortal", point=Point(event="Published", nth=3))
+        mortal = stage.start("relay", "killed relay", point=Point(event="Published", nth=3))
         services = await open_shop(stage, per_second=40)
         await stage.ended(mortal)
         await stage.moving(400, seconds=60)
@@ -204,7 +204,7 @@ async def _work_through_pooler(stage: Stage) -> None:
         "the relay detects the pooler", lambda: "transaction pooler" in other.complaints()
     )
     told = other.complaints().count("transaction pooler")
-    stage.check(f"a relay says once that it only polls ({told})", told == 1)
+    stage.check(f"a relay warns once that it falls back to polling ({told})", told == 1)
     await nobodys_fault(stage)
     await stage.stop(*stage.actors.values())
     stage.through = stage.places.address
@@ -219,7 +219,7 @@ def _no_pgbouncer() -> str:
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="server-restart",
-        summary="the database server is shut down and started while everybody works",
+        summary="the database server is shut down and restarted under load",
         play=server_restart,
         needs="server",
         alone=True,
@@ -227,7 +227,7 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="server-killed",
-        summary="the database server dies by SIGKILL, with all its processes, and recovers",
+        summary="the database server is killed with all its processes, and recovers",
         play=server_killed,
         needs="server",
         alone=True,
@@ -235,14 +235,14 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="backend-terminated",
-        summary="sessions are ended in the middle of their transactions",
+        summary="database sessions are terminated mid-transaction",
         play=backend_terminated,
         needs="postgresql",
         timed=True,
     ),
     Scenario(
         name="wire-cut",
-        summary="the wire of a relay and of a consumer to the database goes dead without a word",
+        summary="a relay's and a consumer's packets to the database are silently dropped",
         play=wire_cut,
         needs="server",
         timed=True,
@@ -257,7 +257,7 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="held-snapshot",
-        summary="another session holds a REPEATABLE READ snapshot all the time",
+        summary="another session holds a REPEATABLE READ snapshot throughout",
         play=held_snapshot,
         customers=40,
         needs="postgresql",
@@ -272,7 +272,7 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="pooled",
-        summary="everybody works through pgbouncer in transaction mode",
+        summary="all processes connect through pgbouncer in transaction mode",
         play=pooled,
         customers=40,
         needs="server",

@@ -31,10 +31,10 @@ async def failover(stage: Stage) -> None:
         finally:
             await database_outages.promote(stage, standby)
         stage.healed()
-        await stage.goes_on("the standby took over", SOON)
+        await stage.goes_on("the standby was promoted", SOON)
         # One of the two hosts in the URL now becomes a read-only standby.
         await database_outages.follow(primary, standby)
-        await stage.goes_on("the old primary was back, as a standby", SOON)
+        await stage.goes_on("the old primary rejoined as a standby", SOON)
     await stage.stop(*services)
     await nobodys_fault(stage)
 
@@ -52,7 +52,7 @@ def _another(stage: Stage, first: PostgresqlServer) -> PostgresqlServer:
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="failover",
-        summary="the primary dies and its standby takes over, there and back",
+        summary="the primary is killed and its standby promoted; then they swap back",
         play=failover,
         needs="server",
         alone=True,

@@ -39,17 +39,17 @@ async def open_shop(stage: Stage, *, per_second: float = _PER_SECOND) -> Sequenc
 async def nobodys_fault(stage: Stage) -> None:
     """Drain the backlog, then check that the outage caused no attempt, failure or dead letter."""
     await stage.still()
-    stage.check("no attempt was charged", inspection.attempts(stage.places) == 0)
-    stage.check("no message was given up", not inspection.reasons(stage.places))
+    stage.check("no attempt was counted", inspection.attempts(stage.places) == 0)
+    stage.check("no message became a dead letter", not inspection.reasons(stage.places))
     failed = sum(len(actor.said("HandlerFailed")) for actor in stage.actors_of("consumer"))
-    stage.check("no handler was blamed", failed == 0)
+    stage.check("no handler failure was counted", failed == 0)
 
 
 async def said_more(
     stage: Stage, actor: Actor, event: str, before: int, seconds: float = SOON
 ) -> None:
     """Wait until a process has logged `event` more than `before` times."""
-    what = f"{actor.name} says {event}"
+    what = f"{actor.name} logs {event}"
     await stage.until(what, lambda: len(actor.said(event)) > before, seconds)
 
 

@@ -23,8 +23,8 @@ async def refused_for_now(stage: Stage) -> None:
     service = stage.start("orders", orders=60)
     await stage.ended(service)
     await stage.still()
-    stage.check("it was refused three times", len(relay.said("Retried")) == 3)
-    stage.check("only its attempts were charged", inspection.attempts(stage.places) == 3)
+    stage.check("the message was refused three times", len(relay.said("Retried")) == 3)
+    stage.check("only the refused message used attempts", inspection.attempts(stage.places) == 3)
 
 
 async def refused_for_good(stage: Stage) -> None:
@@ -36,8 +36,11 @@ async def refused_for_good(stage: Stage) -> None:
     service = stage.start("orders", orders=40)
     await stage.ended(service)
     await stage.still()
-    stage.check("it is dead, with a reason", bool(inspection.reasons(stage.places).get(large)))
-    stage.check("it alone", stage.states()["dead"] == 1)
+    stage.check(
+        "the oversized message is dead, with a reason",
+        bool(inspection.reasons(stage.places).get(large)),
+    )
+    stage.check("no other message is dead", stage.states()["dead"] == 1)
     stage.excused.add(large)
     await _with_larger_limit(stage, relay)
     async with stage.desk() as desk:
@@ -45,7 +48,7 @@ async def refused_for_good(stage: Stage) -> None:
     stage.check("one message was replayed", replayed == 1)
     stage.healed()
     await stage.still()
-    stage.check("nothing is dead any more", stage.states()["dead"] == 0)
+    stage.check("no dead letter remains", stage.states()["dead"] == 0)
 
 
 async def parked_key(stage: Stage) -> None:
@@ -57,7 +60,7 @@ async def parked_key(stage: Stage) -> None:
     stage.check("one message was replayed", replayed == 1)
     stage.healed()
     await stage.still()
-    stage.check("nothing waits any more", _at_rest(stage) == (0, 0))
+    stage.check("no dead or held message remains", _at_rest(stage) == (0, 0))
 
 
 async def released_key(stage: Stage) -> None:
@@ -68,7 +71,7 @@ async def released_key(stage: Stage) -> None:
     stage.check("one key was released", released == 1)
     stage.healed()
     await stage.still()
-    stage.check("only the message itself stays behind", _at_rest(stage) == (1, 0))
+    stage.check("only the dead message remains", _at_rest(stage) == (1, 0))
 
 
 async def ends_connection(stage: Stage) -> None:
@@ -79,16 +82,16 @@ async def ends_connection(stage: Stage) -> None:
     stage.place(0)
     for number in range(1, 10):
         stage.place(number)
-    stage.fault("ends the connection on one message", closes_on=(killer,), closes=4)
+    stage.fault("closes the connection on one message", closes_on=(killer,), closes=4)
     stage.start_consumers()
     relay = stage.start("relay", **LONG_LEASE)
     service = stage.start("orders", orders=40)
     await stage.ended(service)
     await stage.still()
     suspected = {line["id"] for line in relay.said("Suspected")}
-    stage.check("it was suspected", killer in suspected)
+    stage.check("the message that closes the connection was suspected", killer in suspected)
     blamed = {line["id"] for line in relay.said("Retried")}
-    stage.check("it alone was convicted", blamed == {killer})
+    stage.check("no other message used attempts", blamed == {killer})
 
 
 async def _park(stage: Stage) -> tuple[str, Actor]:
@@ -101,8 +104,8 @@ async def _park(stage: Stage) -> tuple[str, Actor]:
     await stage.ended(service)
     await stage.still()
     dead, held = _at_rest(stage)
-    stage.check("the message is dead and its key waits", dead == 1 and held >= 2)
-    stage.check("nothing else does", sum(_unsent(stage).values()) == 0)
+    stage.check("the message is parked and the rest of its key is held", dead == 1 and held >= 2)
+    stage.check("no other message is unsent", sum(_unsent(stage).values()) == 0)
     return large, relay
 
 
@@ -131,22 +134,22 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="refused-for-good",
-        summary="a message is larger than the broker takes: dead, its key goes on, replayed",
+        summary="an oversized message becomes dead, its key continues, and it is replayed",
         play=refused_for_good,
     ),
     Scenario(
         name="parked-key",
-        summary="the same under `park`: its key waits until the message is replayed",
+        summary="an oversized message is parked; its key waits until it is replayed",
         play=parked_key,
     ),
     Scenario(
         name="released-key",
-        summary="the same under `park`: a person lets the key go on",
+        summary="an oversized message is parked; an operator releases its key",
         play=released_key,
     ),
     Scenario(
         name="ends-connection",
-        summary="one message ends the broker's connection; it alone is convicted",
+        summary="one message makes the broker close the connection; only it uses attempts",
         play=ends_connection,
     ),
 )

@@ -25,7 +25,7 @@ async def crash_before_publish(stage: Stage) -> None:
     relay = stage.start("relay", point=Point(event="Read"))
     await stage.ended(relay)
     if not stage.plant:
-        stage.check("all orders are still ready", stage.states()["ready"] > 0)
+        stage.check("messages are still ready after the kill", stage.states()["ready"] > 0)
     stage.start_consumers()
     for number in range(10):
         stage.place(number)
@@ -52,7 +52,7 @@ async def crash_before_settle(stage: Stage) -> None:
     stage.healed()
     stage.check("the relay was killed twice", relay.kills == 2)
     await stage.still()
-    stage.check("what it had sent was sent again", stage.resent() > 0)
+    stage.check("the unsettled messages were sent again", stage.resent() > 0)
 
 
 async def frozen_relay(stage: Stage) -> None:
@@ -71,8 +71,8 @@ async def frozen_relay(stage: Stage) -> None:
         "the late writes are refused",
         lambda: bool(first.said("SettleRefused")) or not first.running,
     )
-    stage.check("its late writes were refused", bool(first.said("SettleRefused")))
-    stage.check("the relay lives on", first.running)
+    stage.check("the frozen relay's late writes were refused", bool(first.said("SettleRefused")))
+    stage.check("the relay keeps running", first.running)
     await stage.ended(stage.start("orders", orders=20))
 
 
@@ -109,7 +109,9 @@ async def late_verdict(stage: Stage) -> None:
     stage.start_consumers()
     point = Point(event="Published", signal=signal.SIGSTOP)
     old = stage.start("relay", "old relay", point=point)
-    await stage.until("it has reached the broker", lambda: bool(old.said("Reached")))
+    await stage.until(
+        "the old relay has connected to the broker", lambda: bool(old.said("Reached"))
+    )
     large = stage.place(0, note=OVERSIZED)
     second, _ = stage.place(0), stage.place(0)
     await stage.frozen(old)
@@ -118,20 +120,24 @@ async def late_verdict(stage: Stage) -> None:
         "relay", "new relay", lease=30, publish_timeout=20, max_message_bytes=RAISED_LIMIT
     )
     await stage.until(
-        "the successor sends it",
+        "the new relay publishes the large message",
         lambda: any(large in _ids(line) for line in new.said("Publishing")),
     )
     old.thaw()
     await stage.until(
-        "the first one is told, or has its way",
+        "the old relay's write is refused or applied",
         lambda: bool(old.said("SettleRefused") or old.said("Dead")),
     )
     if old.said("Dead"):
-        await stage.until("it goes on", lambda: inspection.arrived(stage.places, second) > 0, 10)
+        await stage.until(
+            "the key's next message reaches the broker",
+            lambda: inspection.arrived(stage.places, second) > 0,
+            10,
+        )
     stage.fault()
     stage.healed()
     await stage.until(
-        "the successor has sent it",
+        "the new relay has sent the large message",
         lambda: any(line["id"] == large for line in new.said("Sent")),
     )
     await stage.still()
@@ -152,7 +158,7 @@ async def ten_relays(stage: Stage) -> None:
     await stage.still()
     stage.check("nothing was sent twice", stage.resent() == 0)
     busy = sum(bool(relay.said("Sent")) for relay in relays)
-    stage.check(f"several of them worked ({busy} of 10)", busy > 1)
+    stage.check(f"several relays sent messages ({busy} of 10)", busy > 1)
 
 
 async def sigterm(stage: Stage) -> None:
@@ -160,11 +166,13 @@ async def sigterm(stage: Stage) -> None:
     stage.start_consumers()
     first, second = (stage.start("relay", **LONG_LEASE) for _ in range(2))
     await stage.ready()
-    await stage.until("the relays share", lambda: inspection.owners(stage.places) == 2)
-    await stage.until("both report it", lambda: all(r.said("LanesTaken") for r in (first, second)))
+    await stage.until("both relays own lanes", lambda: inspection.owners(stage.places) == 2)
+    await stage.until(
+        "both relays log LanesTaken", lambda: all(r.said("LanesTaken") for r in (first, second))
+    )
     given, taken = len(first.said("LanesGiven")), len(second.said("LanesTaken"))
     await stage.stop(first)
-    stage.check("idle lanes were given back", len(first.said("LanesGiven")) > given)
+    stage.check("the idle relay released its lanes", len(first.said("LanesGiven")) > given)
     # The lease is longer than this wait, so its expiry cannot be the cause.
     await said_more(stage, second, "LanesTaken", taken, 30)
     stage.check("the other relay is the only owner", inspection.owners(stage.places) == 1)
@@ -174,7 +182,7 @@ async def sigterm(stage: Stage) -> None:
     everyone = [actor for actor in stage.actors.values() if actor.running]
     await stage.stop(*everyone)
     for actor in (first, second, *services, *stage.actors_of("consumer")):
-        stage.check(f"{actor.name} ended with exit code 0", actor.exit_code == 0)
+        stage.check(f"{actor.name} exited with code 0", actor.exit_code == 0)
     stage.healed()
     second.start()
     for actor in stage.actors_of("consumer"):
@@ -190,19 +198,19 @@ def _ids(line: object) -> Sequence[str]:
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="crash-before-publish",
-        summary="the relay is killed after it read, before it published",
+        summary="the relay is killed between reading a batch and publishing it",
         play=crash_before_publish,
         plants=(MARK_FIRST,),
         figures=("lost",),
     ),
     Scenario(
         name="crash-before-settle",
-        summary="the relay is killed after the broker confirmed, before it wrote that down",
+        summary="the relay is killed between the broker's confirm and recording it",
         play=crash_before_settle,
     ),
     Scenario(
         name="frozen-relay",
-        summary="a relay is stopped past its lease; its late writes are refused",
+        summary="a relay is frozen past its lease; its late writes are refused",
         play=frozen_relay,
     ),
     Scenario(
@@ -213,7 +221,7 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="late-verdict",
-        summary="a frozen relay wakes up and would give a message up that its successor sends",
+        summary="a frozen relay resumes and tries to mark dead what its successor is sending",
         play=late_verdict,
         plants=(NO_FENCE,),
         figures=("out_of_order", "duplicate_effects"),
@@ -226,7 +234,7 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="sigterm",
-        summary="everything is asked to end in the middle of its work",
+        summary="every process receives SIGTERM under load",
         play=sigterm,
     ),
 )

@@ -16,24 +16,28 @@ async def commit_fails(stage: Stage) -> None:
     after = stage.start("orders", orders=60, point=Point(event="after-commit", nth=12))
     calm = stage.start("orders", orders=60)
     await stage.ended(before, after)
-    stage.check("both services were killed at their points", before.kills + after.kills == 2)
+    stage.check(
+        "one service was killed before a commit, and one after", before.kills + after.kills == 2
+    )
     for actor in (before, after):
         actor.start(point=None, orders=40)
     await stage.ended(before, after, calm)
 
     services = (before, after, calm)
-    for event in ("mishap", "commit-failed"):
+    for event in ("rolled-back", "commit-failed"):
         seen = sum(len(actor.said(event)) for actor in services)
-        stage.check(f"the services met {event}: the caller sees the error", seen > 0)
+        stage.check(f"the error reached the calling service ({event})", seen > 0)
 
 
 async def savepoint_trap(stage: Stage) -> None:
     """A service puts messages outside a transaction, and in savepoints that SQLite commits."""
     stage.start("relay")
     stage.start_consumers()
-    service = stage.start("careless", orders=10)
+    service = stage.start("autocommit", orders=10)
     await stage.ended(service)
-    stage.check("every careless put was refused", len(service.said("put-refused")) >= 10)
+    stage.check(
+        "every put outside a transaction was refused", len(service.said("put-refused")) >= 10
+    )
 
 
 async def database_locked(stage: Stage) -> None:
@@ -43,10 +47,10 @@ async def database_locked(stage: Stage) -> None:
     services = [stage.start("orders", per_second=40) for _ in range(2)]
     await stage.moving(10)
     locker = await stage.lock("shop")
-    await stage.until("the relay notices", lambda: bool(relay.said("StoreLost")), 20)
+    await stage.until("the relay logs the outage", lambda: bool(relay.said("StoreLost")), 20)
     await stage.unlock(locker)
     stage.healed()
-    await stage.until("the relay is back", lambda: bool(relay.said("StoreBack")))
+    await stage.until("the relay reconnects", lambda: bool(relay.said("StoreBack")))
     await stage.moving(10)
     await stage.stop(*services)
 
@@ -54,12 +58,12 @@ async def database_locked(stage: Stage) -> None:
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="commit-fails",
-        summary="commits fail, parts are undone, services die before and after a commit",
+        summary="commits fail, savepoints roll back, and services are killed around a commit",
         play=commit_fails,
     ),
     Scenario(
         name="savepoint-trap",
-        summary="a service puts messages where no transaction holds them",
+        summary="a service calls `put` outside a transaction",
         play=savepoint_trap,
         needs="sqlite",
         plants=(NO_SAVEPOINT_CHECK,),
@@ -67,7 +71,7 @@ SCENARIOS: Sequence[Scenario] = (
     ),
     Scenario(
         name="database-locked",
-        summary="the order services' database is locked for seconds",
+        summary="the order services' database is locked for several seconds",
         play=database_locked,
     ),
 )

@@ -90,7 +90,7 @@ class KafkaServer(OwnProcess):
         if fresh:
             formatting = ("format", "-t", _CLUSTER, "-c", str(config))
             if self._begin(self._java("kafka.tools.StorageTool", *formatting)).wait(_FORMATTING):
-                raise RuntimeError(f"Kafka's folder cannot be prepared:\n{self._told()}")
+                raise RuntimeError(f"Kafka's storage could not be formatted:\n{self._told()}")
         self._serve(self._java("kafka.Kafka", str(config)))
 
     def wait(self) -> None:
@@ -175,7 +175,7 @@ def libraries() -> Path:
     if found is None:
         raise ServerMissing(
             "no Kafka server is installed: install Java 17 and Maven and run `make servers`, "
-            "or give the address of a running server"
+            "or pass the URL of a running server"
         )
     return found
 
@@ -205,7 +205,7 @@ def _said(host: str, port: int, request: bytes) -> bytes:
 def _java() -> str:
     found = shutil.which("java")
     if found is None:
-        raise ServerMissing("no java is on the PATH")
+        raise ServerMissing("`java` is not on the PATH: install Java 17")
     return found
 
 

@@ -53,7 +53,7 @@ class OwnProcess:
     def signal(self, number: signal.Signals) -> None:
         """Send the server a signal: SIGSTOP freezes it."""
         if self._process is None:
-            raise LookupError("the server does not run")
+            raise LookupError("the server is not running")
         send(self._process.pid, number)
 
     def remove(self) -> None:

@@ -148,7 +148,7 @@ class RabbitmqServer:
     def signal(self, number: signal.Signals) -> None:
         """Send a signal to every process of the server: SIGSTOP freezes it."""
         if self._process is None:
-            raise LookupError("the server does not run")
+            raise LookupError("the server is not running")
         send(self._process.pid, number)
 
     def remove(self) -> None:
@@ -274,8 +274,8 @@ def any_server(
     program = installed()
     if program is None:
         raise ServerMissing(
-            "no RabbitMQ server is installed: install the package rabbitmq-server of your system, "
-            "or give the address of a running server"
+            "no RabbitMQ server is installed: install the system package rabbitmq-server, "
+            "or pass the URL of a running server"
         )
     return RabbitmqServer(program, settings=settings, certificates=certificates, home=home)
 

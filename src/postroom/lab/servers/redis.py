@@ -94,8 +94,8 @@ def any_server(
     found = installed()
     if not found:
         raise ServerMissing(
-            "no Redis server is installed: install the package redis-server of your system, "
-            "or give the address of a running server"
+            "no Redis server is installed: install the system package redis-server, "
+            "or pass the URL of a running server"
         )
     program = next(iter(found.values()))
     return RedisServer(program, settings=settings, persistent=persistent, home=home)

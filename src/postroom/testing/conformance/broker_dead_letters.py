@@ -78,7 +78,7 @@ class DeployTests(BrokerHooks):
 
 def _keeper(stage: Stage) -> Keeper:
     if not (stage.features.dead_letters and isinstance(stage.broker, Keeper)):
-        pytest.skip("the broker is no Keeper of dead letters")
+        pytest.skip("the broker does not implement Keeper")
     return stage.broker
 
 

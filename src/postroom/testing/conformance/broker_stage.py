@@ -45,7 +45,7 @@ class BrokerHooks:
 
     async def dead_letters(self, broker: Broker, group: str) -> Sequence[tuple[Message, str]]:
         """Return the dead letters of a group with their reasons, the oldest first."""
-        assert isinstance(broker, Keeper), "define the hook dead_letters"
+        assert isinstance(broker, Keeper), "implement Keeper, or override the dead_letters hook"
         letters = await broker.dead_letters(group)
         return [(letter.message, letter.reason) for letter in letters]
 

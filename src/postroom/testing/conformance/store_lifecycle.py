@@ -44,7 +44,7 @@ class LifeTests(StoreHooks):
         store = self.make_store(clock, tmp_path)
         await store.open()
         if not store.schema():
-            pytest.skip("a store without a schema")
+            pytest.skip("the store has no schema")
 
         try:
             with pytest.raises(SchemaMismatch, match="postroom init"):
@@ -172,7 +172,7 @@ class WaitingTests(StoreHooks):
 def wakes(stage: Stage) -> None:
     """Skip the test if the store has no commit notifications."""
     if not stage.store.features.wakes:
-        pytest.skip("a store that does not wake")
+        pytest.skip("features.wakes is False")
 
 
 async def quiet(stage: Stage) -> None:
@@ -193,7 +193,7 @@ async def passing(stage: Stage, waiting: Coroutine[object, object, None]) -> Non
 async def another(stage: Stage, directory: Path) -> Store:
     """Open a second store on the same database, as another process would."""
     if not stage.store.features.many_processes:
-        pytest.skip("a store of one process")
+        pytest.skip("features.many_processes is False")
     store = stage.hooks.make_store(stage.clock, directory)
     await store.open()
     return store

@@ -260,4 +260,4 @@ async def sweep_fully(stage: Stage) -> None:
         swept = await stage.store.sweep(lanes, limit=1_000, orphans=True)
         if swept.due + swept.scheduled + swept.freed == 0:
             return
-    raise AssertionError("the sweeps never end")
+    raise AssertionError("sweep() still changes rows after 100 calls")

@@ -54,7 +54,7 @@ class Reader:
     def asking(self) -> Iterator[AdminClient]:
         """Yield the admin client; fail fast if the server is unreachable."""
         if not answers(self._host, self._port):
-            raise Unusable(f"Kafka: nobody answers at port {self._port}")
+            raise Unusable(f"Kafka: no response on port {self._port}")
         try:
             self._admin = self._admin or AdminClient(self._config)
             yield self._admin
@@ -132,7 +132,7 @@ class Tail:
             while any(self._next[number] < end for number, end in ends.items()):
                 first = self._consumer.poll(PATIENCE)
                 if first is None:
-                    raise TimeoutError("it hands out nothing")
+                    raise TimeoutError("no records were received within the timeout")
                 for message in (first, *self._consumer.consume(_AT_ONCE, 0)):
                     if message.error() is None:
                         self._take(message)

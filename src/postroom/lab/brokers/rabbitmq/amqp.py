@@ -102,7 +102,7 @@ class Wire:
         self._send(methods, channel)
         found = self._await(answer)
         if not isinstance(found, answer):  # only narrows the type
-            raise Unusable("another answer than was asked for")
+            raise Unusable("RabbitMQ: unexpected reply")
         return found
 
     def _send(self, methods: Sequence[Frame], channel: int = _CHANNEL) -> None:
