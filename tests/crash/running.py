@@ -63,8 +63,8 @@ def command(*arguments: str) -> Sequence[str]:
 
 def scenarios_on(broker: str) -> list[str]:
     """Return every scenario that can run here on PostgreSQL and that broker, and the storm."""
-    chosen = Plan(seed=0, store="postgresql", broker=broker).chosen()
-    return [*(one.name for one in chosen if not one.lacks()), STORM]
+    selected = Plan(seed=0, store="postgresql", broker=broker).selected()
+    return [*(one.name for one in selected if not one.skip_reason()), STORM]
 
 
 def run_lab(folder: Path, *arguments: str) -> Run:

@@ -18,8 +18,8 @@ pytestmark = [
 ]
 
 
-PLANTS = [plant for one in Plan(seed=0).chosen() for plant in one.plants]
-NAMES = [*(one.name for one in Plan(seed=0).chosen()), runner.STORM]
+PLANTS = [plant for one in Plan(seed=0).selected() for plant in one.plants]
+NAMES = [*(one.name for one in Plan(seed=0).selected()), runner.STORM]
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ import pytest
 from postroom import _forks
 from postroom.connections import sqlite3_transactions
 from postroom.lab import harness, runner
-from postroom.lab.faults.kill_points import Point, Trap
+from postroom.lab.faults.kill_points import KillPoint, Trigger
 from postroom.lab.processes import _is_stopped
 from postroom.lab.scenario import Scenario
 from tests.crash.running import wait_until
@@ -30,7 +30,7 @@ def freeze_beside_a_writer(path):
 
     threading.Thread(target=write).start()
     locked.wait()
-    Trap(Point(event="here", signal=signal.SIGSTOP)).reach("here")
+    Trigger(KillPoint(event="here", signal=signal.SIGSTOP)).reach("here")
 
 
 def test_a_trap_does_not_freeze_another_thread_with_the_write_lock(tmp_path):
@@ -50,12 +50,12 @@ def test_a_trap_does_not_freeze_another_thread_with_the_write_lock(tmp_path):
 
 async def test_a_stuck_backlog_fails_the_scenario_even_if_it_drains_later(tmp_path, monkeypatch):
     async def without_a_relay(shop):
-        shop.place(0)
+        shop.place_order(0)
         with monkeypatch.context() as patch:
-            patch.setattr(harness, "PATIENCE", 0)
-            await shop.still()
+            patch.setattr(harness, "STALL_TIMEOUT", 0)
+            await shop.drain()
 
-    scenario = Scenario(name="stuck", summary="", play=without_a_relay)
+    scenario = Scenario(name="stuck", summary="", run=without_a_relay)
     monkeypatch.setattr(runner, "SCENARIOS", [scenario])
 
     report = await runner.run(runner.Plan(seed=1, only=["stuck"]), tmp_path, print, keep=True)

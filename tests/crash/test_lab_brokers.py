@@ -8,7 +8,14 @@ import pytest
 from confluent_kafka.admin import AdminClient
 
 from postroom.lab import runner
-from postroom.lab.brokers.base import ALARM, FILE, ROUTES, SERVER, WHY_NOT, WIRE
+from postroom.lab.brokers.base import (
+    BLOCKING,
+    EMBEDDED_FILE,
+    MANAGED_SERVER,
+    PROXY,
+    ROUTING,
+    SKIP_REASONS,
+)
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
 from postroom.lab.servers import kafka, nats, redis
@@ -95,24 +102,30 @@ def test_a_server_that_is_named_is_left_as_it_was(server: Server, tmp_path: Path
 
 
 def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
-    files = {"broker-locked": WHY_NOT[FILE], "broker-missing": WHY_NOT[FILE]}
+    files = {
+        "broker-locked": SKIP_REASONS[EMBEDDED_FILE],
+        "broker-missing": SKIP_REASONS[EMBEDDED_FILE],
+    }
     servers = dict.fromkeys(
-        ("broker-killed", "broker-killed-retrying", "broker-frozen"), WHY_NOT[SERVER]
+        ("broker-killed", "broker-killed-retrying", "broker-frozen"), SKIP_REASONS[MANAGED_SERVER]
     )
-    blocked, unbound = {"broker-blocked": WHY_NOT[ALARM]}, {"broker-unbound": WHY_NOT[ROUTES]}
-    cut = {"broker-cut": WHY_NOT[WIRE]}
+    blocked, unbound = (
+        {"broker-blocked": SKIP_REASONS[BLOCKING]},
+        {"broker-unbound": SKIP_REASONS[ROUTING]},
+    )
+    cut = {"broker-cut": SKIP_REASONS[PROXY]}
 
-    assert Plan(seed=0, broker="kafka").unfit() == {**files, **blocked}
-    assert Plan(seed=0, broker="nats").unfit() == {**files, **blocked}
-    assert Plan(seed=0, broker="redis").unfit() == {**files, **unbound}
-    assert Plan(seed=0, broker="kafka://127.0.0.1").unfit() == {
+    assert Plan(seed=0, broker="kafka").unsupported() == {**files, **blocked}
+    assert Plan(seed=0, broker="nats").unsupported() == {**files, **blocked}
+    assert Plan(seed=0, broker="redis").unsupported() == {**files, **unbound}
+    assert Plan(seed=0, broker="kafka://127.0.0.1").unsupported() == {
         **files,
         **servers,
         **blocked,
         **unbound,
         **cut,
     }
-    assert Plan(seed=0, broker="redis://127.0.0.1/0").unfit() == {
+    assert Plan(seed=0, broker="redis://127.0.0.1/0").unsupported() == {
         **files,
         **servers,
         **blocked,

@@ -12,7 +12,13 @@ from uuid import uuid4
 import pytest
 
 from postroom.lab import runner
-from postroom.lab.brokers.base import ALARM, FILE, LIMIT, SERVER, WHY_NOT
+from postroom.lab.brokers.base import (
+    BLOCKING,
+    EMBEDDED_FILE,
+    MANAGED_SERVER,
+    SIZE_LIMIT,
+    SKIP_REASONS,
+)
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
 from postroom.lab.servers.postgresql import installed as postgresql_installed
@@ -87,18 +93,21 @@ def test_the_report_names_the_broker(run: Run) -> None:
 
 
 def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
-    files = {"broker-locked": WHY_NOT[FILE], "broker-missing": WHY_NOT[FILE]}
+    files = {
+        "broker-locked": SKIP_REASONS[EMBEDDED_FILE],
+        "broker-missing": SKIP_REASONS[EMBEDDED_FILE],
+    }
     servers = {
-        "broker-killed": WHY_NOT[SERVER],
-        "broker-killed-retrying": WHY_NOT[SERVER],
-        "broker-frozen": WHY_NOT[SERVER],
-        "broker-blocked": WHY_NOT[ALARM],
-        "too-large": WHY_NOT[LIMIT],
+        "broker-killed": SKIP_REASONS[MANAGED_SERVER],
+        "broker-killed-retrying": SKIP_REASONS[MANAGED_SERVER],
+        "broker-frozen": SKIP_REASONS[MANAGED_SERVER],
+        "broker-blocked": SKIP_REASONS[BLOCKING],
+        "too-large": SKIP_REASONS[SIZE_LIMIT],
     }
 
-    assert Plan(seed=0).unfit() == {}
-    assert Plan(seed=0, broker="rabbitmq").unfit() == files
-    assert Plan(seed=0, broker="amqp://127.0.0.1/").unfit() == {**files, **servers}
+    assert Plan(seed=0).unsupported() == {}
+    assert Plan(seed=0, broker="rabbitmq").unsupported() == files
+    assert Plan(seed=0, broker="amqp://127.0.0.1/").unsupported() == {**files, **servers}
 
 
 @pytest.mark.parametrize("server", OWN)
@@ -202,8 +211,8 @@ def test_nothing_is_left_on_a_server_when_the_lab_is_killed(owner: Account, tmp_
 @pytest.mark.parametrize("server", OWN)
 def test_no_server_is_left_when_the_lab_is_killed(server: Server, tmp_path: Path) -> None:
     lab = start_storm(server.url, tmp_path)
-    (will,) = tmp_path.glob("*/cleanup.json")
-    homes = [Path(home) for home in json.loads(will.read_text())["servers"]]
+    (manifest,) = tmp_path.glob("*/cleanup.json")
+    homes = [Path(home) for home in json.loads(manifest.read_text())["servers"]]
     pids = [int((home / name).read_text()) for home in homes for name in PID_FILES]
 
     lab.send_signal(signal.SIGKILL)
@@ -211,7 +220,7 @@ def test_no_server_is_left_when_the_lab_is_killed(server: Server, tmp_path: Path
 
     assert len(pids) == 2
     wait_until(lambda: not any(lives(pid) for pid in pids))
-    wait_until(lambda: not any(folder.exists() for folder in (*homes, will.parent)))
+    wait_until(lambda: not any(folder.exists() for folder in (*homes, manifest.parent)))
 
 
 def start_storm(broker: str, folder: Path) -> "subprocess.Popen[bytes]":

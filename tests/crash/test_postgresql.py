@@ -30,10 +30,10 @@ pytestmark = [
 
 OWN = needed([Server("own", "postgresql")] if installed() else [], "PostgreSQL")
 NAMED = needed(postgresql_servers()[:1], "PostgreSQL")
-NAMES = [*(one.name for one in Plan(seed=0, store="postgresql").chosen()), runner.STORM]
+NAMES = [*(one.name for one in Plan(seed=0, store="postgresql").selected()), runner.STORM]
 RETURNS = {"server-restart": 2, "server-killed": 3, "failover": 4, "read-only": 1}
 """How often a server comes back in a scenario."""
-CAUGHT = {plant for one in Plan(seed=0, store="postgresql").chosen() for plant in one.plants}
+CAUGHT = {plant for one in Plan(seed=0, store="postgresql").selected() for plant in one.plants}
 
 
 @pytest.fixture(scope="module", params=OWN)
@@ -140,8 +140,8 @@ def test_no_server_is_left_when_the_lab_is_ended(
     server: Server, number: signal.Signals, tmp_path: Path
 ) -> None:
     lab = start_storm(server.url, tmp_path)
-    (will,) = tmp_path.glob("*/cleanup.json")
-    homes = [Path(home) for home in json.loads(will.read_text())["servers"]]
+    (manifest,) = tmp_path.glob("*/cleanup.json")
+    homes = [Path(home) for home in json.loads(manifest.read_text())["servers"]]
     pids = [int((home / PID_FILE).read_text().split()[0]) for home in homes]
 
     lab.send_signal(number)
@@ -149,7 +149,7 @@ def test_no_server_is_left_when_the_lab_is_ended(
 
     assert len(pids) == 2
     wait_until(lambda: not any(lives(pid) for pid in pids))
-    wait_until(lambda: not any(folder.exists() for folder in (*homes, will.parent)))
+    wait_until(lambda: not any(folder.exists() for folder in (*homes, manifest.parent)))
 
 
 def start_storm(store: str, folder: Path) -> subprocess.Popen[bytes]:

@@ -7,7 +7,7 @@ from tests.crash.running import Run, run_lab
 
 pytestmark = [pytest.mark.xdist_group("scenarios"), pytest.mark.crash, pytest.mark.timeout(600)]
 
-NAMES = [one.name for one in Plan(seed=0).chosen() if one.name != "contending-writers"]
+NAMES = [one.name for one in Plan(seed=0).selected() if one.name != "contending-writers"]
 """The scenarios whose faults strike at exact points; test_demo.py adds the random ones."""
 KILLS = {
     "commit-fails": 2,

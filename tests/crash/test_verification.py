@@ -6,7 +6,7 @@ import pytest
 
 from postroom.lab.faults.storm import schedule
 from postroom.lab.inspection import at_broker
-from postroom.lab.verification import Books, Effect, Order, Row, judge
+from postroom.lab.verification import Effect, FinalState, Order, Row, verify
 
 ORDERS = [
     Order(message_id=f"{customer}{n}", customer=customer, n=n, amount=n)
@@ -35,21 +35,21 @@ def figures(
     outbox: Sequence[Row] = (),
     stored: Sequence[Row] = (),
     waiting: Sequence[str] = (),
-    graves: Sequence[str] = (),
-    excused: Sequence[str] = (),
+    dead_letters: Sequence[str] = (),
+    order_exempt: Sequence[str] = (),
     ghosts: Sequence[str] = (),
 ) -> Mapping[str, int]:
     ids = effects.split()
-    verdict = judge(
-        Books(
+    verdict = verify(
+        FinalState(
             orders=ORDERS,
             effects={"shipping": [effect(one) for one in ids]},
             outbox=outbox,
             stored={"shipping": stored},
             waiting={"shipping": waiting},
-            graves={"shipping": graves},
+            dead_letters={"shipping": dead_letters},
             arrivals=[*ids, *ghosts],
-            excused=excused,
+            order_exempt=order_exempt,
         )
     )
     counted = {
@@ -92,7 +92,7 @@ def test_a_later_copy_is_no_disorder() -> None:
 
 def test_dead_under_continue_is_visible_and_excuses_the_order() -> None:
     assert figures("a2 a3 b1 b2 b3", outbox=[row("a1", "dead")]) == {}
-    assert figures("a1 a3 b1 b2 b3", graves=["a2"]) == {}
+    assert figures("a1 a3 b1 b2 b3", dead_letters=["a2"]) == {}
 
 
 def test_a_parked_key_must_wait() -> None:
@@ -121,15 +121,15 @@ def test_what_one_consumer_has_stored_is_no_excuse_for_another() -> None:
     stored = {"shipping": [row("a3", "dead")]}
     done = {"shipping": [effect(one) for one in ids if one != "a3"]}
 
-    verdict = judge(
-        Books(orders=ORDERS, effects={**done, "billing": done["shipping"]}, stored=stored)
+    verdict = verify(
+        FinalState(orders=ORDERS, effects={**done, "billing": done["shipping"]}, stored=stored)
     )
 
     assert (verdict.lost, verdict.dead) == (1, 1)
 
 
 def test_a_replayed_order_has_lost_its_place() -> None:
-    assert figures("a2 a3 a1 b1 b2 b3", excused=["a1"]) == {}
+    assert figures("a2 a3 a1 b1 b2 b3", order_exempt=["a1"]) == {}
 
 
 def test_what_was_never_committed_is_a_ghost() -> None:
@@ -139,15 +139,17 @@ def test_what_was_never_committed_is_a_ghost() -> None:
 
 
 def test_another_amount_than_ordered_is_a_ghost() -> None:
-    verdict = judge(
-        Books(orders=ORDERS[:1], effects={"shipping": [effect("a1", amount=9)]}, arrivals=["a1"])
+    verdict = verify(
+        FinalState(
+            orders=ORDERS[:1], effects={"shipping": [effect("a1", amount=9)]}, arrivals=["a1"]
+        )
     )
 
     assert verdict.ghosts == 1
 
 
 def test_copies_beyond_the_first_are_resent() -> None:
-    verdict = judge(Books(orders=ORDERS[:1], arrivals=["a1", "a1", "a1"]))
+    verdict = verify(FinalState(orders=ORDERS[:1], arrivals=["a1", "a1", "a1"]))
 
     assert verdict.resent == 2
 
@@ -157,8 +159,8 @@ def test_without_consumers_the_first_copies_are_judged(arrived: str, disorder: i
     ids = arrived.split()
     orders = ORDERS[:3]
 
-    verdict = judge(
-        Books(orders=orders, effects={"broker": at_broker(orders, ids)}, arrivals=ids),
+    verdict = verify(
+        FinalState(orders=orders, effects={"broker": at_broker(orders, ids)}, arrivals=ids),
     )
 
     assert (verdict.lost, verdict.out_of_order, verdict.resent) == (0, disorder, 1)
@@ -170,15 +172,15 @@ def test_one_seed_is_one_storm() -> None:
 
 
 def test_a_storm_begins_with_an_outage_of_everything_that_can_have_one() -> None:
-    blows = schedule(5, 10, server=True, broker=True)
+    faults = schedule(5, 10, server=True, broker=True)
 
-    assert {"lock", "crash", "broker-crash"} <= {blow.kind for blow in blows if blow.at < 6}
-    assert not any(blow.kind == "broker-crash" for blow in schedule(5, 600, server=True))
+    assert {"lock", "crash", "broker-crash"} <= {fault.kind for fault in faults if fault.at < 6}
+    assert not any(fault.kind == "broker-crash" for fault in schedule(5, 600, server=True))
 
 
 def test_two_minutes_of_storm_are_over_a_hundred_kills() -> None:
     for seed in range(20):
-        assert sum(blow.kind == "kill" for blow in schedule(seed, 120)) > 130
+        assert sum(fault.kind == "kill" for fault in schedule(seed, 120)) > 130
 
 
 def test_where_consumers_get_keys_in_any_order_that_of_the_broker_counts() -> None:
@@ -187,9 +189,15 @@ def test_where_consumers_get_keys_in_any_order_that_of_the_broker_counts() -> No
     late = [effect(one) for one in reversed(ids)]
     done = {"shipping": late, "billing": late}
 
-    kept = judge(Books(orders=ORDERS, effects=done, arrivals=ids, taken=at_broker(ORDERS, ids)))
+    kept = verify(
+        FinalState(orders=ORDERS, effects=done, arrivals=ids, first_arrivals=at_broker(ORDERS, ids))
+    )
     swapped = ["a2", "a1", *ids[2:]]
-    lost = judge(Books(orders=ORDERS, effects=done, arrivals=ids, taken=at_broker(ORDERS, swapped)))
+    lost = verify(
+        FinalState(
+            orders=ORDERS, effects=done, arrivals=ids, first_arrivals=at_broker(ORDERS, swapped)
+        )
+    )
 
     assert kept.out_of_order == 0
     assert lost.out_of_order == 1

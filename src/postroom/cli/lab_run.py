@@ -24,7 +24,7 @@ from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import eprint, err, out, print_json, print_table
 from postroom.lab import brokers, html_report, runner
 from postroom.lab.brokers.base import EMBEDDED
-from postroom.lab.errors import DriverMissing, NoBroker, Unusable
+from postroom.lab.errors import BrokerUnreachable, DriverMissing, Unavailable
 from postroom.lab.faults.planted_bugs import PLANTS
 from postroom.lab.report import FIGURES, Report, Result
 from postroom.lab.runner import Plan, Skipped, Started
@@ -86,7 +86,7 @@ class _Display:
     def note(self, update: Started | Skipped | Result) -> None:
         """Report a scenario that started, was skipped or finished."""
         if isinstance(update, Skipped):
-            line = Text(f"-- {update.name}: SKIPPED, {update.why}", style="yellow")
+            line = Text(f"-- {update.name}: SKIPPED, {update.reason}", style="yellow")
             self._console.print(line, soft_wrap=True)
             return
         if isinstance(update, Started):
@@ -219,11 +219,11 @@ def _check(plan: Plan) -> None:
         raise CommandFailed(
             Exit.USAGE,
             f"unknown broker {redacted(plan.broker)!r}",
-            fix=f"use embedded, {', '.join(brokers.KINDS)}, or a URL such as "
+            fix=f"use embedded, {', '.join(brokers.BROKERS)}, or a URL such as "
             "amqp://user:password@host:port/vhost",
         )
     known = [name for name, _, _ in runner.names()]
-    runnable = {*(one.name for one in replace(plan, only=(), plant="").chosen()), *runner.OTHERS}
+    runnable = {*(one.name for one in replace(plan, only=(), plant="").selected()), *runner.STORMS}
     for name in plan.only:
         if name not in known:
             raise CommandFailed(
@@ -239,7 +239,7 @@ def _check(plan: Plan) -> None:
         raise CommandFailed(
             Exit.USAGE, f"unknown planted bug {plan.plant!r}", fix=f"use one of {', '.join(PLANTS)}"
         )
-    if not plan.chosen() and not any(map(plan.includes, runner.OTHERS)):
+    if not plan.selected() and not any(map(plan.includes, runner.STORMS)):
         raise CommandFailed(
             Exit.USAGE,
             f"no scenario catches {plan.plant} on {redacted(plan.store)} "
@@ -250,9 +250,9 @@ def _check(plan: Plan) -> None:
 
 def _options_that_catch(plan: Plan) -> str:
     """Return the options with which a scenario catches the planted bug."""
-    for broker in (EMBEDDED, *brokers.KINDS):
+    for broker in (EMBEDDED, *brokers.BROKERS):
         for store in ("sqlite", "postgresql"):
-            if replace(plan, store=store, broker=broker).chosen():
+            if replace(plan, store=store, broker=broker).selected():
                 return f"use --store {store} --broker {broker}"
     return "omit --only"
 
@@ -290,9 +290,9 @@ def _run(plan: Plan, root: Path, display: _Display, *, keep: bool) -> Report:
         raise typer.Exit(128 + stopped[0]) from None
     except (DriverMissing, ServerMissing) as error:
         raise CommandFailed(Exit.USAGE, str(error)) from error
-    except NoBroker as error:
+    except BrokerUnreachable as error:
         raise CommandFailed(Exit.UNREACHABLE, str(error)) from error
-    except Unusable as error:
+    except Unavailable as error:
         raise CommandFailed(
             Exit.UNREACHABLE, f"{redacted(plan.store)} cannot be used: {error}"
         ) from error

@@ -11,10 +11,10 @@ from postroom.store import Store
 
 T = TypeVar("T")
 C = TypeVar("C", bound=Store | Broker)
-_LONGEST = 120.0
+_TIMEOUT = 120.0
 
 
-class Line:
+class LoopThread:
     """Runs coroutines for synchronous code, on an event loop that starts at the first call."""
 
     def __init__(self) -> None:
@@ -30,7 +30,7 @@ class Line:
                 target=self._loop.run_forever, name="postroom-lab-loop", daemon=True
             )
             self._thread.start()
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(_LONGEST)
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(_TIMEOUT)
 
     def close(self) -> None:
         """Stop the loop and its thread."""
@@ -42,7 +42,7 @@ class Line:
             loop.close()
 
 
-async def to_its_end(work: Callable[[], None]) -> None:
+async def run_shielded(work: Callable[[], None]) -> None:
     """Run `work` in a thread, and defer cancellation until it has finished."""
     task = asyncio.ensure_future(asyncio.to_thread(work))
     try:

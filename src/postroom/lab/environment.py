@@ -9,46 +9,46 @@ from functools import partial
 from pathlib import Path
 
 from postroom.errors import BrokerUnavailable, StoreUnavailable
-from postroom.lab.async_helpers import Line, connected
+from postroom.lab.async_helpers import LoopThread, connected
 from postroom.lab.brokers import shop_broker
 from postroom.lab.brokers.base import ShopBroker
-from postroom.lab.databases.base import Database, Rows, Till
+from postroom.lab.databases.base import Database, Rows, ShopConnection
 from postroom.lab.databases.sqlite import SqliteDatabase
-from postroom.lab.errors import Unusable
-from postroom.lab.shop import CONSUMERS, open_effects, open_shop
+from postroom.lab.errors import Unavailable
+from postroom.lab.shop import CONSUMERS, create_effect_tables, create_shop_tables
 
 _SETUP_TIMEOUT, _PAUSE = 60.0, 0.1
 
 
-class Places:
+class Environment:
     """The folder, databases and broker of one shop.
 
-    The databases are SQLite files, or schemas in the PostgreSQL database at `address`. The broker
-    is the embedded one, or the server at `broker_address`.
+    The databases are SQLite files, or schemas in the PostgreSQL database at `database_url`. The
+    broker is the embedded one, or the server at `broker_url`.
     """
 
     def __init__(
-        self, root: Path, address: str = "", schema: str = "", broker_address: str = ""
+        self, root: Path, database_url: str = "", schema: str = "", broker_url: str = ""
     ) -> None:
         """`schema` is the prefix of the schema names."""
         self.root = root
-        self.address = address
+        self.database_url = database_url
         self.schema = schema
-        self.broker_address = broker_address
+        self.broker_url = broker_url
         self.consumers: tuple[str, ...] = CONSUMERS
         """The consumer names. If empty, arrivals at the broker are verified instead."""
         self._databases: dict[str, Database] = {}
         self._broker: ShopBroker | None = None
-        self._line = Line()
+        self._loop_thread = LoopThread()
 
     @property
     def shop(self) -> Database:
         """The order services' database: customers, orders and the outbox."""
         return self.database("shop")
 
-    def till(self, number: int = 0) -> Till:
+    def connect(self, number: int = 0) -> ShopConnection:
         """Return a connection for writing orders, whose messages go to the broker's topic."""
-        return self.shop.till(number, topic=self.broker.topic)
+        return self.shop.connect(number, topic=self.broker.topic)
 
     def effects(self, consumer: str) -> Database:
         """Return the database of one consumer: effects and inbox."""
@@ -58,7 +58,7 @@ class Places:
     def broker(self) -> ShopBroker:
         """The broker."""
         if self._broker is None:
-            self._broker = shop_broker(self.broker_address, self.broker_file)
+            self._broker = shop_broker(self.broker_url, self.broker_file)
         return self._broker
 
     @property
@@ -91,9 +91,9 @@ class Places:
         self.journals.mkdir(parents=True, exist_ok=True)
         self.broker_file.parent.mkdir(exist_ok=True)
 
-    def move(self, address: str) -> None:
+    def switch_database(self, database_url: str) -> None:
         """Use another URL for the databases from now on."""
-        self.address = address
+        self.database_url = database_url
         for name in [name for name in self._databases if name != "broker"]:
             self._databases.pop(name).close()
 
@@ -108,51 +108,53 @@ class Places:
             database.close()
         if self._broker is not None:
             self._broker.close()
-        self._line.close()
+        self._loop_thread.close()
 
     def _open(self, name: str) -> Database:
-        if not self.address or name == "broker":
+        if not self.database_url or name == "broker":
             return SqliteDatabase(self.file(name))
         from postroom.lab.databases.postgresql import PostgresqlDatabase  # noqa: PLC0415 - an extra
 
         schema = f"{self.schema}_{name}"
-        return PostgresqlDatabase(self.address, schema, name=name, line=self._line)
+        return PostgresqlDatabase(
+            self.database_url, schema, name=name, loop_thread=self._loop_thread
+        )
 
 
-async def prepare(places: Places, customers: int) -> None:
+async def prepare(env: Environment, customers: int) -> None:
     """Create all tables and the broker topology, and start recording arrivals at the broker."""
-    databases = [places.shop, *(places.effects(consumer) for consumer in places.consumers)]
+    databases = [env.shop, *(env.effects(consumer) for consumer in env.consumers)]
     for database in databases:
         await _retry(partial(_migrate, database))
-    open_shop(places.shop, customers)
-    for consumer in places.consumers:
-        open_effects(places.effects(consumer))
-    await furnish(places)
+    create_shop_tables(env.shop, customers)
+    for consumer in env.consumers:
+        create_effect_tables(env.effects(consumer))
+    await create_topology(env)
 
 
-async def furnish(places: Places) -> None:
+async def create_topology(env: Environment) -> None:
     """Create the broker topology, with retries because the server may have just started."""
-    await _retry(partial(places.broker.create, places.consumers))
+    await _retry(partial(env.broker.create, env.consumers))
 
 
 async def _migrate(database: Database) -> None:
-    async with connected(database.store(patience=timedelta(seconds=10))) as store:
+    async with connected(database.store(timeout=timedelta(seconds=10))) as store:
         await store.migrate()
 
 
 async def _retry(setup: Callable[[], Awaitable[None]]) -> None:
     """Repeat a setup step that timed out: other scenarios' reads may block the event loop."""
-    until = time.monotonic() + _SETUP_TIMEOUT
+    deadline = time.monotonic() + _SETUP_TIMEOUT
     while True:
         try:
             return await setup()
-        except (BrokerUnavailable, StoreUnavailable, Unusable, OSError):
-            if time.monotonic() > until:
+        except (BrokerUnavailable, StoreUnavailable, Unavailable, OSError):
+            if time.monotonic() > deadline:
                 raise
         await asyncio.sleep(_PAUSE)
 
 
-def run_sql(address: str, sql: str, *values: object) -> Rows:
-    """Run a statement in the PostgreSQL database at `address`. Raises Unusable."""
-    with closing(Places(Path(), address, "none")) as places:
-        return places.shop.read(sql, *values)
+def run_sql(database_url: str, sql: str, *values: object) -> Rows:
+    """Run a statement in the PostgreSQL database at `database_url`. Raises Unavailable."""
+    with closing(Environment(Path(), database_url, "none")) as env:
+        return env.shop.read(sql, *values)

@@ -1,15 +1,15 @@
 """The errors that the lab raises and catches internally."""
 
 
-class Unusable(Exception):
+class Unavailable(Exception):
     """A database or broker is unreachable, locked or read-only, or aborted the transaction."""
 
 
-class Violated(Exception):
+class ConstraintViolation(Exception):
     """The transaction violated a constraint."""
 
 
-class NoBroker(Exception):
+class BrokerUnreachable(Exception):
     """The broker is unreachable or denies access. The message includes its URL."""
 
 
@@ -17,9 +17,9 @@ class DriverMissing(Exception):
     """A required client library is not installed; the message explains how to install it."""
 
 
-class Unmet(Exception):
+class WaitTimeout(Exception):
     """A scenario timed out waiting for a condition."""
 
 
-class Mishap(Exception):
+class DeliberateFailure(Exception):
     """A deliberate failure in the middle of an order."""

@@ -20,28 +20,28 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
-from postroom.lab.brokers import KINDS, kind
-from postroom.lab.cleanup import execute
+from postroom.lab.brokers import BROKERS, load_backend
+from postroom.lab.cleanup import clean_up
 
 _PR_SET_PDEATHSIG = 1
-_GLANCE = 0.01
-_PATIENCE = 30.0
+_POLL_INTERVAL = 0.01
+_TIMEOUT = 30.0
 
 
-class Nursery:
+class ForkServer:
     """The client of the fork server: starts processes and collects their exit codes."""
 
-    def __init__(self, will: Path) -> None:
-        """Start the fork server, which runs the cleanup manifest at `will` when the lab exits."""
+    def __init__(self, manifest: Path) -> None:
+        """Start the fork server, which runs this cleanup manifest when the lab exits."""
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "postroom.lab.fork_server", str(will)],
+            [sys.executable, "-m", "postroom.lab.fork_server", str(manifest)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             start_new_session=True,
         )
         self._unread = b""
         self._started: list[int] = []
-        self._ended: dict[int, int] = {}
+        self._exit_codes: dict[int, int] = {}
 
     def __enter__(self) -> Self:
         """Return self."""
@@ -57,44 +57,44 @@ class Nursery:
         for pipe in (self._process.stdin, self._process.stdout):
             if pipe is not None:
                 pipe.close()
-        self._process.wait(_PATIENCE)
+        self._process.wait(_TIMEOUT)
 
-    def start(self, brief: str, errors: Path) -> int:
-        """Start a process with this JSON-encoded `Brief`; return its PID."""
+    def start(self, config: str, stderr: Path) -> int:
+        """Start a process with this JSON-encoded `ProcessConfig`; return its PID."""
         if self._process.stdin is None:
             raise RuntimeError("the fork server has no input pipe")
-        request = json.dumps({"brief": brief, "errors": str(errors)})
+        request = json.dumps({"config": config, "stderr": str(stderr)})
         self._process.stdin.write(request.encode() + b"\n")
         self._process.stdin.flush()
-        end = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         while not self._started:
-            if time.monotonic() > end:
+            if time.monotonic() > deadline:
                 raise RuntimeError("the fork server does not respond")
-            self._listen(end - time.monotonic())
+            self._read_replies(deadline - time.monotonic())
         return self._started.pop()
 
     def exit_code(self, pid: int) -> int | None:
         """Return the exit code (the negated signal number if killed), or None while running."""
-        self._listen(0)
-        return self._ended.get(pid)
+        self._read_replies(0)
+        return self._exit_codes.get(pid)
 
-    def _listen(self, timeout: float) -> None:
+    def _read_replies(self, timeout: float) -> None:
         pipe = self._process.stdout
         if pipe is None:
             return
         while select.select([pipe], [], [], timeout)[0]:
-            fresh = os.read(pipe.fileno(), 65536)
-            if not fresh:
+            new = os.read(pipe.fileno(), 65536)
+            if not new:
                 raise RuntimeError("the fork server has exited")
-            *lines, self._unread = (self._unread + fresh).split(b"\n")
+            *lines, self._unread = (self._unread + new).split(b"\n")
             for line in lines:
-                news = json.loads(line)
-                if "started" in news:
+                reply = json.loads(line)
+                if "started" in reply:
                     # PIDs are reused: drop the exit code of an earlier process.
-                    self._ended.pop(news["started"], None)
-                    self._started.append(news["started"])
+                    self._exit_codes.pop(reply["started"], None)
+                    self._started.append(reply["started"])
                 else:
-                    self._ended[news["ended"]] = news["code"]
+                    self._exit_codes[reply["ended"]] = reply["code"]
             timeout = 0
 
 
@@ -103,15 +103,15 @@ def main() -> None:
     # Exit only when the pipe closes, so that a signal sent to both processes cannot skip cleanup.
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
-    _load()
+    _preload()
     children: set[int] = set()
     unread = b""
     while True:
-        if select.select([0], [], [], _GLANCE)[0]:
-            fresh = os.read(0, 65536)
-            if not fresh:
+        if select.select([0], [], [], _POLL_INTERVAL)[0]:
+            new = os.read(0, 65536)
+            if not new:
                 break
-            *lines, unread = (unread + fresh).split(b"\n")
+            *lines, unread = (unread + new).split(b"\n")
             for line in lines:
                 children.add(_fork(json.loads(line)))
         _reap(children)
@@ -119,20 +119,20 @@ def main() -> None:
         os.kill(pid, signal.SIGKILL)
     for pid in children:
         os.waitpid(pid, 0)
-    execute(Path(sys.argv[1]))
+    clean_up(Path(sys.argv[1]))
 
 
-def _load() -> None:
+def _preload() -> None:
     """Preload the modules that the children need, if installed."""
-    from postroom.lab.roles.main import play  # noqa: F401, PLC0415 - preloaded for the children
+    from postroom.lab.roles.main import run_role  # noqa: F401, PLC0415 - preloaded for the children
 
     if find_spec("asyncpg") is not None:
         import postroom.lab.databases.postgresql  # noqa: PLC0415 - preloaded
     if find_spec("psycopg") is not None and find_spec("psycopg_pool") is not None:
         import postroom.lab.databases.psycopg  # noqa: F401, PLC0415 - preloaded
-    for name, about in KINDS.items():
-        if find_spec(about.package) is not None:
-            kind(name)
+    for name, info in BROKERS.items():
+        if find_spec(info.package) is not None:
+            load_backend(name)
 
 
 def _fork(request: Mapping[str, Any]) -> int:
@@ -141,18 +141,18 @@ def _fork(request: Mapping[str, Any]) -> int:
     if pid == 0:
         code = 1
         try:
-            _become(request, parent)
+            _run_child(request, parent)
             code = 0
         except BaseException:  # noqa: BLE001 - the child must exit here
             traceback.print_exc()
         finally:
             sys.stderr.flush()
             os._exit(code)
-    _tell({"started": pid})
+    _reply({"started": pid})
     return pid
 
 
-def _become(request: Mapping[str, Any], parent: int) -> None:
+def _run_child(request: Mapping[str, Any], parent: int) -> None:
     """Set up the forked child and run its role."""
     if sys.platform == "linux":
         ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
@@ -161,14 +161,14 @@ def _become(request: Mapping[str, Any], parent: int) -> None:
     os.setsid()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_DFL)
-    errors = os.open(request["errors"], os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
-    nothing = os.open(os.devnull, os.O_RDONLY)
-    os.dup2(nothing, 0)
-    os.dup2(errors, 1)
-    os.dup2(errors, 2)
-    from postroom.lab.roles.main import play  # noqa: PLC0415 - loaded once, by the parent
+    stderr = os.open(request["stderr"], os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
+    devnull = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(devnull, 0)
+    os.dup2(stderr, 1)
+    os.dup2(stderr, 2)
+    from postroom.lab.roles.main import run_role  # noqa: PLC0415 - loaded once, by the parent
 
-    play(request["brief"])
+    run_role(request["config"])
 
 
 def _reap(children: set[int]) -> None:
@@ -177,11 +177,11 @@ def _reap(children: set[int]) -> None:
         if pid == 0:
             return
         children.discard(pid)
-        _tell({"ended": pid, "code": os.waitstatus_to_exitcode(status)})
+        _reply({"ended": pid, "code": os.waitstatus_to_exitcode(status)})
 
 
-def _tell(news: Mapping[str, int]) -> None:
-    os.write(1, json.dumps(news).encode() + b"\n")
+def _reply(reply: Mapping[str, int]) -> None:
+    os.write(1, json.dumps(reply).encode() + b"\n")
 
 
 if __name__ == "__main__":

@@ -13,33 +13,33 @@ from postroom.desk import Desk
 from postroom.lab import inspection, shop
 from postroom.lab.async_helpers import connected
 from postroom.lab.brokers.base import LEASE
-from postroom.lab.databases.provider import Site
+from postroom.lab.databases.provider import Deployment
 from postroom.lab.environment import prepare
-from postroom.lab.errors import Unmet, Unusable
+from postroom.lab.errors import Unavailable, WaitTimeout
 from postroom.lab.faults.faulty_broker import Faults
-from postroom.lab.fork_server import Nursery
-from postroom.lab.processes import Actor, end, kill
-from postroom.lab.roles.config import Brief
-from postroom.lab.timeline import Marks
+from postroom.lab.fork_server import ForkServer
+from postroom.lab.processes import Process, kill_all, terminate_all
+from postroom.lab.roles.config import ProcessConfig
+from postroom.lab.timeline import Timeline
 from postroom.message import State
 
-PATIENCE = 8 * LEASE
+STALL_TIMEOUT = 8 * LEASE
 """Seconds without any progress after which the remaining messages count as stuck."""
-LIMIT = 60.0
-"""The maximum timeout of `Stage.until` and the default of `Stage.still`, in seconds."""
-_GLANCE = 0.03
-_SAMPLE = 0.25
-_SELDOM = 20
+MAX_WAIT = 60.0
+"""The maximum timeout of `Harness.wait_until` and the default of `Harness.drain`, in seconds."""
+_POLL_INTERVAL = 0.03
+_SAMPLE_INTERVAL = 0.25
+_SAMPLE_PAUSE_FACTOR = 20
 """The minimum pause between samples, as a multiple of a sample's duration, to limit overhead."""
 
 
-class Stage:
+class Harness:
     """One running shop, as controlled by a scenario."""
 
     def __init__(
         self,
-        site: Site,
-        nursery: Nursery,
+        deployment: Deployment,
+        fork_server: ForkServer,
         *,
         seed: int = 0,
         plant: str = "",
@@ -47,10 +47,10 @@ class Stage:
         messages: int = 0,
         timed: bool = False,
     ) -> None:
-        """Prepare a shop at this site; `open` creates it."""
-        self.site = site
-        self.places = site.places
-        self.through = site.places.address
+        """Prepare a shop in this deployment; `open` creates it."""
+        self.deployment = deployment
+        self.env = deployment.env
+        self.database_url = deployment.env.database_url
         """The database URL that new processes use."""
         self.server_kills = 0
         """How many times the database server was killed with SIGKILL."""
@@ -60,102 +60,104 @@ class Stage:
         """The number of orders for scenarios that accept one; 0 for their default."""
         self.seed = seed
         self.plant = plant
-        self.marks = Marks()
-        self.actors: dict[str, Actor] = {}
+        self.timeline = Timeline()
+        self.processes: dict[str, Process] = {}
         self.checks: list[tuple[str, bool]] = []
         """The scenario's own checks, as (description, passed)."""
-        self.excused: set[str] = set()
+        self.order_exempt: set[str] = set()
         """Ids exempt from the order check: dead under `continue`, then replayed."""
         self.restarts = False
         """Whether processes that exit are restarted at once."""
         self.customers = customers
-        self._nursery = nursery
+        self._fork_server = fork_server
         self._timed = timed
-        self.healed_at: float | None = None
+        self.recovery_started_at: float | None = None
         """The monotonic time at which the last fault ended."""
-        self._quiet_at: float | None = None
-        self._tending: asyncio.Task[None] | None = None
-        self._at_the_end: list[Callable[[], None]] = []
+        self._drained_at: float | None = None
+        self._monitor_task: asyncio.Task[None] | None = None
+        self._on_close: list[Callable[[], None]] = []
 
     async def open(self) -> None:
         """Create the files, tables and topology, and start monitoring processes."""
-        self.places.create()
-        await prepare(self.places, self.customers)
-        self._tending = asyncio.create_task(self._tend())
+        self.env.create()
+        await prepare(self.env, self.customers)
+        self._monitor_task = asyncio.create_task(self._monitor())
 
-    async def rest(self) -> None:
+    async def stop_all(self) -> None:
         """Stop every process, so that no message is in flight during verification."""
-        await end(list(self.actors.values()))
+        await terminate_all(list(self.processes.values()))
 
     async def close(self) -> None:
         """Stop or kill all remaining processes, and run the cleanup callbacks."""
-        actors = list(self.actors.values())
+        processes = list(self.processes.values())
         try:
-            if self._tending is not None:
-                self._tending.cancel()
+            if self._monitor_task is not None:
+                self._monitor_task.cancel()
                 with suppress(asyncio.CancelledError):
-                    await self._tending
-            await end(actors)
+                    await self._monitor_task
+            await terminate_all(processes)
         finally:
-            kill(actors)
-            self.marks.close()
-            for work in self._at_the_end:
-                await asyncio.to_thread(work)
+            kill_all(processes)
+            self.timeline.close()
+            for callback in self._on_close:
+                await asyncio.to_thread(callback)
 
-    def at_the_end(self, work: Callable[[], None]) -> None:
+    def on_close(self, callback: Callable[[], None]) -> None:
         """Register a cleanup callback, to run after verification and after all processes exit."""
-        self._at_the_end.append(work)
+        self._on_close.append(callback)
 
-    def move(self, address: str) -> None:
+    def switch_database(self, url: str) -> None:
         """Switch to another database URL, for the lab and for newly created processes."""
-        self.places.move(address)
-        self.through = address
+        self.env.switch_database(url)
+        self.database_url = url
 
     # Processes
 
-    def start(self, role: str, name: str = "", **fields: Any) -> Actor:
+    def start(self, role: str, name: str = "", **fields: Any) -> Process:
         """Start a process with this role."""
-        number = len(self.actors_of(role)) + 1
-        brief = Brief(
+        number = len(self.with_role(role)) + 1
+        config = ProcessConfig(
             role=role,
             name=name or f"{role}-{number}",
-            root=str(self.places.root),
-            address=self.through,
-            schema=self.places.schema,
-            broker=self.places.broker_address,
+            root=str(self.env.root),
+            database_url=self.database_url,
+            schema=self.env.schema,
+            broker_url=self.env.broker_url,
             number=number,
             seed=self.seed * 100 + number,
             plant=self.plant,
             customers=self.customers,
-            lease=self.places.broker.lease,
-            publish_timeout=self.places.broker.lease / 2,
+            lease=self.env.broker.lease,
+            publish_timeout=self.env.broker.lease / 2,
         )
-        actor = Actor(
-            brief.but(**fields), self._nursery, Marks() if role == "locker" else self.marks
+        process = Process(
+            config.replace(**fields),
+            self._fork_server,
+            Timeline() if role == "locker" else self.timeline,
         )
-        self.actors[actor.name] = actor
-        actor.start()
-        return actor
+        self.processes[process.name] = process
+        process.start()
+        return process
 
-    def start_consumers(self, count: int = 1, **fields: Any) -> Sequence[Actor]:
+    def start_consumers(self, count: int = 1, **fields: Any) -> Sequence[Process]:
         """Start that many processes of each consumer."""
         return [
             self.start("consumer", f"{consumer}-{number}", consumer=consumer, **fields)
-            for consumer in self.places.consumers
+            for consumer in self.env.consumers
             for number in range(1, count + 1)
         ]
 
-    def actors_of(self, role: str) -> Sequence[Actor]:
+    def with_role(self, role: str) -> Sequence[Process]:
         """Return all processes with this role."""
-        return [actor for actor in self.actors.values() if actor.brief.role == role]
+        return [process for process in self.processes.values() if process.config.role == role]
 
     @property
     def killed(self) -> Mapping[str, int]:
         """The number of processes killed with SIGKILL, by role; a server counts as one."""
         counts = Counter({"server": self.server_kills, "broker": self.broker_kills})
-        for actor in self.actors.values():
-            counts[actor.brief.role.removeprefix("naive-")] += actor.kills
-        return {part: count for part, count in counts.items() if count}
+        for process in self.processes.values():
+            counts[process.config.role.removeprefix("naive-")] += process.kills
+        return {role: count for role, count in counts.items() if count}
 
     @property
     def kills(self) -> int:
@@ -164,52 +166,54 @@ class Stage:
 
     # Waiting
 
-    async def until(self, what: str, condition: Callable[[], bool], seconds: float = 30) -> None:
-        """Wait until the condition holds. Raises Unmet on timeout."""
-        end = time.monotonic() + min(seconds, LIMIT)
+    async def wait_until(
+        self, what: str, condition: Callable[[], bool], seconds: float = 30
+    ) -> None:
+        """Wait until the condition holds. Raises WaitTimeout on timeout."""
+        deadline = time.monotonic() + min(seconds, MAX_WAIT)
         while not _holds(condition):
-            if time.monotonic() > end:
-                raise Unmet(what)
-            await asyncio.sleep(_GLANCE)
+            if time.monotonic() > deadline:
+                raise WaitTimeout(what)
+            await asyncio.sleep(_POLL_INTERVAL)
 
-    async def ready(self, *actors: Actor) -> None:
+    async def wait_ready(self, *processes: Process) -> None:
         """Wait until these processes (by default all) are ready or have exited."""
-        for actor in actors or tuple(self.actors.values()):
-            await self.until(f"{actor.name} starts", partial(_has_started, actor))
+        for process in processes or tuple(self.processes.values()):
+            await self.wait_until(f"{process.name} starts", partial(_has_started, process))
 
-    async def ended(self, *actors: Actor, seconds: float = 30) -> None:
-        """Wait until these processes have ended."""
-        for actor in actors:
-            await self.until(f"{actor.name} exits", partial(_has_ended, actor), seconds)
+    async def wait_exited(self, *processes: Process, seconds: float = 30) -> None:
+        """Wait until these processes have exited."""
+        for process in processes:
+            await self.wait_until(f"{process.name} exits", partial(_has_exited, process), seconds)
 
-    async def stop(self, *actors: Actor) -> None:
+    async def stop(self, *processes: Process) -> None:
         """Send SIGTERM to these processes, and wait until they have exited."""
-        for actor in actors:
-            actor.terminate()
-        await self.ended(*actors)
+        for process in processes:
+            process.terminate()
+        await self.wait_exited(*processes)
 
-    async def frozen(self, actor: Actor, seconds: float = 30) -> None:
+    async def wait_frozen(self, process: Process, seconds: float = 30) -> None:
         """Wait until a process is frozen."""
-        await self.until(f"{actor.name} freezes", lambda: actor.frozen, seconds)
+        await self.wait_until(f"{process.name} freezes", lambda: process.frozen, seconds)
 
-    async def moving(self, count: int = 5, seconds: float = 30) -> None:
+    async def wait_for_effects(self, count: int = 5, seconds: float = 30) -> None:
         """Wait until that many more effects have been committed."""
-        before = inspection.effect_count(self.places)
-        await self.until(
+        before = inspection.effect_count(self.env)
+        await self.wait_until(
             "more orders take effect",
-            lambda: inspection.effect_count(self.places) >= before + count,
+            lambda: inspection.effect_count(self.env) >= before + count,
             seconds,
         )
 
     async def wait_for_orders(self, count: int = 20) -> None:
         """Wait until that many more orders have been committed."""
-        before = inspection.order_count(self.places)
-        await self.until(
+        before = inspection.order_count(self.env)
+        await self.wait_until(
             f"{count} more orders are committed",
-            lambda: inspection.order_count(self.places) >= before + count,
+            lambda: inspection.order_count(self.env) >= before + count,
         )
 
-    async def goes_on(self, after: str, seconds: float) -> None:
+    async def check_recovery(self, after: str, seconds: float) -> None:
         """Check that an order placed now takes effect in every consumer within `seconds`."""
         if not self._timed:
             raise RuntimeError("set `timed=True`: concurrent scenarios distort recovery time")
@@ -217,64 +221,64 @@ class Stage:
         placed: list[str] = []
 
         def place() -> bool:
-            placed.append(self.place(0))
+            placed.append(self.place_order(0))
             return True
 
-        await self.until(f"an order is committed after {after}", place, seconds)
-        await self.until(
+        await self.wait_until(f"an order is committed after {after}", place, seconds)
+        await self.wait_until(
             f"the order takes effect within {seconds:g} s",
-            lambda: inspection.in_effect(self.places, placed[-1]),
+            lambda: inspection.took_effect(self.env, placed[-1]),
             seconds - (time.monotonic() - began),
         )
         took = time.monotonic() - began
         self.check(f"an order took effect {took:.1f} s after {after}", took <= seconds)
 
-    async def still(self, seconds: float = LIMIT) -> None:
+    async def drain(self, seconds: float = MAX_WAIT) -> None:
         """Wait until every message is finished.
 
-        Raises Unmet when nothing at all has moved for PATIENCE seconds, or after `seconds`.
+        Raises WaitTimeout after STALL_TIMEOUT without progress, or after `seconds`.
         """
-        end = time.monotonic() + seconds
+        deadline = time.monotonic() + seconds
         seen, moved_at = "", time.monotonic()
         while True:
             began = time.monotonic()
             try:
-                left, state = inspection.outstanding(self.places)
-            except Unusable as error:
+                left, state = inspection.outstanding(self.env)
+            except Unavailable as error:
                 left, state = 1, str(error)
             if not left:
-                self._quiet_at = self._quiet_at or time.monotonic()
+                self._drained_at = self._drained_at or time.monotonic()
                 return
             if state != seen:
                 seen, moved_at = state, time.monotonic()
-            if began > min(end, moved_at + PATIENCE):
-                raise Unmet(f"the backlog drains ({left} left)")
-            await asyncio.sleep(max(_GLANCE, (time.monotonic() - began) * 2))
+            if began > min(deadline, moved_at + STALL_TIMEOUT):
+                raise WaitTimeout(f"the backlog drains ({left} left)")
+            await asyncio.sleep(max(_POLL_INTERVAL, (time.monotonic() - began) * 2))
 
-    async def settle_down(self, *, relays: int = 1, consumers: int = 1) -> None:
+    async def restore(self, *, relays: int = 1, consumers: int = 1) -> None:
         """Remove all faults, stop the order services, and start missing relays and consumers."""
-        Faults().write(self.places.faults)
+        Faults().write(self.env.faults)
         self.restarts = False
-        for actor in self.actors.values():
-            actor.thaw()
-            if actor.brief.role == "locker":
-                actor.terminate()
-        await self._close_the_shop()
+        for process in self.processes.values():
+            process.resume()
+            if process.config.role == "locker":
+                process.terminate()
+        await self._stop_order_services()
         self._start_missing("relay", relays)
         self._start_missing_consumers(consumers)
-        await self.ready(*(a for a in self.actors.values() if a.running))
+        await self.wait_ready(*(a for a in self.processes.values() if a.running))
 
-    async def _close_the_shop(self) -> None:
+    async def _stop_order_services(self) -> None:
         """Stop order services that have no fixed count, and wait for all of them to exit."""
-        services = self.actors_of("orders")
+        services = self.with_role("orders")
         for service in services:
-            if not service.brief.orders:
+            if not service.config.orders:
                 service.terminate()
-        await self.ended(*services)
+        await self.wait_exited(*services)
 
     def _start_missing(self, role: str, count: int) -> None:
-        running = [actor for actor in self.actors_of(role) if actor.running]
-        ended = [actor for actor in self.actors_of(role) if not actor.running]
+        running = [process for process in self.with_role(role) if process.running]
+        ended = [process for process in self.with_role(role) if not process.running]
         for _ in range(count - len(running)):
             if ended:
                 ended.pop(0).start(point=None)
@@ -282,122 +286,122 @@ class Stage:
                 self.start(role)
 
     def _start_missing_consumers(self, count: int) -> None:
-        for consumer in self.places.consumers:
+        for consumer in self.env.consumers:
             for number in range(1, count + 1):
-                actor = self.actors.get(f"{consumer}-{number}")
-                if actor is None:
+                process = self.processes.get(f"{consumer}-{number}")
+                if process is None:
                     self.start("consumer", f"{consumer}-{number}", consumer=consumer)
-                elif not actor.running:
-                    actor.start(point=None)
+                elif not process.running:
+                    process.start(point=None)
 
     # Faults
 
-    def fault(self, text: str = "", **fields: Any) -> None:
+    def set_broker_faults(self, text: str = "", **fields: Any) -> None:
         """Set the active broker faults; without fields, clear them."""
-        Faults(**fields).write(self.places.faults)
-        self.marks.end("broker", "fault")
+        Faults(**fields).write(self.env.faults)
+        self.timeline.end("broker", "fault")
         if fields:
-            self.marks.begin("broker", "fault", text)
+            self.timeline.begin("broker", "fault", text)
 
-    async def lock(self, name: str) -> Actor:
+    async def lock(self, name: str) -> Process:
         """Start a process that blocks all writers of a database; return once it has the lock."""
         locker = self.start("locker", database=name)
-        await self.ready(locker)
-        if not locker.said_now("ready"):
-            raise Unmet(f"{name} is locked")
-        self.marks.begin(name, "fault", "locked")
+        await self.wait_ready(locker)
+        if not locker.logged_since_start("ready"):
+            raise WaitTimeout(f"{name} is locked")
+        self.timeline.begin(name, "fault", "locked")
         return locker
 
-    async def unlock(self, locker: Actor) -> None:
+    async def unlock(self, locker: Process) -> None:
         """Release the lock by stopping the process that holds it."""
         await self.stop(locker)
-        self.marks.end(locker.brief.database, "fault")
+        self.timeline.end(locker.config.database, "fault")
 
-    def healed(self) -> None:
+    def start_recovery(self) -> None:
         """Mark the end of the last fault, from which recovery time is measured."""
-        self.healed_at = time.monotonic()
-        self._quiet_at = None
+        self.recovery_started_at = time.monotonic()
+        self._drained_at = None
 
     @property
     def recovery(self) -> float:
         """Seconds from the end of the last fault until the backlog drained."""
-        if self.healed_at is None:
+        if self.recovery_started_at is None:
             return 0.0
-        return (self._quiet_at or time.monotonic()) - self.healed_at
+        return (self._drained_at or time.monotonic()) - self.recovery_started_at
 
     # Direct access to the shop
 
-    def place(self, number: int, *, amount: int = 1000, note: str = "") -> str:
+    def place_order(self, number: int, *, amount: int = 1000, note: str = "") -> str:
         """Place one order for that customer; return its message's id."""
-        with closing(self.places.till()) as till:
-            till.begin()
-            sent = shop.place(till, shop.customer(number), amount=amount, note=note)
-            till.commit()
+        with closing(self.env.connect()) as connection:
+            connection.begin()
+            sent = shop.place_order(connection, shop.customer(number), amount=amount, note=note)
+            connection.commit()
         return sent.id
 
     @asynccontextmanager
     async def desk(self) -> AsyncIterator[Desk]:
         """Yield a `Desk` for the shop's outbox."""
-        async with connected(self.places.shop.store(patience=timedelta(seconds=LIMIT))) as store:
+        async with connected(self.env.shop.store(timeout=timedelta(seconds=MAX_WAIT))) as store:
             yield Desk(store, actor="lab")
 
     # Checks
 
-    def check(self, what: str, held: bool) -> None:
+    def check(self, what: str, passed: bool) -> None:
         """Record the result of a scenario-specific check."""
-        self.checks.append((what, held))
+        self.checks.append((what, passed))
 
     @contextmanager
     def recording_timeouts(self) -> Iterator[None]:
         """Turn a wait that times out in the block into a failed check."""
         try:
             yield
-        except Unmet as unmet:
-            self.check(f"timed out waiting until: {unmet}", held=False)
+        except WaitTimeout as timeout:
+            self.check(f"timed out waiting until: {timeout}", passed=False)
 
-    def look_for_accidents(self) -> None:
+    def check_exit_codes(self) -> None:
         """Record a failed check for each unexpected process exit."""
-        for actor in self.actors.values():
-            actor.look()
-            for accident in actor.accidents:
-                self.check(accident, held=False)
+        for process in self.processes.values():
+            process.poll()
+            for description in process.unexpected_exits:
+                self.check(description, passed=False)
 
     def resent(self) -> int:
         """Count the duplicates that the broker accepted."""
-        return inspection.resent(self.places)
+        return inspection.resent(self.env)
 
     def states(self) -> dict[str, int]:
         """Count the outbox rows by state, including states with no rows."""
-        counted = inspection.states(self.places.shop)
+        counted = inspection.states(self.env.shop)
         return {state.value: counted.get(state.value, 0) for state in State}
 
-    async def _tend(self) -> None:
-        sampled, pause = 0.0, _SAMPLE
+    async def _monitor(self) -> None:
+        sampled, pause = 0.0, _SAMPLE_INTERVAL
         while True:
-            for actor in list(self.actors.values()):
-                actor.look()
-                if self.restarts and not actor.running and actor.brief.role != "locker":
-                    actor.start(point=None)
+            for process in list(self.processes.values()):
+                process.poll()
+                if self.restarts and not process.running and process.config.role != "locker":
+                    process.start(point=None)
             if time.monotonic() - sampled > pause:
                 began = time.monotonic()
-                with suppress(Unusable):
-                    self.marks.level(*inspection.backlog(self.places))
+                with suppress(Unavailable):
+                    self.timeline.sample(*inspection.backlog(self.env))
                 sampled = time.monotonic()
-                pause = max(_SAMPLE, (sampled - began) * _SELDOM)
-            await asyncio.sleep(_GLANCE)
+                pause = max(_SAMPLE_INTERVAL, (sampled - began) * _SAMPLE_PAUSE_FACTOR)
+            await asyncio.sleep(_POLL_INTERVAL)
 
 
 def _holds(condition: Callable[[], bool]) -> bool:
     """Evaluate the condition; False if a database or broker is unavailable."""
     try:
         return condition()
-    except Unusable:
+    except Unavailable:
         return False
 
 
-def _has_started(actor: Actor) -> bool:
-    return bool(actor.said_now("ready")) or not actor.running
+def _has_started(process: Process) -> bool:
+    return bool(process.logged_since_start("ready")) or not process.running
 
 
-def _has_ended(actor: Actor) -> bool:
-    return not actor.running
+def _has_exited(process: Process) -> bool:
+    return not process.running

@@ -5,9 +5,9 @@ from html import escape
 from pathlib import Path
 
 from postroom.lab.report import FIGURES, Report, Result
-from postroom.lab.timeline import Mark, Marks
+from postroom.lab.timeline import Span, Timeline
 
-_LEFT, _WIDTH, _LANE, _CURVE = 150, 820, 18, 70
+_LEFT, _WIDTH, _TRACK_HEIGHT, _CURVE = 150, 820, 18, 70
 
 _STYLE = """
 :root { color-scheme: light dark; --ink: #1d2430; --soft: #667085; --paper: #ffffff;
@@ -65,7 +65,7 @@ def _page(report: Report) -> Iterator[str]:
     results = [*report.scenarios, *([report.naive] if report.naive else [])]
     # Most kills first: those timelines show the most.
     for result in sorted(results, key=lambda one: one.kills, reverse=True):
-        yield from _picture(result)
+        yield from _section(result)
     yield "</body></html>"
 
 
@@ -88,57 +88,61 @@ def _row(result: Result, name: str) -> Iterator[str]:
     yield f"<td>{result.recovery_seconds:.1f} s</td></tr>"
 
 
-def _picture(result: Result) -> Iterator[str]:
+def _section(result: Result) -> Iterator[str]:
     verdict = "passed" if result.passed else "<span class='bad'>failed</span>"
     yield f"<h2>{escape(result.name)} <small>{verdict}, {result.kills} kills</small></h2>"
     yield f"<p class='soft'>{escape(result.summary)}</p>"
     for what in result.failed:
         yield f"<p class='bad'>check failed: {escape(what)}</p>"
     yield "<div class='scroll'>"
-    yield from _svg(result.marks, f"Timeline of {result.name}")
+    yield from _svg(result.timeline, f"Timeline of {result.name}")
     yield "</div>"
 
 
-def _svg(marks: Marks, title: str) -> Iterator[str]:
-    lanes = marks.lanes()
-    ends = [mark.end or mark.start for mark in marks.marks]
-    span = max([1.0, *ends, *(level.at for level in marks.levels)])
-    base = len(lanes) * _LANE + _CURVE + 14
+def _svg(timeline: Timeline, title: str) -> Iterator[str]:
+    tracks = timeline.tracks()
+    ends = [span.end or span.start for span in timeline.spans]
+    duration = max([1.0, *ends, *(sample.at for sample in timeline.samples)])
+    base = len(tracks) * _TRACK_HEIGHT + _CURVE + 14
     yield f"<svg viewBox='0 0 {_LEFT + _WIDTH + 10} {base + 22}' role='img'>"
     yield f"<title>{escape(title)}</title>"
-    for number, lane in enumerate(lanes):
-        top = number * _LANE
-        yield f"<text x='{_LEFT - 8}' y='{top + 13}' text-anchor='end'>{escape(lane)}</text>"
-        for mark in marks.marks:
-            if mark.lane == lane:
-                yield _mark(mark, top, span)
-    yield from _levels(marks, base, span)
-    yield from _axis(base, span)
+    for number, track in enumerate(tracks):
+        top = number * _TRACK_HEIGHT
+        yield f"<text x='{_LEFT - 8}' y='{top + 13}' text-anchor='end'>{escape(track)}</text>"
+        for span in timeline.spans:
+            if span.track == track:
+                yield _span(span, top, duration)
+    yield from _backlog(timeline, base, duration)
+    yield from _axis(base, duration)
     yield "</svg>"
 
 
-def _mark(mark: Mark, top: int, span: float) -> str:
-    x = _x(mark.start, span)
-    tip = f"<title>{escape(mark.text or mark.kind)} at {mark.start:.2f} s</title>"
-    if mark.end is None:
+def _span(span: Span, top: int, duration: float) -> str:
+    x = _x(span.start, duration)
+    tip = f"<title>{escape(span.text or span.kind)} at {span.start:.2f} s</title>"
+    if span.end is None:
         return (
-            f"<line class='{mark.kind}' x1='{x:.1f}' x2='{x:.1f}' y1='{top + 1}' "
-            f"y2='{top + _LANE - 1}'>{tip}</line>"
+            f"<line class='{span.kind}' x1='{x:.1f}' x2='{x:.1f}' y1='{top + 1}' "
+            f"y2='{top + _TRACK_HEIGHT - 1}'>{tip}</line>"
         )
-    width = max(_x(mark.end, span) - x, 1.0)
+    width = max(_x(span.end, duration) - x, 1.0)
     return (
-        f"<rect class='{mark.kind}' x='{x:.1f}' y='{top + 4}' width='{width:.1f}' "
-        f"height='{_LANE - 8}' rx='2'>{tip}</rect>"
+        f"<rect class='{span.kind}' x='{x:.1f}' y='{top + 4}' width='{width:.1f}' "
+        f"height='{_TRACK_HEIGHT - 8}' rx='2'>{tip}</rect>"
     )
 
 
-def _levels(marks: Marks, base: int, span: float) -> Iterator[str]:
-    highest = max([1, *(max(level.undone, level.unsent) for level in marks.levels)])
-    undone = _points([(level.at, level.undone) for level in marks.levels], base, span, highest)
-    unsent = _points([(level.at, level.unsent) for level in marks.levels], base, span, highest)
-    if undone:
-        first, last = undone[0].split(",")[0], undone[-1].split(",")[0]
-        area = " ".join((f"{first},{base}", *undone, f"{last},{base}"))
+def _backlog(timeline: Timeline, base: int, duration: float) -> Iterator[str]:
+    highest = max([1, *(max(sample.unhandled, sample.unsent) for sample in timeline.samples)])
+    unhandled = _points(
+        [(sample.at, sample.unhandled) for sample in timeline.samples], base, duration, highest
+    )
+    unsent = _points(
+        [(sample.at, sample.unsent) for sample in timeline.samples], base, duration, highest
+    )
+    if unhandled:
+        first, last = unhandled[0].split(",")[0], unhandled[-1].split(",")[0]
+        area = " ".join((f"{first},{base}", *unhandled, f"{last},{base}"))
         yield f"<polygon class='undone' points='{area}'/>"
         yield f"<polyline class='curve' points='{' '.join(unsent)}'/>"
     yield f"<text class='soft' x='{_LEFT - 8}' y='{base - _CURVE + 12}' text-anchor='end'>"
@@ -146,20 +150,20 @@ def _levels(marks: Marks, base: int, span: float) -> Iterator[str]:
 
 
 def _points(
-    values: Sequence[tuple[float, int]], base: int, span: float, highest: int
+    values: Sequence[tuple[float, int]], base: int, duration: float, highest: int
 ) -> Sequence[str]:
-    return [f"{_x(at, span):.1f},{base - value / highest * _CURVE:.1f}" for at, value in values]
+    return [f"{_x(at, duration):.1f},{base - value / highest * _CURVE:.1f}" for at, value in values]
 
 
-def _axis(base: int, span: float) -> Iterator[str]:
+def _axis(base: int, duration: float) -> Iterator[str]:
     yield f"<line class='axis' x1='{_LEFT}' x2='{_LEFT + _WIDTH}' y1='{base}' y2='{base}'/>"
-    step = next(step for step in (1, 2, 5, 10, 30, 60, 300, 3600) if span / step <= 14)
-    for number in range(int(span / step) + 1):
-        x = _x(number * step, span)
+    step = next(step for step in (1, 2, 5, 10, 30, 60, 300, 3600) if duration / step <= 14)
+    for number in range(int(duration / step) + 1):
+        x = _x(number * step, duration)
         yield f"<line class='axis' x1='{x:.1f}' x2='{x:.1f}' y1='{base}' y2='{base + 4}'/>"
         yield f"<text class='soft' x='{x:.1f}' y='{base + 16}' text-anchor='middle'>"
         yield f"{number * step} s</text>"
 
 
-def _x(at: float, span: float) -> float:
-    return _LEFT + at / span * _WIDTH
+def _x(at: float, duration: float) -> float:
+    return _LEFT + at / duration * _WIDTH

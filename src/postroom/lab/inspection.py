@@ -2,10 +2,10 @@
 
 from collections.abc import Collection, Mapping, Sequence
 
-from postroom.lab.brokers.base import Grave
+from postroom.lab.brokers.base import DeadLetter
 from postroom.lab.databases.base import Database
-from postroom.lab.environment import Places
-from postroom.lab.verification import Books, Effect, Order, Row
+from postroom.lab.environment import Environment
+from postroom.lab.verification import Effect, FinalState, Order, Row
 
 _UNSENT = """
 SELECT count(*) FROM postroom_outbox AS entry
@@ -21,31 +21,31 @@ _FINISHED = "SELECT message_id FROM effects UNION SELECT id FROM postroom_outbox
 """Ids that a consumer has handled or stored."""
 
 
-def read(places: Places, excused: Collection[str] = ()) -> Books:
-    """Return the final state for `verification.judge`. No consumer may be running."""
+def read(env: Environment, order_exempt: Collection[str] = ()) -> FinalState:
+    """Return the final state for `verification.verify`. No consumer may be running."""
     orders = [
         Order(message_id=id_, customer=name, n=n, amount=amount)
-        for id_, name, n, amount in places.shop.read(
+        for id_, name, n, amount in env.shop.read(
             "SELECT message_id, customer, n, amount FROM orders ORDER BY placed_at"
         )
     ]
-    arrived = places.broker.arrivals()
-    done = {consumer: effects(places, consumer) for consumer in places.consumers}
-    stored = {consumer: _rows(places.effects(consumer)) for consumer in places.consumers}
-    buried: dict[str, set[str]] = {}
-    for grave in places.broker.graves():
-        buried.setdefault(grave.group, set()).add(grave.message_id)
-    ordered = places.broker.client().features.ordered_by_key
-    return Books(
+    arrived = env.broker.arrivals()
+    done = {consumer: effects(env, consumer) for consumer in env.consumers}
+    stored = {consumer: _rows(env.effects(consumer)) for consumer in env.consumers}
+    letters: dict[str, set[str]] = {}
+    for letter in env.broker.dead_letters():
+        letters.setdefault(letter.group, set()).add(letter.message_id)
+    ordered = env.broker.client().features.ordered_by_key
+    return FinalState(
         orders=orders,
         effects=done or {"broker": at_broker(orders, arrived)},
-        taken=None if ordered else at_broker(orders, arrived),
-        outbox=_rows(places.shop),
+        first_arrivals=None if ordered else at_broker(orders, arrived),
+        outbox=_rows(env.shop),
         stored=stored,
-        waiting=_waiting(places, done, stored),
-        graves=buried,
+        waiting=_waiting(env, done, stored),
+        dead_letters=letters,
         arrivals=arrived,
-        excused=excused,
+        order_exempt=order_exempt,
     )
 
 
@@ -58,40 +58,39 @@ def _rows(database: Database) -> Sequence[Row]:
     ]
 
 
-def effects(places: Places, consumer: str) -> Sequence[Effect]:
+def effects(env: Environment, consumer: str) -> Sequence[Effect]:
     """Return a consumer's effects, in commit order per customer."""
     return [
         Effect(message_id=id_, customer=name, n=n, amount=amount)
-        for id_, name, n, amount in places.effects(consumer).read(
+        for id_, name, n, amount in env.effects(consumer).read(
             "SELECT message_id, customer, n, amount FROM effects ORDER BY place"
         )
     ]
 
 
-def effect_count(places: Places) -> int:
+def effect_count(env: Environment) -> int:
     """Count the effects of all consumers; without consumers, distinct messages at the broker."""
-    if not places.consumers:
-        return len(set(places.broker.arrivals()))
+    if not env.consumers:
+        return len(set(env.broker.arrivals()))
     return sum(
-        _count(places.effects(consumer), "SELECT count(*) FROM effects")
-        for consumer in places.consumers
+        _count(env.effects(consumer), "SELECT count(*) FROM effects") for consumer in env.consumers
     )
 
 
-def in_effect(places: Places, message_id: str) -> bool:
+def took_effect(env: Environment, message_id: str) -> bool:
     """Return whether every consumer has committed an effect for this message."""
     sql = "SELECT count(*) FROM effects WHERE message_id = ?"
-    return all(_count(places.effects(one), sql, message_id) for one in places.consumers)
+    return all(_count(env.effects(one), sql, message_id) for one in env.consumers)
 
 
-def order_count(places: Places) -> int:
+def order_count(env: Environment) -> int:
     """Count the orders that were committed."""
-    return _count(places.shop, "SELECT count(*) FROM orders")
+    return _count(env.shop, "SELECT count(*) FROM orders")
 
 
-def arrived(places: Places, message_id: str) -> int:
+def arrived(env: Environment, message_id: str) -> int:
     """Count how many times the broker accepted this message."""
-    return places.broker.arrivals().count(message_id)
+    return env.broker.arrivals().count(message_id)
 
 
 def states(database: Database) -> Mapping[str, int]:
@@ -100,89 +99,91 @@ def states(database: Database) -> Mapping[str, int]:
     return {state: count for state, count in rows}  # noqa: C416 - rows of asyncpg are not pairs
 
 
-def attempts(places: Places) -> int:
+def attempts(env: Environment) -> int:
     """Return the total number of attempts counted in the outbox."""
-    return _attempts(places.shop)
+    return _attempts(env.shop)
 
 
-def reasons(places: Places) -> Mapping[str, str]:
+def reasons(env: Environment) -> Mapping[str, str]:
     """Return the reason for each dead letter in the outbox, the broker or an inbox, by id."""
-    dead = places.shop.read("SELECT id, error FROM postroom_outbox WHERE state = 'dead'")
-    buried = {grave.message_id: grave.reason for grave in graves(places)}
-    return {**{id_: reason for id_, reason in dead}, **buried}  # noqa: C416 - as in states
+    dead = env.shop.read("SELECT id, error FROM postroom_outbox WHERE state = 'dead'")
+    letters = {letter.message_id: letter.reason for letter in dead_letters(env)}
+    return {**{id_: reason for id_, reason in dead}, **letters}  # noqa: C416 - as in states
 
 
-def graves(places: Places) -> Sequence[Grave]:
+def dead_letters(env: Environment) -> Sequence[DeadLetter]:
     """Return the consumers' dead letters, from the broker and from their inboxes."""
     return [
-        *places.broker.graves(),
+        *env.broker.dead_letters(),
         *(
-            Grave(group=name, message_id=id_, key=key, reason=error, died_at=died_at / 1_000_000)
-            for name in places.consumers
-            for id_, key, error, died_at in places.effects(name).read(_DEAD)
+            DeadLetter(
+                group=name, message_id=id_, key=key, reason=error, died_at=died_at / 1_000_000
+            )
+            for name in env.consumers
+            for id_, key, error, died_at in env.effects(name).read(_DEAD)
         ),
     ]
 
 
-def resent(places: Places) -> int:
+def resent(env: Environment) -> int:
     """Count the duplicates that the broker accepted."""
-    arrived = places.broker.arrivals()
+    arrived = env.broker.arrivals()
     return len(arrived) - len(set(arrived))
 
 
-def owners(places: Places) -> int:
+def owners(env: Environment) -> int:
     """Count the relays that own lanes."""
-    return _count(places.shop, "SELECT count(DISTINCT owner) FROM postroom_lane")
+    return _count(env.shop, "SELECT count(DISTINCT owner) FROM postroom_lane")
 
 
-def before_first_death(places: Places) -> tuple[int, int]:
+def effects_before_first_dead_letter(env: Environment) -> tuple[int, int]:
     """Return the number of effects before the first dead letter, and the total.
 
     Customers with a dead letter are left out.
     """
-    buried = graves(places)
-    if not buried:
+    letters = dead_letters(env)
+    if not letters:
         return 0, 0
-    first = min(grave.died_at for grave in buried)
-    struck = {grave.key for grave in buried}
+    first = min(letter.died_at for letter in letters)
+    affected = {letter.key for letter in letters}
     times = [
         at
-        for consumer in places.consumers
-        for name, at in places.effects(consumer).read("SELECT customer, at FROM effects")
-        if name not in struck
+        for consumer in env.consumers
+        for name, at in env.effects(consumer).read("SELECT customer, at FROM effects")
+        if name not in affected
     ]
     return sum(at < first for at in times), len(times)
 
 
-def backlog(places: Places) -> tuple[int, int]:
+def backlog(env: Environment) -> tuple[int, int]:
     """Return the number of unsent messages, and of orders that still lack an effect."""
-    unsent = _count(places.shop, _UNSENT)
+    unsent = _count(env.shop, _UNSENT)
     done = min(
         (
-            _count(places.effects(consumer), "SELECT count(DISTINCT message_id) FROM effects")
-            for consumer in places.consumers
+            _count(env.effects(consumer), "SELECT count(DISTINCT message_id) FROM effects")
+            for consumer in env.consumers
         ),
-        default=effect_count(places),
+        default=effect_count(env),
     )
-    return unsent, max(order_count(places) - done, 0)
+    return unsent, max(order_count(env) - done, 0)
 
 
-def outstanding(places: Places) -> tuple[int, str]:
+def outstanding(env: Environment) -> tuple[int, str]:
     """Return the number of unfinished messages, and a string that changes on any progress.
 
     The outbox, the broker and the inboxes are read in that order, so a message that moves on
     between two reads is not missed.
     """
-    unsent = _count(places.shop, _UNSENT)
-    moved = states(places.shop)
-    left, tried = places.broker.left()
-    if not places.broker.tells_hands:
-        left = max(left, _unfinished(places))
-    inboxes = [places.effects(consumer) for consumer in places.consumers]
+    unsent = _count(env.shop, _UNSENT)
+    moved = states(env.shop)
+    left, tried = env.broker.left()
+    if not env.broker.reports_unacked:
+        left = max(left, _unfinished(env))
+    inboxes = [env.effects(consumer) for consumer in env.consumers]
     stored = [_count(inbox, _UNSENT) for inbox in inboxes]
     kept = [sorted(states(inbox).items()) for inbox in inboxes]
-    tries = sum(_attempts(database) for database in (places.shop, *inboxes))
-    seen = (unsent, sorted(moved.items()), left, tried, stored, kept, tries, effect_count(places))
+    tries = sum(_attempts(database) for database in (env.shop, *inboxes))
+    seen = (unsent, sorted(moved.items()), left, tried, stored, kept, tries, effect_count(env))
     return unsent + left + sum(stored), repr(seen)
 
 
@@ -206,15 +207,15 @@ def _count(database: Database, sql: str, *values: object) -> int:
 
 
 def _waiting(
-    places: Places, done: Mapping[str, Sequence[Effect]], stored: Mapping[str, Sequence[Row]]
+    env: Environment, done: Mapping[str, Sequence[Effect]], stored: Mapping[str, Sequence[Row]]
 ) -> Mapping[str, Collection[str]]:
     """Return the ids left at the broker, by group.
 
     If the broker does not report unacknowledged deliveries, ids that a consumer has already handled
     or stored are ignored: they are duplicates that were requeued at shutdown.
     """
-    waiting = places.broker.waiting()
-    if places.broker.tells_hands:
+    waiting = env.broker.waiting()
+    if env.broker.reports_unacked:
         return waiting
     return {
         group: set(ids)
@@ -224,12 +225,12 @@ def _waiting(
     }
 
 
-def _unfinished(places: Places) -> int:
+def _unfinished(env: Environment) -> int:
     """Count arrivals that are not handled, dead or stored, summed over all consumers."""
-    arrived, buried = set(places.broker.arrivals()), places.broker.graves()
+    arrived, letters = set(env.broker.arrivals()), env.broker.dead_letters()
     count = 0
-    for consumer in places.consumers:
-        dead = {grave.message_id for grave in buried if grave.group == consumer}
-        rows = places.effects(consumer).read(_FINISHED)
+    for consumer in env.consumers:
+        dead = {letter.message_id for letter in letters if letter.group == consumer}
+        rows = env.effects(consumer).read(_FINISHED)
         count += len(arrived - {id_ for (id_,) in rows} - dead)
     return count

@@ -48,26 +48,26 @@ def _fields(event: events.Event) -> Iterator[tuple[str, object]]:
             yield name, value
 
 
-class Tail:
+class JournalReader:
     """Incrementally reads another process's journal."""
 
     def __init__(self, path: Path) -> None:
         """Read from the start of the file, which need not exist yet."""
         self._path = path
-        self._read = 0
+        self._offset = 0
         self._records: list[Record] = []
 
     def records(self) -> Sequence[Record]:
         """Return all records so far, skipping incomplete lines."""
         try:
             with self._path.open("rb") as file:
-                file.seek(self._read)
-                fresh = file.read()
+                file.seek(self._offset)
+                new = file.read()
         except FileNotFoundError:
             return []
-        whole = fresh[: fresh.rfind(b"\n") + 1]
-        self._read += len(whole)
-        for line in whole.splitlines():
+        complete = new[: new.rfind(b"\n") + 1]
+        self._offset += len(complete)
+        for line in complete.splitlines():
             with suppress(ValueError):
                 self._records.append(json.loads(line))
         return self._records

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from postroom.lab.timeline import Marks
+from postroom.lab.timeline import Timeline
 from postroom.lab.verification import Verdict
 
 FIGURES = ("lost", "duplicate_effects", "out_of_order", "stuck", "ghosts")
@@ -27,7 +27,7 @@ class Result:
     """The scenario's total duration."""
     checks: Sequence[tuple[str, bool]] = ()
     """The scenario's own checks, as (description, passed)."""
-    marks: Marks = field(default_factory=Marks)
+    timeline: Timeline = field(default_factory=Timeline)
 
     @property
     def kills(self) -> int:
@@ -42,7 +42,7 @@ class Result:
     @property
     def failed(self) -> Sequence[str]:
         """The descriptions of the failed checks."""
-        return [what for what, held in self.checks if not held]
+        return [what for what, passed in self.checks if not passed]
 
     def figures(self) -> Mapping[str, int]:
         """Return the figures that must be zero."""
@@ -66,7 +66,7 @@ class Result:
             "ordered_amount": verdict.ordered_amount,
             "effect_amounts": dict(verdict.effect_amounts),
             "seconds": round(self.seconds, 3),
-            "checks": [{"what": what, "held": held} for what, held in self.checks],
+            "checks": [{"what": what, "held": passed} for what, passed in self.checks],
         }
 
 

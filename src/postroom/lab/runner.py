@@ -8,27 +8,32 @@ from pathlib import Path
 
 from postroom._tasks import task_group
 from postroom.lab import brokers, inspection, verification
-from postroom.lab.brokers.base import EMBEDDED, WHY_NOT, Harbour
-from postroom.lab.brokers.provider import harbour
-from postroom.lab.cleanup import Will
-from postroom.lab.databases.provider import SQLITE, Ground, ground, offers
+from postroom.lab.brokers.base import EMBEDDED, SKIP_REASONS, BrokerProvider
+from postroom.lab.brokers.provider import broker_provider
+from postroom.lab.cleanup import CleanupManifest
+from postroom.lab.databases.provider import (
+    SQLITE,
+    DatabaseProvider,
+    database_provider,
+    store_capabilities,
+)
 from postroom.lab.faults.storm import Storm
-from postroom.lab.fork_server import Nursery
-from postroom.lab.harness import Stage
+from postroom.lab.fork_server import ForkServer
+from postroom.lab.harness import Harness
 from postroom.lab.report import Report, Result
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios import SCENARIOS
 
 STORM = "storm"
 NAIVE = "naive"
-OTHERS = (STORM, NAIVE)
+STORMS = (STORM, NAIVE)
 _NEEDS = {
     "": "",
     "sqlite": "SQLite",
     "postgresql": "PostgreSQL",
     "server": "PostgreSQL started by the lab",
 }
-TOGETHER = 3
+CONCURRENCY = 3
 """The number of concurrent scenarios. They mostly wait for leases to expire."""
 
 
@@ -49,27 +54,31 @@ class Plan:
     messages: int = 0
     """How many orders `contending-writers` places; 0 for its default."""
 
-    def chosen(self) -> Sequence[Scenario]:
+    def selected(self) -> Sequence[Scenario]:
         """Return the scenarios to run, the storm excepted."""
-        return [one for one in self._wanted() if self._fits(one)]
+        return [one for one in self._requested() if self._is_supported(one)]
 
-    def unfit(self) -> Mapping[str, str]:
+    def unsupported(self) -> Mapping[str, str]:
         """Return the reason for each selected scenario that this broker does not support.
 
         Empty for the embedded broker, where scenarios that need a server are silently omitted.
         """
         if self.broker == EMBEDDED:
             return {}
-        return {one.name: WHY_NOT[one.of_broker] for one in self._wanted() if not self._fits(one)}
+        return {
+            one.name: SKIP_REASONS[one.needs_broker]
+            for one in self._requested()
+            if not self._is_supported(one)
+        }
 
-    def _wanted(self) -> Sequence[Scenario]:
-        able = [one for one in SCENARIOS if one.needs in {"", *offers(self.store)}]
+    def _requested(self) -> Sequence[Scenario]:
+        supported = [one for one in SCENARIOS if one.needs in {"", *store_capabilities(self.store)}]
         if self.plant and not self.only:
-            return [one for one in able if self.plant in one.plants]
-        return [one for one in able if not self.only or one.name in self.only]
+            return [one for one in supported if self.plant in one.plants]
+        return [one for one in supported if not self.only or one.name in self.only]
 
-    def _fits(self, scenario: Scenario) -> bool:
-        return scenario.of_broker in {"", *brokers.offers(self.broker)}
+    def _is_supported(self, scenario: Scenario) -> bool:
+        return scenario.needs_broker in {"", *brokers.capabilities(self.broker)}
 
     def includes(self, name: str) -> bool:
         """Return whether to run `name`, which is the storm or the baseline."""
@@ -90,7 +99,7 @@ class Skipped:
     """A scenario cannot run here."""
 
     name: str
-    why: str
+    reason: str
 
 
 Progress = Callable[[Started | Skipped | Result], None]
@@ -99,7 +108,7 @@ Progress = Callable[[Started | Skipped | Result], None]
 def names() -> Sequence[tuple[str, str, str]]:
     """Return the name, requirements and summary of every scenario."""
     return [
-        (one.name, _NEEDS[one.needs] or brokers.offered_by(one.of_broker), one.summary)
+        (one.name, _NEEDS[one.needs] or brokers.describe_capability(one.needs_broker), one.summary)
         for one in (*SCENARIOS, _storm(0, 0), _naive(0, 0))
     ]
 
@@ -107,116 +116,123 @@ def names() -> Sequence[tuple[str, str, str]]:
 async def run(plan: Plan, root: Path, progress: Progress, *, keep: bool = False) -> Report:
     """Run the plan in folders under `root`, which is removed afterwards unless `keep` is set.
 
-    Raises DriverMissing, ServerMissing, Unusable or NoBroker if the plan's store or broker is
-    unavailable.
+    Raises DriverMissing, ServerMissing, Unavailable or BrokerUnreachable if the plan's store or
+    broker is unavailable.
     """
-    will = Will(root / "cleanup.json", folders=[] if keep else [str(root)])
-    will.write()
-    with Nursery(will.path) as nursery:
+    manifest = CleanupManifest(root / "cleanup.json", folders=[] if keep else [str(root)])
+    manifest.write()
+    with ForkServer(manifest.path) as fork_server:
         async with (
-            harbour(plan.broker, will) as berths,
-            ground(plan.store, will, keep=keep) as found,
+            broker_provider(plan.broker, manifest) as broker,
+            database_provider(plan.store, manifest, keep=keep) as database,
         ):
-            return await _Run(plan, root, nursery, progress, found, berths).all()
+            return await _Run(plan, root, fork_server, progress, database, broker).all()
 
 
 @dataclass(frozen=True, slots=True)
 class _Run:
     plan: Plan
     root: Path
-    nursery: Nursery
+    fork_server: ForkServer
     progress: Progress
-    ground: Ground
-    harbour: Harbour
+    database_provider: DatabaseProvider
+    broker_provider: BrokerProvider
 
     async def all(self) -> Report:
         plan = self.plan
-        chosen = plan.chosen()
-        skipped = {**plan.unfit(), **{one.name: why for one in chosen if (why := one.lacks())}}
-        for name, why in skipped.items():
-            self.progress(Skipped(name, why))
-        results = await self._all_of([one for one in chosen if one.name not in skipped])
+        selected = plan.selected()
+        skipped = {
+            **plan.unsupported(),
+            **{one.name: reason for one in selected if (reason := one.skip_reason())},
+        }
+        for name, reason in skipped.items():
+            self.progress(Skipped(name, reason))
+        results = await self._run_all([one for one in selected if one.name not in skipped])
         if plan.includes(STORM):
-            results.append(await self._play(_storm(plan.seconds, plan.seed)))
+            results.append(await self._run_one(_storm(plan.seconds, plan.seed)))
         naive = None
         if plan.includes(NAIVE):
-            naive = await self._play(_naive(plan.seconds, plan.seed))
+            naive = await self._run_one(_naive(plan.seconds, plan.seed))
         return Report(
             seed=plan.seed,
-            store=self.ground.store,
-            broker=self.harbour.name,
-            kept=self.ground.kept,
+            store=self.database_provider.store,
+            broker=self.broker_provider.name,
+            kept=self.database_provider.kept,
             plant=plan.plant,
             scenarios=results,
             skipped=skipped,
             naive=naive,
         )
 
-    async def _all_of(self, scenarios: Sequence[Scenario]) -> list[Result]:
+    async def _run_all(self, scenarios: Sequence[Scenario]) -> list[Result]:
         """Run the untimed scenarios concurrently, then the timed ones one at a time."""
         results: dict[str, Result] = {}
-        places = asyncio.Semaphore(TOGETHER)
+        slots = asyncio.Semaphore(CONCURRENCY)
 
-        async def beside(scenario: Scenario) -> None:
-            async with places:
-                results[scenario.name] = await self._play(scenario)
+        async def run_concurrently(scenario: Scenario) -> None:
+            async with slots:
+                results[scenario.name] = await self._run_one(scenario)
 
         async with task_group() as group:
             for one in scenarios:
                 if not one.timed:
-                    group.create_task(beside(one))
+                    group.create_task(run_concurrently(one))
         for one in scenarios:
             if one.timed:
-                results[one.name] = await self._play(one)
+                results[one.name] = await self._run_one(one)
         return [results[one.name] for one in scenarios]
 
-    async def _play(self, scenario: Scenario) -> Result:
+    async def _run_one(self, scenario: Scenario) -> Result:
         self.progress(Started(scenario.name))
         began = time.monotonic()
         root = self.root / scenario.name
         async with (
-            self.harbour.berth(
-                root, alone=scenario.alone_at_broker, shared=scenario.shared
-            ) as berth,
-            self.ground.site(root, berth, alone=scenario.alone) as site,
+            self.broker_provider.provide(
+                root, dedicated=scenario.dedicated_broker, shared=scenario.shared
+            ) as location,
+            self.database_provider.provide(
+                root, location, dedicated=scenario.dedicated_database
+            ) as deployment,
         ):
-            if scenario.at_broker:
-                site.places.consumers = ()
-            stage = Stage(
-                site,
-                self.nursery,
+            if scenario.without_consumers:
+                deployment.env.consumers = ()
+            harness = Harness(
+                deployment,
+                self.fork_server,
                 seed=self.plan.seed,
                 plant=self.plan.plant,
                 customers=scenario.customers,
                 messages=self.plan.messages,
                 timed=scenario.timed,
             )
-            recovery, verdict = await self._judged(scenario, stage)
+            recovery, verdict = await self._run_and_verify(scenario, harness)
         result = Result(
             name=scenario.name,
             summary=scenario.summary,
             verdict=verdict,
-            killed=stage.killed,
+            killed=harness.killed,
             recovery_seconds=recovery,
             seconds=time.monotonic() - began,
-            checks=stage.checks,
-            marks=stage.marks,
+            checks=harness.checks,
+            timeline=harness.timeline,
         )
         self.progress(result)
         return result
 
-    async def _judged(self, scenario: Scenario, stage: Stage) -> tuple[float, verification.Verdict]:
+    async def _run_and_verify(
+        self, scenario: Scenario, harness: Harness
+    ) -> tuple[float, verification.Verdict]:
         """Run the scenario; return the recovery time and the verdict."""
         try:
-            await stage.open()
-            with stage.recording_timeouts():
-                await scenario.play(stage)
-            recovery = await _recover(scenario, stage)
-            stage.look_for_accidents()
-            await stage.rest()
-            return recovery, verification.judge(inspection.read(stage.places, stage.excused))
+            await harness.open()
+            with harness.recording_timeouts():
+                await scenario.run(harness)
+            recovery = await _recover(scenario, harness)
+            harness.check_exit_codes()
+            await harness.stop_all()
+            return recovery, verification.verify(inspection.read(harness.env, harness.order_exempt))
         finally:
-            await stage.close()
+            await harness.close()
 
 
 def _storm(seconds: float, seed: int) -> Scenario:
@@ -224,11 +240,11 @@ def _storm(seconds: float, seed: int) -> Scenario:
     return Scenario(
         name=STORM,
         summary="processes are killed, frozen and stopped, and databases locked, at random",
-        play=storm.play,
-        patience=storm.patience,
+        run=storm.run,
+        drain_timeout=storm.drain_timeout,
         customers=20,
-        alone=True,
-        alone_at_broker=True,
+        dedicated_database=True,
+        dedicated_broker=True,
     )
 
 
@@ -236,20 +252,20 @@ def _naive(seconds: float, seed: int) -> Scenario:
     return Scenario(
         name=NAIVE,
         summary="the same storm without an outbox or inbox, as a baseline",
-        play=Storm(seconds, seed, naive=True).play,
+        run=Storm(seconds, seed, naive=True).run,
         customers=20,
-        alone=True,
-        alone_at_broker=True,
+        dedicated_database=True,
+        dedicated_broker=True,
     )
 
 
-async def _recover(scenario: Scenario, stage: Stage) -> float:
+async def _recover(scenario: Scenario, harness: Harness) -> float:
     """Remove all faults and wait for the backlog to drain; return the recovery time."""
-    if stage.healed_at is None:
-        stage.healed()
+    if harness.recovery_started_at is None:
+        harness.start_recovery()
     if scenario.name != NAIVE:
-        with stage.recording_timeouts():
-            await stage.settle_down()
-    with stage.recording_timeouts():
-        await stage.still(scenario.patience)
-    return stage.recovery
+        with harness.recording_timeouts():
+            await harness.restore()
+    with harness.recording_timeouts():
+        await harness.drain(scenario.drain_timeout)
+    return harness.recovery

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Literal
 
-from postroom.lab.harness import LIMIT, Stage
+from postroom.lab.harness import MAX_WAIT, Harness
 
 Needs = Literal["", "sqlite", "postgresql", "server"]
 
@@ -16,7 +16,7 @@ class Scenario:
     name: str
     summary: str
     """What happens in it, in one line."""
-    play: Callable[[Stage], Awaitable[None]]
+    run: Callable[[Harness], Awaitable[None]]
     """Injects the fault. The runner handles recovery and verification afterwards."""
     customers: int = 10
     plants: tuple[str, ...] = ()
@@ -25,19 +25,19 @@ class Scenario:
     """The figures by which it catches them."""
     needs: Needs = ""
     """The required store; empty for any. `server` means a PostgreSQL started by the lab."""
-    alone: bool = False
+    dedicated_database: bool = False
     """Whether it disrupts the database server, and so needs a dedicated one."""
-    of_broker: str = ""
-    """The required broker capability, a key of `lab.brokers.base.WHY_NOT`; empty for none."""
-    alone_at_broker: bool = False
+    needs_broker: str = ""
+    """The required broker capability, a key of `lab.brokers.base.SKIP_REASONS`; empty for none."""
+    dedicated_broker: bool = False
     """Whether it disrupts the broker server, and so needs a dedicated one."""
     shared: bool = False
     """Whether several processes of a consumer must receive at once, at the cost of ordering."""
-    at_broker: bool = False
+    without_consumers: bool = False
     """Whether it runs without consumers and verifies the arrivals at the broker."""
-    patience: float = LIMIT
+    drain_timeout: float = MAX_WAIT
     """Seconds allowed for the backlog to drain afterwards, as long as there is progress."""
     timed: bool = False
     """Whether it measures recovery time, and so must run alone."""
-    lacks: Callable[[], str] = str
+    skip_reason: Callable[[], str] = str
     """Returns the reason why it cannot run on this machine, or an empty string."""

@@ -4,7 +4,7 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from postroom.lab.databases.base import Database, Till, Write
+from postroom.lab.databases.base import Database, ShopConnection, Write
 from postroom.message import Message, message
 from postroom.route import Route, Routes
 
@@ -57,15 +57,15 @@ class OrderPlaced:
     amount: int
     """In cents."""
     note: str = ""
-    """Free text; `POISON` and `SMUDGED` make handlers fail."""
+    """Free text; `POISON` and `FLAKY` make handlers fail."""
 
 
 POISON = "poison"
 """A note that always makes handlers fail."""
-SMUDGED = "smudged"
-"""A note that makes handlers fail before attempt `LOOKS`."""
-LOOKS = 3
-"""The first attempt at which a `SMUDGED` order succeeds."""
+FLAKY = "flaky"
+"""A note that makes handlers fail before attempt `FLAKY_ATTEMPTS`."""
+FLAKY_ATTEMPTS = 3
+"""The first attempt at which a `FLAKY` order succeeds."""
 
 
 def routes(topic: str) -> Routes:
@@ -73,13 +73,13 @@ def routes(topic: str) -> Routes:
     return Routes([Route(topic=topic)])
 
 
-def open_shop(database: Database, customers: int) -> None:
+def create_shop_tables(database: Database, customers: int) -> None:
     """Create the order services' tables, with that many customers."""
     add = "INSERT INTO customers (name, orders) VALUES (?, 0)"
     database.create(_SHOP, [(add, (customer(number),)) for number in range(customers)])
 
 
-def open_effects(database: Database) -> None:
+def create_effect_tables(database: Database) -> None:
     """Create a consumer's tables."""
     database.create(_EFFECTS.format(numbered=database.numbered))
 
@@ -89,34 +89,34 @@ def customer(number: int) -> str:
     return f"customer-{number:03}"
 
 
-def readable(order: OrderPlaced, look: int) -> bool:
-    """Return whether handling the order succeeds at attempt `look`, counted from 1."""
-    return order.note != POISON and (order.note != SMUDGED or look >= LOOKS)
+def readable(order: OrderPlaced, attempt: int) -> bool:
+    """Return whether handling the order succeeds at attempt `attempt`, counted from 1."""
+    return order.note != POISON and (order.note != FLAKY or attempt >= FLAKY_ATTEMPTS)
 
 
-def place(till: Till, name: str, *, amount: int, note: str = "") -> Message:
+def place_order(connection: ShopConnection, name: str, *, amount: int, note: str = "") -> Message:
     """Write a customer's next order and put its message, in the open transaction.
 
     The order number is incremented under the customer's row lock, so it records commit order.
     """
-    n = next_number(till, name)
+    n = next_number(connection, name)
     order = OrderPlaced(customer=name, n=n, amount=amount, note=note)
-    sent = till.put(order)
-    write_order(till, order, sent)
+    sent = connection.put(order)
+    write_order(connection, order, sent)
     return sent
 
 
-def next_number(till: Till, name: str) -> int:
+def next_number(connection: ShopConnection, name: str) -> int:
     """Increment and return a customer's order count, locking the row until the transaction ends."""
     sql = "UPDATE customers SET orders = orders + 1 WHERE name = ? RETURNING orders"
-    ((n,),) = till.rows(sql, name)
+    ((n,),) = connection.rows(sql, name)
     return int(n)
 
 
-def write_order(till: Till, order: OrderPlaced, sent: Message) -> None:
+def write_order(connection: ShopConnection, order: OrderPlaced, sent: Message) -> None:
     """Insert the order row in the open transaction."""
     sql, values = order_row(order, sent)
-    till.rows(sql, *values)
+    connection.rows(sql, *values)
 
 
 def order_row(order: OrderPlaced, sent: Message) -> Write:

@@ -37,7 +37,7 @@ class Row:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Books:
+class FinalState:
     """The final state of a shop's databases and broker."""
 
     orders: Sequence[Order] = ()
@@ -48,13 +48,13 @@ class Books:
     """By consumer: the messages stored in its inbox."""
     waiting: Mapping[str, Collection[str]] = field(default_factory=dict)
     """By consumer: ids still queued at the broker."""
-    graves: Mapping[str, Collection[str]] = field(default_factory=dict)
+    dead_letters: Mapping[str, Collection[str]] = field(default_factory=dict)
     """By consumer: ids among the broker's dead letters."""
     arrivals: Sequence[str] = ()
     """The id of every message that the broker accepted, including duplicates."""
-    taken: Sequence[Effect] | None = None
+    first_arrivals: Sequence[Effect] | None = None
     """First arrivals at the broker. If set, order is checked here and not at the consumers."""
-    excused: Collection[str] = ()
+    order_exempt: Collection[str] = ()
     """Ids exempt from the order check: dead under `continue`, then replayed."""
 
 
@@ -90,24 +90,24 @@ class Verdict:
         )
 
 
-def judge(books: Books) -> Verdict:
+def verify(final: FinalState) -> Verdict:
     """Count the violations, as defined on the guarantees page."""
-    fates = _Fates(books)
-    consumers = tuple(books.effects)
-    copies = Counter(books.arrivals)
+    outcomes = _Outcomes(final)
+    consumers = tuple(final.effects)
+    copies = Counter(final.arrivals)
     return Verdict(
-        messages=len(books.orders),
-        lost=len(set().union(*(fates.lost(consumer) for consumer in consumers))),
-        duplicate_effects=sum(_repeats(books.effects[consumer]) for consumer in consumers),
-        out_of_order=_out_of_order(books, fates),
-        stuck=len(set().union(*(fates.stuck(consumer) for consumer in consumers))),
-        ghosts=len(_ghosts(books)),
+        messages=len(final.orders),
+        lost=len(set().union(*(outcomes.lost(consumer) for consumer in consumers))),
+        duplicate_effects=sum(_duplicates(final.effects[consumer]) for consumer in consumers),
+        out_of_order=_out_of_order(final, outcomes),
+        stuck=len(set().union(*(outcomes.stuck(consumer) for consumer in consumers))),
+        ghosts=len(_ghosts(final)),
         resent=sum(copies.values()) - len(copies),
-        dead=len(set().union(*(fates.dead(consumer) for consumer in consumers))),
-        parked=len(set().union(*(fates.parked(consumer) for consumer in consumers))),
-        ordered_amount=sum(order.amount for order in books.orders),
+        dead=len(set().union(*(outcomes.dead(consumer) for consumer in consumers))),
+        parked=len(set().union(*(outcomes.parked(consumer) for consumer in consumers))),
+        ordered_amount=sum(order.amount for order in final.orders),
         effect_amounts={
-            consumer: sum(effect.amount for effect in books.effects[consumer])
+            consumer: sum(effect.amount for effect in final.effects[consumer])
             for consumer in consumers
         },
     )
@@ -131,25 +131,25 @@ class _Rows:
         }
 
 
-class _Fates:
+class _Outcomes:
     """Classifies each committed order by its final state."""
 
-    def __init__(self, books: Books) -> None:
-        self.committed = {order.message_id for order in books.orders}
-        self.outbox = _Rows(books.outbox)
-        self._books = books
+    def __init__(self, final: FinalState) -> None:
+        self.committed = {order.message_id for order in final.orders}
+        self.outbox = _Rows(final.outbox)
+        self._final = final
         self._stored = {
-            consumer: _Rows(books.stored.get(consumer, ())) for consumer in books.effects
+            consumer: _Rows(final.stored.get(consumer, ())) for consumer in final.effects
         }
         self._done = {
             consumer: {effect.message_id for effect in effects}
-            for consumer, effects in books.effects.items()
+            for consumer, effects in final.effects.items()
         }
 
     def dead(self, consumer: str) -> set[str]:
         """Return the ids of dead letters that do not block their key."""
-        graves = self._books.graves.get(consumer, ())
-        return self.outbox.dead.union(self._stored[consumer].dead, graves)
+        dead_letters = self._final.dead_letters.get(consumer, ())
+        return self.outbox.dead.union(self._stored[consumer].dead, dead_letters)
 
     def parked(self, consumer: str) -> set[str]:
         """Return the ids of parked messages and of those held behind them."""
@@ -157,7 +157,7 @@ class _Fates:
 
     def stuck(self, consumer: str) -> set[str]:
         """Return the ids still pending in the outbox, at the broker or in the inbox."""
-        waiting = self.committed.intersection(self._books.waiting.get(consumer, ()))
+        waiting = self.committed.intersection(self._final.waiting.get(consumer, ()))
         return self.outbox.due.union(waiting, self._stored[consumer].due)
 
     def lost(self, consumer: str) -> set[str]:
@@ -166,45 +166,45 @@ class _Fates:
         return self.committed - self._done[consumer] - visible
 
 
-def _repeats(effects: Sequence[Effect]) -> int:
+def _duplicates(effects: Sequence[Effect]) -> int:
     return len(effects) - len({effect.message_id for effect in effects})
 
 
-def _out_of_order(books: Books, fates: _Fates) -> int:
-    if books.taken is not None:
-        missing = fates.committed - {effect.message_id for effect in books.taken}
-        gone = fates.outbox.dead | (missing - fates.outbox.parked - fates.outbox.due)
-        return _inversions(books, books.taken, gone)
+def _out_of_order(final: FinalState, outcomes: _Outcomes) -> int:
+    if final.first_arrivals is not None:
+        missing = outcomes.committed - {effect.message_id for effect in final.first_arrivals}
+        gone = outcomes.outbox.dead | (missing - outcomes.outbox.parked - outcomes.outbox.due)
+        return _inversions(final, final.first_arrivals, gone)
     return sum(
-        _inversions(books, effects, fates.dead(name) | fates.lost(name))
-        for name, effects in books.effects.items()
+        _inversions(final, effects, outcomes.dead(name) | outcomes.lost(name))
+        for name, effects in final.effects.items()
     )
 
 
-def _inversions(books: Books, effects: Sequence[Effect], gone: Collection[str]) -> int:
+def _inversions(final: FinalState, effects: Sequence[Effect], gone: Collection[str]) -> int:
     """Count orders that overtook the customer's previous one, ignoring `gone` and excused ids."""
     first: dict[str, int] = {}
-    for place, effect in enumerate(effects):
-        first.setdefault(effect.message_id, place)
-    skipped = {*gone, *books.excused}
+    for position, effect in enumerate(effects):
+        first.setdefault(effect.message_id, position)
+    skipped = {*gone, *final.order_exempt}
     by_customer: dict[str, list[Order]] = defaultdict(list)
-    for order in sorted(books.orders, key=lambda order: order.n):
+    for order in sorted(final.orders, key=lambda order: order.n):
         if order.message_id not in skipped:
             by_customer[order.customer].append(order)
     count = 0
     for orders in by_customer.values():
-        places = [first.get(order.message_id) for order in orders]
-        for before, after in pairwise(places):
+        positions = [first.get(order.message_id) for order in orders]
+        for before, after in pairwise(positions):
             count += after is not None and (before is None or before > after)
     return count
 
 
-def _ghosts(books: Books) -> set[str]:
-    committed = {order.message_id: order for order in books.orders}
-    rows = chain(books.outbox, *books.stored.values())
+def _ghosts(final: FinalState) -> set[str]:
+    committed = {order.message_id: order for order in final.orders}
+    rows = chain(final.outbox, *final.stored.values())
     ghosts = {row.message_id for row in rows if row.message_id not in committed}
-    ghosts |= {id_ for id_ in books.arrivals if id_ not in committed}
-    for effects in books.effects.values():
+    ghosts |= {id_ for id_ in final.arrivals if id_ not in committed}
+    for effects in final.effects.values():
         for effect in effects:
             order = committed.get(effect.message_id)
             if order is None or not _same(order, effect):

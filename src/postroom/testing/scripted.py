@@ -42,7 +42,7 @@ class _Rule:
     delivered: bool = False
     unanswered_before: bool = False
 
-    def takes(self, message: Message) -> bool:
+    def applies(self, message: Message) -> bool:
         """Return whether the rule applies to this message, and use up one of its times if so."""
         if self.left == 0 or not _matches(self.match, message):
             return False
@@ -62,7 +62,7 @@ class PublishCall:
 
 
 @dataclass(slots=True)
-class _Round:
+class _Progress:
     """The progress of one `publish` call."""
 
     results: list[BrokerError | None] = field(default_factory=list)
@@ -271,7 +271,7 @@ class ScriptedBroker:
             if self._flap_delivers:
                 await self._arrive(call.messages)
             return [OutcomeUnknown("the connection was lost") for _ in call.messages]
-        progress = _Round()
+        progress = _Progress()
         for message in call.messages:
             progress.results.append(await self._send(message, progress))
         if progress.ended is not None and progress.ended.timed_out:
@@ -292,32 +292,32 @@ class ScriptedBroker:
     async def _unblocked(self, timeout: timedelta) -> bool:
         if self._open.is_set():
             return True
-        patience = asyncio.ensure_future(self._clock.sleep(timeout.total_seconds()))
+        timer = asyncio.ensure_future(self._clock.sleep(timeout.total_seconds()))
         opened = asyncio.ensure_future(self._open.wait())
         try:
-            await asyncio.wait({patience, opened}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({timer, opened}, return_when=asyncio.FIRST_COMPLETED)
         finally:
-            patience.cancel()
+            timer.cancel()
             opened.cancel()
-            await asyncio.gather(patience, opened, return_exceptions=True)
+            await asyncio.gather(timer, opened, return_exceptions=True)
         return self._open.is_set()
 
-    async def _send(self, message: Message, progress: _Round) -> BrokerError | None:
+    async def _send(self, message: Message, progress: _Progress) -> BrokerError | None:
         if progress.ended is not None:
             return progress.ended
         if message.key in progress.stopped:
             return NotAttempted("an earlier message of its key was refused")
-        result = await self._judge(message, progress)
+        result = await self._apply_rules(message, progress)
         refused = isinstance(result, RefusedForNow | RefusedForGood)
         if refused and self._features.refusal_stops_key and message.key is not None:
             progress.stopped.add(message.key)
         return result
 
-    async def _judge(self, message: Message, progress: _Round) -> BrokerError | None:
+    async def _apply_rules(self, message: Message, progress: _Progress) -> BrokerError | None:
         limit = self._features.max_message_bytes
         if limit is not None and len(message.payload) > limit:
             return RefusedForGood(f"{len(message.payload)} bytes, over the limit of {limit}")
-        rule = next((rule for rule in self._rules if rule.takes(message)), None)
+        rule = next((rule for rule in self._rules if rule.applies(message)), None)
         if rule is None:
             await self._arrive((message,))
             return None
@@ -327,9 +327,9 @@ class ScriptedBroker:
             case _Fault.REFUSE_FOR_GOOD:
                 return RefusedForGood(rule.reason)
             case _Fault.LOSE_CONNECTION | _Fault.HANG | _Fault.CLOSE_CHANNEL:
-                return await self._end(message, rule, progress)
+                return await self._end_call(message, rule, progress)
 
-    async def _end(self, message: Message, rule: _Rule, progress: _Round) -> BrokerError:
+    async def _end_call(self, message: Message, rule: _Rule, progress: _Progress) -> BrokerError:
         if rule.delivered:
             await self._arrive((message,))
         progress.ended = OutcomeUnknown(

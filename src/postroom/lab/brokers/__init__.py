@@ -6,103 +6,103 @@ from importlib import import_module
 from pathlib import Path
 
 from postroom.lab.brokers.base import (
-    ALARM,
-    BARE,
+    BLOCKING,
     EMBEDDED,
-    FILE,
-    LIMIT,
-    ROUTES,
-    SERVER,
-    WIRE,
-    Kind,
+    EMBEDDED_FILE,
+    MANAGED_SERVER,
+    PROXY,
+    ROUTING,
+    SIZE_LIMIT,
+    TOPOLOGY,
+    BrokerBackend,
     ShopBroker,
 )
 from postroom.lab.brokers.embedded import EmbeddedShop
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class About:
+class BrokerInfo:
     """Facts about a kind of broker that are available without importing its client library."""
 
     scheme: str
     """The URL scheme."""
     package: str
     """The client library."""
-    offers: frozenset[str]
+    capabilities: frozenset[str]
     """The capabilities of any server."""
-    own: frozenset[str]
+    managed: frozenset[str]
     """The additional capabilities of a server that the lab started."""
 
 
-KINDS: Mapping[str, About] = {
-    "rabbitmq": About(
+BROKERS: Mapping[str, BrokerInfo] = {
+    "rabbitmq": BrokerInfo(
         scheme="amqp",
         package="pamqp",
-        offers=frozenset({BARE, WIRE, ROUTES}),
-        own=frozenset({SERVER, ALARM, LIMIT}),
+        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING}),
+        managed=frozenset({MANAGED_SERVER, BLOCKING, SIZE_LIMIT}),
     ),
-    "kafka": About(
+    "kafka": BrokerInfo(
         scheme="kafka",
         package="confluent_kafka",
-        offers=frozenset({BARE, LIMIT}),
+        capabilities=frozenset({TOPOLOGY, SIZE_LIMIT}),
         # Kafka clients connect to the advertised address, bypassing a proxy that the server does
         # not advertise. The lab also must not change ACLs on a user's server.
-        own=frozenset({SERVER, WIRE, ROUTES}),
+        managed=frozenset({MANAGED_SERVER, PROXY, ROUTING}),
     ),
-    "nats": About(
+    "nats": BrokerInfo(
         scheme="nats",
         package="nats",
-        offers=frozenset({BARE, WIRE, ROUTES, LIMIT}),
-        own=frozenset({SERVER}),
+        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, SIZE_LIMIT}),
+        managed=frozenset({MANAGED_SERVER}),
     ),
-    "redis": About(
+    "redis": BrokerInfo(
         scheme="redis",
         package="redis",
-        offers=frozenset({BARE, WIRE, LIMIT}),
-        own=frozenset({SERVER, ALARM}),
+        capabilities=frozenset({TOPOLOGY, PROXY, SIZE_LIMIT}),
+        managed=frozenset({MANAGED_SERVER, BLOCKING}),
     ),
 }
 """The broker servers, by their `--broker` name."""
 
 
 def name_of(choice: str) -> str:
-    """Return the key in `KINDS` for a broker name or URL; empty if there is none."""
+    """Return the key in `BROKERS` for a broker name or URL; empty if there is none."""
     scheme, colon, rest = choice.partition("://")
-    for name, about in KINDS.items():
-        if choice == name or (colon and rest and scheme == about.scheme):
+    for name, info in BROKERS.items():
+        if choice == name or (colon and rest and scheme == info.scheme):
             return name
     return ""
 
 
-def offers(choice: str) -> frozenset[str]:
+def capabilities(choice: str) -> frozenset[str]:
     """Return the capabilities of a `--broker` value; none for an unknown one."""
     if choice == EMBEDDED:
-        return frozenset({FILE})
-    about = KINDS.get(name_of(choice))
-    if about is None:
+        return frozenset({EMBEDDED_FILE})
+    info = BROKERS.get(name_of(choice))
+    if info is None:
         return frozenset()
-    return about.offers | about.own if choice in KINDS else about.offers
+    return info.capabilities | info.managed if choice in BROKERS else info.capabilities
 
 
-def offered_by(need: str) -> str:
+def describe_capability(capability: str) -> str:
     """Describe which brokers have a capability, for display."""
-    if need == FILE:
+    if capability == EMBEDDED_FILE:
         return "the embedded broker"
-    every = [name for name, about in KINDS.items() if need in about.offers]
-    own = [name for name, about in KINDS.items() if need in about.own]
+    every = [name for name, info in BROKERS.items() if capability in info.capabilities]
+    managed = [name for name, info in BROKERS.items() if capability in info.managed]
     return "; ".join(
-        ("any broker server" if len(names) == len(KINDS) else ", ".join(names)) + suffix
-        for names, suffix in ((every, ""), (own, " started by the lab"))
+        ("any broker server" if len(names) == len(BROKERS) else ", ".join(names)) + suffix
+        for names, suffix in ((every, ""), (managed, " started by the lab"))
         if names
     )
 
 
-def kind(name: str) -> Kind:
-    """Import and return the `Kind` for a key in `KINDS`. Its client library must be installed."""
-    found: Kind = import_module(f"{__name__}.{name}").KIND
+def load_backend(name: str) -> BrokerBackend:
+    """Import the backend for a key in `BROKERS`. Its client library must be installed."""
+    found: BrokerBackend = import_module(f"{__name__}.{name}").BACKEND
     return found
 
 
-def shop_broker(address: str, file: Path) -> ShopBroker:
-    """Return a shop's broker; if `address` is empty, the embedded broker in `file`."""
-    return kind(name_of(address)).shop(address) if address else EmbeddedShop(file)
+def shop_broker(url: str, file: Path) -> ShopBroker:
+    """Return a shop's broker; if `url` is empty, the embedded broker in `file`."""
+    return load_backend(name_of(url)).shop(url) if url else EmbeddedShop(file)

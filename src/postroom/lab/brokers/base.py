@@ -9,34 +9,34 @@ from signal import Signals
 from typing import Protocol, runtime_checkable
 
 from postroom.broker import Broker
-from postroom.lab.brokers.urls import address, parted
+from postroom.lab.brokers.urls import split_options, with_options
 from postroom.lab.servers.process import PID_FILE
 
 EMBEDDED = "embedded"
 LEASE = 2.0
 """The relays' lease in seconds: the shortest that works with most brokers."""
 
-FILE = "file"
-BARE = "bare"
-WIRE = "wire"
-ROUTES = "routes"
-SERVER = "own server"
-ALARM = "alarm"
-LIMIT = "limit"
-WHY_NOT: Mapping[str, str] = {
-    FILE: "needs the embedded broker",
-    BARE: "needs a broker whose topology must be created first",
-    WIRE: "needs a broker that can be reached through a TCP proxy",
-    ROUTES: "needs a broker whose routing the lab can remove",
-    SERVER: "needs a broker server started by the lab",
-    ALARM: "needs a broker on which the lab can block publishes",
-    LIMIT: "needs a broker with a known message size limit",
+EMBEDDED_FILE = "file"
+TOPOLOGY = "bare"
+PROXY = "wire"
+ROUTING = "routes"
+MANAGED_SERVER = "own server"
+BLOCKING = "alarm"
+SIZE_LIMIT = "limit"
+SKIP_REASONS: Mapping[str, str] = {
+    EMBEDDED_FILE: "needs the embedded broker",
+    TOPOLOGY: "needs a broker whose topology must be created first",
+    PROXY: "needs a broker that can be reached through a TCP proxy",
+    ROUTING: "needs a broker whose routing the lab can remove",
+    MANAGED_SERVER: "needs a broker server started by the lab",
+    BLOCKING: "needs a broker on which the lab can block publishes",
+    SIZE_LIMIT: "needs a broker with a known message size limit",
 }
 """Broker capabilities that a scenario may need, each with the reason given for a skip."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Grave:
+class DeadLetter:
     """A consumer's dead letter."""
 
     group: str
@@ -50,7 +50,7 @@ class Grave:
 class ShopBroker(Protocol):
     """The broker of one shop.
 
-    The inspection methods bypass Postroom's driver, and raise `Unusable`.
+    The inspection methods bypass Postroom's driver, and raise `Unavailable`.
     """
 
     @property
@@ -59,7 +59,7 @@ class ShopBroker(Protocol):
         ...
 
     @property
-    def tells_hands(self) -> bool:
+    def reports_unacked(self) -> bool:
         """Whether `left` includes unacknowledged deliveries."""
         ...
 
@@ -88,7 +88,7 @@ class ShopBroker(Protocol):
         """Return the remaining ids by group. Complete only while no consumer runs."""
         ...
 
-    def graves(self) -> Sequence[Grave]:
+    def dead_letters(self) -> Sequence[DeadLetter]:
         """Return all dead letters."""
         ...
 
@@ -102,8 +102,8 @@ class ShopBroker(Protocol):
 
 
 @runtime_checkable
-class Wired(Protocol):
-    """A broker that is reached over TCP (capability WIRE)."""
+class Proxyable(Protocol):
+    """A broker that is reached over TCP (capability PROXY)."""
 
     @property
     def port(self) -> int:
@@ -120,14 +120,14 @@ class Wired(Protocol):
         """The port on which a proxy must listen; 0 for any."""
         ...
 
-    def through(self, port: int) -> str:
+    def proxied_url(self, port: int) -> str:
         """Return the shop's broker URL through a proxy on this loopback port."""
         ...
 
 
 @runtime_checkable
-class Routed(Protocol):
-    """A broker that refuses unroutable messages (capability ROUTES)."""
+class Unbindable(Protocol):
+    """A broker that refuses unroutable messages (capability ROUTING)."""
 
     def unbind(self) -> None:
         """Make every new message unroutable; queued messages are kept."""
@@ -139,7 +139,7 @@ class Routed(Protocol):
 
 
 class BrokerServer(Protocol):
-    """A broker server started by the lab (capability SERVER)."""
+    """A broker server started by the lab (capability MANAGED_SERVER)."""
 
     def start(self) -> None:
         """Start the server and wait until it accepts connections."""
@@ -163,29 +163,29 @@ class BrokerServer(Protocol):
 
 
 @runtime_checkable
-class Starved(Protocol):
-    """A broker or server that can be made to block publishes (capability ALARM)."""
+class Blockable(Protocol):
+    """A broker or server that can be made to block publishes (capability BLOCKING)."""
 
-    def starve(self) -> None:
+    def block_publishes(self) -> None:
         """Block publishers, but not consumers."""
         ...
 
-    def feed(self) -> None:
+    def unblock_publishes(self) -> None:
         """Accept publishes again."""
         ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Berth:
+class BrokerLocation:
     """The location of one shop's broker."""
 
-    address: str = ""
-    """The `broker_address` for `Places`; empty for the embedded broker."""
+    url: str = ""
+    """The `broker_url` for `Environment`; empty for the embedded broker."""
     server: BrokerServer | None = None
     """Its server, if the lab started it."""
 
 
-class Harbour(Protocol):
+class BrokerProvider(Protocol):
     """Provides a broker to each shop of a run."""
 
     @property
@@ -193,16 +193,18 @@ class Harbour(Protocol):
         """The name of the broker, for the report."""
         ...
 
-    def berth(self, root: Path, *, alone: bool, shared: bool) -> AbstractAsyncContextManager[Berth]:
+    def provide(
+        self, root: Path, *, dedicated: bool, shared: bool
+    ) -> AbstractAsyncContextManager[BrokerLocation]:
         """Provide a broker for one shop.
 
-        `alone` requests a dedicated server, if the lab starts the servers. `shared` lets several
-        processes of a consumer receive at once.
+        `dedicated` requests a dedicated server, if the lab starts the servers. `shared` lets
+        several processes of a consumer receive at once.
         """
         ...
 
 
-Place = Callable[[str, bool], str]
+UrlFactory = Callable[[str, bool], str]
 """Maps a name to the URL of an isolated namespace on a server.
 
 The second argument is whether several processes of a consumer receive at once.
@@ -214,7 +216,7 @@ class Server(BrokerServer, Protocol):
 
     @property
     def url(self) -> str:
-        """The server's URL, with the options that `Kind.place` needs."""
+        """The server's URL, with the options that `BrokerBackend.url_factory` needs."""
         ...
 
     def remove(self) -> None:
@@ -222,7 +224,7 @@ class Server(BrokerServer, Protocol):
         ...
 
 
-class Kind(Protocol):
+class BrokerBackend(Protocol):
     """The operations specific to one kind of broker server."""
 
     @property
@@ -234,49 +236,49 @@ class Kind(Protocol):
         """Return a server, not started. Raises ServerMissing if none is installed."""
         ...
 
-    def place(self, url: str) -> Place:
-        """Return a `Place` for a server that the lab started. Creates nothing yet."""
+    def url_factory(self, url: str) -> UrlFactory:
+        """Return a `UrlFactory` for a server that the lab started. Creates nothing yet."""
         ...
 
-    def visit(self, url: str) -> tuple[Place, Sequence[str]]:
-        """Return a `Place` for a user's server, and the URLs of resources that shops share.
+    def attach(self, url: str) -> tuple[UrlFactory, Sequence[str]]:
+        """Return a `UrlFactory` for a user's server, and the URLs of resources that shops share.
 
-        The caller removes the shared resources after the shops. Raises Unusable if the server is
+        The caller removes the shared resources after the shops. Raises Unavailable if the server is
         unreachable or denies access.
         """
         ...
 
-    def shop(self, address: str) -> ShopBroker:
-        """Return the `ShopBroker` for a URL from a `Place`."""
+    def shop(self, url: str) -> ShopBroker:
+        """Return the `ShopBroker` for a URL from a `UrlFactory`."""
         ...
 
 
-class Greeted(ShopBroker, Protocol):
+class PingableBroker(ShopBroker, Protocol):
     """A `ShopBroker` with a connection check."""
 
-    def greet(self) -> None:
-        """Raise Unusable if the server is unreachable or denies access."""
+    def ping(self) -> None:
+        """Raise Unavailable if the server is unreachable or denies access."""
         ...
 
 
-class ByName(ABC):
-    """The shared part of `Kind` for brokers on which a name prefix isolates a shop."""
+class PrefixBackend(ABC):
+    """The shared part of `BrokerBackend` for brokers on which a name prefix isolates a shop."""
 
     pid_files = (PID_FILE,)
 
     @abstractmethod
-    def shop(self, address: str) -> Greeted:
+    def shop(self, url: str) -> PingableBroker:
         """Return the `ShopBroker` for this URL."""
 
-    def place(self, url: str) -> Place:
-        """Return a `Place` that adds the name to the URL and keeps the server's options."""
-        server, options = parted(url)
-        return lambda name, shared: address(
+    def url_factory(self, url: str) -> UrlFactory:
+        """Return a `UrlFactory` that adds the name to the URL and keeps the server's options."""
+        server, options = split_options(url)
+        return lambda name, shared: with_options(
             server, name=name, shared="1" if shared else "", **options
         )
 
-    def visit(self, url: str) -> tuple[Place, Sequence[str]]:
-        """Check access to a user's server, and return a `Place` for it."""
-        place = self.place(parted(url)[0])
-        self.shop(place("postroom-lab", False)).greet()  # noqa: FBT003 - `Place` is positional
-        return place, ()
+    def attach(self, url: str) -> tuple[UrlFactory, Sequence[str]]:
+        """Check access to a user's server, and return a `UrlFactory` for it."""
+        make_url = self.url_factory(split_options(url)[0])
+        self.shop(make_url("postroom-lab", False)).ping()  # noqa: FBT003 - `UrlFactory` is positional
+        return make_url, ()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.lab.async_helpers import connected
-from postroom.lab.brokers.base import EMBEDDED, LEASE, Berth, Grave
+from postroom.lab.brokers.base import EMBEDDED, LEASE, BrokerLocation, DeadLetter
 from postroom.lab.databases.sqlite import SqliteDatabase
 from postroom.lab.shop import TOPIC
 
@@ -22,7 +22,7 @@ class EmbeddedShop:
     """The `ShopBroker` for the embedded broker."""
 
     topic = TOPIC
-    tells_hands = True
+    reports_unacked = True
     lease = LEASE
 
     def __init__(self, path: Path) -> None:
@@ -70,10 +70,12 @@ class EmbeddedShop:
             groups.setdefault(group, set()).add(id_)
         return groups
 
-    def graves(self) -> Sequence[Grave]:
+    def dead_letters(self) -> Sequence[DeadLetter]:
         """Return the dead letters."""
         return [
-            Grave(group=group, message_id=id_, key=key, reason=reason, died_at=died_at / 1_000_000)
+            DeadLetter(
+                group=group, message_id=id_, key=key, reason=reason, died_at=died_at / 1_000_000
+            )
             for group, id_, key, reason, died_at in self._database.read(
                 "SELECT grp, id, key, reason, died_at FROM dead_letter"
             )
@@ -86,13 +88,15 @@ class EmbeddedShop:
         """Do nothing: nothing is kept open."""
 
 
-class Folders:
+class EmbeddedProvider:
     """Provides each shop with an embedded broker in its own folder."""
 
     name = EMBEDDED
 
     @asynccontextmanager
-    async def berth(self, root: Path, *, alone: bool, shared: bool) -> AsyncIterator[Berth]:
-        """Yield an empty `Berth`: the embedded broker needs no server and is always shared."""
-        del root, alone, shared
-        yield Berth()
+    async def provide(
+        self, root: Path, *, dedicated: bool, shared: bool
+    ) -> AsyncIterator[BrokerLocation]:
+        """Yield an empty location: the embedded broker needs no server and is always shared."""
+        del root, dedicated, shared
+        yield BrokerLocation()

@@ -14,49 +14,49 @@ from nats.js.api import AckPolicy, ConsumerConfig, ConsumerInfo, DeliverPolicy, 
 from nats.js.errors import NotFoundError
 
 from postroom.brokers.nats import NatsBroker
-from postroom.lab.async_helpers import Line, connected
-from postroom.lab.brokers.base import LEASE, ByName, Grave, Kind
-from postroom.lab.brokers.urls import behind, host_and_port, parted
-from postroom.lab.errors import Unusable
+from postroom.lab.async_helpers import LoopThread, connected
+from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter, PrefixBackend
+from postroom.lab.brokers.urls import host_and_port, split_options, via_proxy
+from postroom.lab.errors import Unavailable
 from postroom.lab.servers.nats import NatsServer, any_server
 
 T = TypeVar("T")
 _PORT = 4222
-_LIMIT = 400_000
+_SIZE_LIMIT = 400_000
 """The stream's size limit in bytes: above most scenarios' messages, below the outbox's limit."""
 _WINDOW = timedelta(seconds=0.1)
 """The shortest duplicate window, so that duplicates reach the inbox."""
-_AT_ONCE = 500
-_PATIENCE = 5.0
+_FETCH_SIZE = 500
+_TIMEOUT = 5.0
 Headers = Mapping[str, str]
 
 
 class NatsShop:
     """The `ShopBroker` for NATS."""
 
-    tells_hands = True
+    reports_unacked = True
     lease = LEASE
     proxy_port = 0
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, shop_url: str) -> None:
         """Use the server and stream name in this URL."""
-        self.url, options = parted(address)
-        self._address = address
+        self.url, options = split_options(shop_url)
+        self._shop_url = shop_url
         self._name = options["name"]
         self.topic = f"{self._name}.order-placed"
         self.host, self.port = host_and_port(self.url, port=_PORT)
         self._groups: tuple[str, ...] = ()
         self._arrived: list[tuple[int, str]] = []
-        self._line = Line()
+        self._loop_thread = LoopThread()
         self._client: Client | None = None
 
-    def greet(self) -> None:
-        """Raise Unusable if JetStream is unreachable or denies access."""
-        self._ask(lambda stream: stream.account_info())
+    def ping(self) -> None:
+        """Raise Unavailable if JetStream is unreachable or denies access."""
+        self._request(lambda stream: stream.account_info())
 
-    def through(self, port: int) -> str:
+    def proxied_url(self, port: int) -> str:
         """Return the URL through a proxy on this port."""
-        return behind(self._address, port)
+        return via_proxy(self._shop_url, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> NatsBroker:
         """Return the driver."""
@@ -75,14 +75,14 @@ class NatsShop:
         async with connected(self.client()) as broker:
             await broker.apply_topology({group: [self.topic] for group in groups})
         self._groups = tuple(groups)
-        self._change(lambda config: replace(config, max_msg_size=_LIMIT))
+        self._change(lambda config: replace(config, max_msg_size=_SIZE_LIMIT))
         self.bind()
 
     def arrivals(self) -> Sequence[str]:
         """Return the ids of all messages of the stream."""
         after = self._arrived[-1][0] if self._arrived else 0
-        fresh = self._ask(lambda stream: _read(stream, self._name, self.topic, after))
-        self._arrived += [(number, _id(headers)) for number, headers in fresh]
+        new = self._request(lambda stream: _read(stream, self._name, self.topic, after))
+        self._arrived += [(number, _id(headers)) for number, headers in new]
         return [id_ for _, id_ in self._arrived]
 
     def left(self) -> tuple[int, str]:
@@ -101,11 +101,11 @@ class NatsShop:
             found[group] = above if _left(state) else set()
         return found
 
-    def graves(self) -> Sequence[Grave]:
+    def dead_letters(self) -> Sequence[DeadLetter]:
         """Return the messages of the dead-letter stream."""
         dead = f"{self._name}-dead"
         return [
-            Grave(
+            DeadLetter(
                 group=group,
                 message_id=_id(headers),
                 key=headers.get("postroom-key"),
@@ -113,7 +113,7 @@ class NatsShop:
                 died_at=int(headers.get("postroom-died-at", 0)) / 1_000_000,
             )
             for group in self._groups
-            for _, headers in self._ask(_reads(dead, f"{dead}.{group}"))
+            for _, headers in self._request(_reads(dead, f"{dead}.{group}"))
         ]
 
     def unbind(self) -> None:
@@ -127,7 +127,7 @@ class NatsShop:
     def remove(self) -> None:
         """Delete the streams."""
         for name in (self._name, f"{self._name}-dead", f"{self._name}-tries"):
-            self._ask(_deletes(name))
+            self._request(_deletes(name))
         self._arrived, self._groups = [], ()
         self.close()
 
@@ -135,14 +135,14 @@ class NatsShop:
         """Disconnect."""
         client, self._client = self._client, None
         if client is not None:
-            self._line.run(client.close())
-        self._line.close()
+            self._loop_thread.run(client.close())
+        self._loop_thread.close()
 
     def _others(self, config: StreamConfig) -> list[str]:
         return [subject for subject in config.subjects or [] if subject != self.topic]
 
     def _state(self, group: str) -> ConsumerInfo:
-        state: ConsumerInfo = self._ask(lambda stream: stream.consumer_info(self._name, group))
+        state: ConsumerInfo = self._request(lambda stream: stream.consumer_info(self._name, group))
         return state
 
     def _change(self, how: Callable[[StreamConfig], StreamConfig]) -> None:
@@ -150,25 +150,25 @@ class NatsShop:
             config = (await stream.stream_info(self._name)).config
             await stream.update_stream(how(config))
 
-        self._ask(change)
+        self._request(change)
 
-    def _ask(self, work: Callable[[JetStreamContext], Awaitable[T]]) -> T:
-        """Run a JetStream request, connecting if necessary. Raises Unusable."""
+    def _request(self, work: Callable[[JetStreamContext], Awaitable[T]]) -> T:
+        """Run a JetStream request, connecting if necessary. Raises Unavailable."""
 
-        async def ask() -> T:
+        async def request() -> T:
             if self._client is None or not self._client.is_connected:
                 self._client = await connect(
-                    self.url, allow_reconnect=False, connect_timeout=2, error_cb=_heard
+                    self.url, allow_reconnect=False, connect_timeout=2, error_cb=_ignore_error
                 )
-            return await work(self._client.jetstream(timeout=_PATIENCE))
+            return await work(self._client.jetstream(timeout=_TIMEOUT))
 
         try:
-            return self._line.run(ask())
+            return self._loop_thread.run(request())
         except (Error, OSError, TimeoutError) as error:
-            raise Unusable(f"NATS: {str(error) or type(error).__name__}") from error
+            raise Unavailable(f"NATS: {str(error) or type(error).__name__}") from error
 
 
-async def _heard(_: Exception) -> None:
+async def _ignore_error(_: Exception) -> None:
     """Ignore a connection error: the next request fails and reports it."""
 
 
@@ -181,16 +181,16 @@ async def _read(
         deliver_policy=DeliverPolicy.BY_START_SEQUENCE,
         opt_start_seq=after + 1,
     )
-    look = await stream.pull_subscribe(subject, stream=name, config=config)
+    subscription = await stream.pull_subscribe(subject, stream=name, config=config)
     try:
-        left = (await look.consumer_info()).num_pending or 0
+        left = (await subscription.consumer_info()).num_pending or 0
         found: list[tuple[int, Headers]] = []
         while len(found) < left:
-            some = await look.fetch(min(left - len(found), _AT_ONCE), timeout=_PATIENCE)
+            some = await subscription.fetch(min(left - len(found), _FETCH_SIZE), timeout=_TIMEOUT)
             found += [(one.metadata.sequence.stream, one.headers or {}) for one in some]
         return found
     finally:
-        await look.unsubscribe()
+        await subscription.unsubscribe()
 
 
 def _reads(
@@ -217,16 +217,16 @@ def _id(headers: Headers) -> str:
     return headers.get("postroom-id") or headers.get("Nats-Msg-Id", "")
 
 
-class NatsKind(ByName):
+class NatsBackend(PrefixBackend):
     """Isolates each shop with its own stream."""
 
     def server(self, home: Path | None = None) -> NatsServer:
         """Return a server, not started."""
         return any_server(home=home)
 
-    def shop(self, address: str) -> NatsShop:
+    def shop(self, shop_url: str) -> NatsShop:
         """Return the `ShopBroker` for this URL."""
-        return NatsShop(address)
+        return NatsShop(shop_url)
 
 
-KIND: Kind = NatsKind()
+BACKEND: BrokerBackend = NatsBackend()

@@ -8,110 +8,127 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from postroom._redact import redacted
-from postroom.lab.async_helpers import to_its_end
-from postroom.lab.brokers import KINDS, kind, name_of
-from postroom.lab.brokers.base import EMBEDDED, Berth, Harbour, Kind, Place, Server
-from postroom.lab.brokers.embedded import Folders
-from postroom.lab.cleanup import Will, running_server
-from postroom.lab.errors import DriverMissing, NoBroker, Unusable
+from postroom.lab.async_helpers import run_shielded
+from postroom.lab.brokers import BROKERS, load_backend, name_of
+from postroom.lab.brokers.base import (
+    EMBEDDED,
+    BrokerBackend,
+    BrokerLocation,
+    BrokerProvider,
+    Server,
+    UrlFactory,
+)
+from postroom.lab.brokers.embedded import EmbeddedProvider
+from postroom.lab.cleanup import CleanupManifest, running_server
+from postroom.lab.errors import BrokerUnreachable, DriverMissing, Unavailable
 
 
-class OwnServers:
+class ManagedServerProvider:
     """Broker servers started on demand: one shared, and dedicated ones on request."""
 
-    def __init__(self, name: str, kind: Kind, will: Will, stack: AsyncExitStack) -> None:
+    def __init__(
+        self, name: str, backend: BrokerBackend, manifest: CleanupManifest, stack: AsyncExitStack
+    ) -> None:
         """Register the servers on `stack`, which removes them."""
         self.name = name
-        self._kind = kind
-        self._will = will
+        self._backend = backend
+        self._manifest = manifest
         self._stack = stack
         self._starting = asyncio.Lock()
         self._common: Server | None = None
         self._spare: Server | None = None
 
     @asynccontextmanager
-    async def berth(self, root: Path, *, alone: bool, shared: bool) -> AsyncIterator[Berth]:
+    async def provide(
+        self, root: Path, *, dedicated: bool, shared: bool
+    ) -> AsyncIterator[BrokerLocation]:
         """Provide an isolated namespace on a server."""
-        async with self._spare_one() if alone else self._common_one() as server:
-            place = self._kind.place(server.url)(f"lab-{root.name}", shared)
-            yield Berth(address=place, server=server)
-            with suppress(Unusable):  # the server is removed at the end anyway
+        async with self._dedicated_server() if dedicated else self._common_server() as server:
+            url = self._backend.url_factory(server.url)(f"lab-{root.name}", shared)
+            yield BrokerLocation(url=url, server=server)
+            with suppress(Unavailable):  # the server is removed at the end anyway
                 # In a thread: it can take seconds, and other scenarios share the event loop.
-                await to_its_end(self._kind.shop(place).remove)
+                await run_shielded(self._backend.shop(url).remove)
 
     @asynccontextmanager
-    async def _common_one(self) -> AsyncIterator[Server]:
+    async def _common_server(self) -> AsyncIterator[Server]:
         async with self._starting:
-            self._common = self._common or await self._started()
+            self._common = self._common or await self._start_server()
         yield self._common
 
     @asynccontextmanager
-    async def _spare_one(self) -> AsyncIterator[Server]:
-        server, self._spare = self._spare or await self._started(), None
+    async def _dedicated_server(self) -> AsyncIterator[Server]:
+        server, self._spare = self._spare or await self._start_server(), None
         yield server
         # Not reached after an exception, which may have left the server in any state.
         self._spare = server
 
-    async def _started(self) -> Server:
-        server = running_server(self._will, self.name, self._kind.pid_files, self._kind.server)
+    async def _start_server(self) -> Server:
+        server = running_server(
+            self._manifest, self.name, self._backend.pid_files, self._backend.server
+        )
         return await self._stack.enter_async_context(server)
 
 
-class Named:
+class ExternalServerProvider:
     """A server that the user supplied. Everything created on it is removed afterwards."""
 
-    def __init__(self, name: str, kind: Kind, will: Will, place: Place) -> None:
-        """Use `place` to isolate the shops."""
+    def __init__(
+        self, name: str, backend: BrokerBackend, manifest: CleanupManifest, make_url: UrlFactory
+    ) -> None:
+        """Use `make_url` to isolate the shops."""
         self.name = name
-        self._kind = kind
-        self._will = will
-        self._place = place
+        self._backend = backend
+        self._manifest = manifest
+        self._make_url = make_url
         self._prefix = f"postroom-lab-{secrets.token_hex(4)}"
 
     @asynccontextmanager
-    async def berth(self, root: Path, *, alone: bool, shared: bool) -> AsyncIterator[Berth]:
-        """Provide an isolated namespace on the server; `alone` is ignored."""
-        del alone
-        place = self._place(f"{self._prefix}-{root.name}", shared)
-        with _removed(self._kind, self._will, place):
-            yield Berth(address=place)
+    async def provide(
+        self, root: Path, *, dedicated: bool, shared: bool
+    ) -> AsyncIterator[BrokerLocation]:
+        """Provide an isolated namespace on the server; `dedicated` is ignored."""
+        del dedicated
+        url = self._make_url(f"{self._prefix}-{root.name}", shared)
+        with _removed(self._backend, self._manifest, url):
+            yield BrokerLocation(url=url)
 
 
 @contextmanager
-def _removed(kind: Kind, will: Will, place: str) -> Iterator[None]:
+def _removed(backend: BrokerBackend, manifest: CleanupManifest, url: str) -> Iterator[None]:
     """Remove what was created at this URL after the block, even if the lab is killed."""
-    will.add_broker(place)
+    manifest.add_broker(url)
     try:
         yield
     finally:
-        kind.shop(place).remove()
-        will.drop_broker(place)
+        backend.shop(url).remove()
+        manifest.drop_broker(url)
 
 
 @asynccontextmanager
-async def harbour(choice: str, will: Will) -> AsyncIterator[Harbour]:
+async def broker_provider(choice: str, manifest: CleanupManifest) -> AsyncIterator[BrokerProvider]:
     """Yield the broker provider for a `--broker` value.
 
-    Raises DriverMissing, ServerMissing if no server is installed, and NoBroker if the URL is
-    unreachable or denies access.
+    Raises DriverMissing, ServerMissing if no server is installed, and BrokerUnreachable if the
+    URL is unreachable or denies access.
     """
     if choice == EMBEDDED:
-        yield Folders()
+        yield EmbeddedProvider()
         return
     name = name_of(choice)
-    package = KINDS[name].package
+    package = BROKERS[name].package
     if find_spec(package) is None:
         raise DriverMissing(f"the lab needs {package}: install `postroom[{name}]`")
-    found = kind(name)
+    backend = load_backend(name)
     async with AsyncExitStack() as stack:
         if choice == name:
-            found.server()  # fail early if none is installed
-            yield OwnServers(name, found, will, stack)
+            backend.server()  # fail early if none is installed
+            yield ManagedServerProvider(name, backend, manifest, stack)
             return
         try:
-            place, shared = found.visit(choice)
-        except Unusable as error:
-            raise NoBroker(f"{redacted(choice)} cannot be used: {error}") from error
+            make_url, shared = backend.attach(choice)
+        except Unavailable as error:
+            raise BrokerUnreachable(f"{redacted(choice)} cannot be used: {error}") from error
         for one in shared:
-            stack.enter_context(_removed(found, will, one))
-        yield Named(name, found, will, place)
+            stack.enter_context(_removed(backend, manifest, one))
+        yield ExternalServerProvider(name, backend, manifest, make_url)

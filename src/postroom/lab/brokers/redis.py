@@ -11,16 +11,16 @@ from redis.exceptions import RedisError
 
 from postroom.brokers.redis import RedisBroker
 from postroom.lab.async_helpers import connected
-from postroom.lab.brokers.base import LEASE, ByName, Grave, Kind
-from postroom.lab.brokers.urls import behind, host_and_port, parted
-from postroom.lab.errors import Unusable
+from postroom.lab.brokers.base import LEASE, BrokerBackend, DeadLetter, PrefixBackend
+from postroom.lab.brokers.urls import host_and_port, split_options, via_proxy
+from postroom.lab.errors import Unavailable
 from postroom.lab.servers.redis import RedisServer, any_server
 from postroom.lab.shop import TOPIC
 
 _PORT = 6379
-_LIMIT = 400_000
+_SIZE_LIMIT = 400_000
 """The driver's size limit in bytes. Redis cannot be limited to less than the outbox's 1 MiB."""
-_NOBODY = "nobody"
+_UNUSED_GROUP = "nobody"
 """An unused group, so that the stream is created even without consumers."""
 _LEASE = timedelta(seconds=2)
 Fields = Mapping[bytes, bytes]
@@ -30,14 +30,14 @@ class RedisShop:
     """The `ShopBroker` for Redis."""
 
     topic = TOPIC
-    tells_hands = True
+    reports_unacked = True
     lease = LEASE
     proxy_port = 0
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, shop_url: str) -> None:
         """Use the server and key prefix in this URL."""
-        self.url, options = parted(address)
-        self._address = address
+        self.url, options = split_options(shop_url)
+        self._shop_url = shop_url
         self._prefix = options["name"]
         self._shared = bool(options.get("shared"))
         self.host, self.port = host_and_port(self.url, port=_PORT)
@@ -46,21 +46,21 @@ class RedisShop:
         self._arrived: list[tuple[bytes, str]] = []
         self._client = Redis.from_url(self.url, socket_timeout=5, socket_connect_timeout=2)
 
-    def greet(self) -> None:
-        """Raise Unusable if the server is unreachable or denies access."""
-        with self._asking() as redis:
+    def ping(self) -> None:
+        """Raise Unavailable if the server is unreachable or denies access."""
+        with self._requesting() as redis:
             redis.ping()
 
-    def through(self, port: int) -> str:
+    def proxied_url(self, port: int) -> str:
         """Return the URL through a proxy on this port."""
-        return behind(self._address, port)
+        return via_proxy(self._shop_url, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> RedisBroker:
         """Return the driver."""
         return RedisBroker(
             self.url,
             prefix=self._prefix,
-            max_message_bytes=min(max_message_bytes, _LIMIT),
+            max_message_bytes=min(max_message_bytes, _SIZE_LIMIT),
             single_active_consumer=not self._shared,
             lease=_LEASE,
             connect_timeout=timedelta(seconds=2),
@@ -69,7 +69,7 @@ class RedisShop:
     async def create(self, groups: Sequence[str]) -> None:
         """Apply the topology with the driver."""
         async with connected(self.client()) as broker:
-            await broker.apply_topology({group: [TOPIC] for group in (*groups, _NOBODY)})
+            await broker.apply_topology({group: [TOPIC] for group in (*groups, _UNUSED_GROUP)})
         self._groups = tuple(groups)
 
     def arrivals(self) -> Sequence[str]:
@@ -90,17 +90,17 @@ class RedisShop:
         found = {}
         for group in self._groups:
             read = self._state(group)["last-delivered-id"]
-            with self._asking() as redis:
+            with self._requesting() as redis:
                 held: Any = redis.xpending_range(self._stream, group, "-", "+", len(ids) or 1)
             unread = [at for at, _ in self._entries(b"(" + read)]
             pending = [one["message_id"] for one in held]
             found[group] = {ids[at] for at in (*pending, *unread)}
         return found
 
-    def graves(self) -> Sequence[Grave]:
+    def dead_letters(self) -> Sequence[DeadLetter]:
         """Return the entries of the dead-letter streams."""
         return [
-            Grave(
+            DeadLetter(
                 group=group,
                 message_id=_text(fields, "id"),
                 key=_text(fields, "key") or None,
@@ -111,19 +111,19 @@ class RedisShop:
             for _, fields in self._entries(b"-", f"{self._prefix}.dead:{group}")
         ]
 
-    def starve(self) -> None:
+    def block_publishes(self) -> None:
         """Set `maxmemory` below current usage, so that the server refuses new data."""
-        with self._asking() as redis:
+        with self._requesting() as redis:
             redis.config_set("maxmemory", 1)
 
-    def feed(self) -> None:
+    def unblock_publishes(self) -> None:
         """Remove the memory limit."""
-        with self._asking() as redis:
+        with self._requesting() as redis:
             redis.config_set("maxmemory", 0)
 
     def remove(self) -> None:
         """Delete all keys with the shop's prefix."""
-        with self._asking() as redis:
+        with self._requesting() as redis:
             for key in redis.scan_iter(f"{self._prefix}[.:]*", count=1000):
                 redis.delete(key)
         self._arrived, self._groups = [], ()
@@ -134,37 +134,37 @@ class RedisShop:
         self._client.close()
 
     def _state(self, group: str) -> Mapping[str, Any]:
-        with self._asking() as redis:
+        with self._requesting() as redis:
             states: Any = redis.xinfo_groups(self._stream)
         return next(one for one in states if one["name"] == group.encode())
 
     def _entries(self, after: bytes, stream: str = "") -> Sequence[tuple[bytes, Fields]]:
-        with self._asking() as redis:
+        with self._requesting() as redis:
             found: Any = redis.xrange(stream or self._stream, after, "+")
             return [(at, fields) for at, fields in found]
 
     @contextmanager
-    def _asking(self) -> Iterator["Redis"]:
+    def _requesting(self) -> Iterator["Redis"]:
         try:
             yield self._client
         except RedisError as error:
-            raise Unusable(f"Redis: {error}") from error
+            raise Unavailable(f"Redis: {error}") from error
 
 
 def _text(fields: Fields, name: str) -> str:
     return fields.get(name.encode(), b"").decode()
 
 
-class RedisKind(ByName):
+class RedisBackend(PrefixBackend):
     """Isolates each shop with a key prefix."""
 
     def server(self, home: Path | None = None) -> RedisServer:
         """Return a server with `appendonly` enabled, not started."""
         return any_server(home=home, persistent=True)
 
-    def shop(self, address: str) -> RedisShop:
+    def shop(self, shop_url: str) -> RedisShop:
         """Return the `ShopBroker` for this URL."""
-        return RedisShop(address)
+        return RedisShop(shop_url)
 
 
-KIND: Kind = RedisKind()
+BACKEND: BrokerBackend = RedisBackend()

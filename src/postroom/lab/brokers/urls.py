@@ -3,15 +3,15 @@
 from urllib.parse import parse_qs, urlencode, urlsplit, urlunsplit
 
 
-def address(url: str, **options: str) -> str:
+def with_options(url: str, **options: str) -> str:
     """Return the URL with its query replaced by these options."""
     return f"{url.partition('?')[0]}?{urlencode(options)}"
 
 
-def parted(address: str) -> tuple[str, dict[str, str]]:
+def split_options(url: str) -> tuple[str, dict[str, str]]:
     """Split a URL into the server's URL and the options."""
-    url, _, query = address.partition("?")
-    return url, {name: values[0] for name, values in parse_qs(query).items()}
+    server, _, query = url.partition("?")
+    return server, {name: values[0] for name, values in parse_qs(query).items()}
 
 
 def host_and_port(url: str, *, port: int) -> tuple[str, int]:
@@ -20,8 +20,8 @@ def host_and_port(url: str, *, port: int) -> tuple[str, int]:
     return parts.hostname or "127.0.0.1", parts.port or port
 
 
-def behind(address: str, port: int) -> str:
+def via_proxy(url: str, port: int) -> str:
     """Return the URL with its host and port replaced by a proxy on this loopback port."""
-    parts = urlsplit(address)
+    parts = urlsplit(url)
     user, at, _ = parts.netloc.rpartition("@")
     return urlunsplit(parts._replace(netloc=f"{user}{at}127.0.0.1:{port}"))

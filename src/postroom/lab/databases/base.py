@@ -13,11 +13,11 @@ Write = tuple[str, tuple[object, ...]]
 """A statement with `?` placeholders, and its values."""
 
 
-class Till(Protocol):
+class ShopConnection(Protocol):
     """A connection for writing orders, with explicit transaction control.
 
-    SQL uses `?` placeholders. Client errors are translated to `Unusable` and `Violated`; the next
-    `begin` reconnects if necessary.
+    SQL uses `?` placeholders. Client errors are translated to `Unavailable` and
+    `ConstraintViolation`; the next `begin` reconnects if necessary.
     """
 
     @property
@@ -54,7 +54,7 @@ class Till(Protocol):
         ...
 
 
-class Hands(Protocol):
+class HandlerClient(Protocol):
     """A consumer's database access, through one client library."""
 
     @property
@@ -70,11 +70,11 @@ class Hands(Protocol):
         ...
 
     def write(self, connection: Any, writes: Sequence[Write]) -> Any:
-        """Run the statements in the transaction. Await the result if `awaits` is true."""
+        """Run the statements in the transaction. Await the result if `is_async` is true."""
         ...
 
     @property
-    def awaits(self) -> bool:
+    def is_async(self) -> bool:
         """Whether handlers are coroutine functions."""
         ...
 
@@ -96,31 +96,31 @@ class Database(Protocol):
         """Create tables and insert rows."""
         ...
 
-    def till(self, number: int = 0, *, topic: str = ...) -> Till:
+    def connect(self, number: int = 0, *, topic: str = ...) -> ShopConnection:
         """Return a connection for writing orders, whose messages go to `topic`.
 
         `number` selects the client library.
         """
         ...
 
-    def hands(self) -> AbstractAsyncContextManager[Hands]:
+    def handler_client(self) -> AbstractAsyncContextManager[HandlerClient]:
         """Provide a consumer's database access."""
         ...
 
-    def store(self, *, patience: timedelta = ...) -> Store:
+    def store(self, *, timeout: timedelta = ...) -> Store:
         """Return Postroom's store for this database, not opened."""
         ...
 
-    def at_once(self, sql: str, *values: object) -> int:
+    def execute(self, sql: str, *values: object) -> int:
         """Run a statement in a transaction of its own; return how many rows it affected."""
         ...
 
-    def aside(self) -> "Database":
+    def secondary(self) -> "Database":
         """Return a database that can be written while a transaction is open in this one."""
         ...
 
     def read(self, sql: str, *values: object) -> Rows:
-        """Return the rows of a query, for verification. Raises Unusable."""
+        """Return the rows of a query, for verification. Raises Unavailable."""
         ...
 
     def locked(self) -> AbstractContextManager[None]:
@@ -137,7 +137,7 @@ class Database(Protocol):
 
 
 @contextmanager
-def part(run: Callable[[str], object]) -> Iterator[None]:
+def savepoint_block(run: Callable[[str], object]) -> Iterator[None]:
     """Set a savepoint for the block, and roll back to it if the block raises."""
     run("SAVEPOINT lab_savepoint")
     try:

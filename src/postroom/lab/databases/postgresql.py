@@ -8,25 +8,25 @@ from typing import Any
 
 import asyncpg
 
-from postroom.lab.async_helpers import Line
+from postroom.lab.async_helpers import LoopThread
 from postroom.lab.databases.asyncpg import (
-    LOST,
-    AsyncpgHands,
-    AsyncpgTill,
+    CONNECTION_ERRORS,
+    AsyncpgConnection,
+    AsyncpgHandlerClient,
     connect,
     numbered,
     terminate,
     translated,
 )
-from postroom.lab.databases.base import Hands, Rows, Till, Write
+from postroom.lab.databases.base import HandlerClient, Rows, ShopConnection, Write
 from postroom.lab.shop import TOPIC, routes
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.database import Patience
 
-PATIENCE = timedelta(seconds=1)
-LOCK_PATIENCE = "1500ms"
+TIMEOUT = timedelta(seconds=1)
+LOCK_TIMEOUT = "1500ms"
 """The writers' `lock_timeout`."""
-IDLE = "5s"
+IDLE_TIMEOUT = "5s"
 """The consumers' `idle_in_transaction_session_timeout`."""
 
 
@@ -40,66 +40,66 @@ class PostgresqlDatabase:
 
     numbered = "bigserial PRIMARY KEY"
 
-    def __init__(self, address: str, schema: str, *, name: str, line: Line) -> None:
+    def __init__(self, url: str, schema: str, *, name: str, loop_thread: LoopThread) -> None:
         """Use this schema, without connecting yet."""
         self.name = name
         self.schema = schema
-        self._address = address
-        self._line = line
+        self._url = url
+        self._loop_thread = loop_thread
         self._reader: Any = None
         self._begin = (
             f"BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL search_path = {schema};"
-            f" SET LOCAL lock_timeout = '{LOCK_PATIENCE}'"
+            f" SET LOCAL lock_timeout = '{LOCK_TIMEOUT}'"
         )
 
     def create(self, tables: str, rows: Sequence[Write] = ()) -> None:
         """Create tables and insert rows. The schema must exist."""
         with translated():
-            self._line.run(self._create(tables, rows))
+            self._loop_thread.run(self._create(tables, rows))
 
-    def till(self, number: int = 0, *, topic: str = TOPIC) -> Till:
+    def connect(self, number: int = 0, *, topic: str = TOPIC) -> ShopConnection:
         """Return a connection for writing orders: psycopg for an odd `number`, if installed."""
         ways = routes(topic)
-        store = PostgresqlStore(self._address, schema=self.schema)
+        store = PostgresqlStore(self._url, schema=self.schema)
         if number % 2 and psycopg_installed():
-            from postroom.lab.databases.psycopg import PsycopgTill  # noqa: PLC0415 - an extra
+            from postroom.lab.databases.psycopg import PsycopgConnection  # noqa: PLC0415 - an extra
 
-            return PsycopgTill(self._address, self._begin, store, ways)
-        return AsyncpgTill(self._address, self._begin, store, ways, self._line)
+            return PsycopgConnection(self._url, self._begin, store, ways)
+        return AsyncpgConnection(self._url, self._begin, store, ways, self._loop_thread)
 
-    def hands(self) -> AbstractAsyncContextManager[Hands]:
+    def handler_client(self) -> AbstractAsyncContextManager[HandlerClient]:
         """Provide a consumer's database access; billing uses psycopg if it is installed."""
         local = self._begin.partition(";")[2]
-        local += f"; SET LOCAL idle_in_transaction_session_timeout = '{IDLE}'"
+        local += f"; SET LOCAL idle_in_transaction_session_timeout = '{IDLE_TIMEOUT}'"
         if self.name == "billing" and psycopg_installed():
-            from postroom.lab.databases.psycopg import psycopg_hands  # noqa: PLC0415 - an extra
+            from postroom.lab.databases.psycopg import psycopg_handler_client  # noqa: PLC0415 - an extra
 
-            return psycopg_hands(self._address, local)
-        return AsyncpgHands.opened(self._address, local)
+            return psycopg_handler_client(self._url, local)
+        return AsyncpgHandlerClient.opened(self._url, local)
 
-    def store(self, *, patience: timedelta = PATIENCE) -> PostgresqlStore:
+    def store(self, *, timeout: timedelta = TIMEOUT) -> PostgresqlStore:
         """Return Postroom's store for this schema, not opened."""
         return PostgresqlStore(
-            self._address,
+            self._url,
             schema=self.schema,
-            patience=Patience(connect=patience, statement=patience),
+            patience=Patience(connect=timeout, statement=timeout),
         )
 
-    def at_once(self, sql: str, *values: object) -> int:
+    def execute(self, sql: str, *values: object) -> int:
         """Run a statement in a transaction of its own; return how many rows it affected."""
         with translated():
-            status = self._line.run(self._on_reader("execute", numbered(sql), values))
+            status = self._loop_thread.run(self._on_reader("execute", numbered(sql), values))
         count: str = status.rpartition(" ")[2]
         return int(count)
 
-    def aside(self) -> "PostgresqlDatabase":
+    def secondary(self) -> "PostgresqlDatabase":
         """Return self: PostgreSQL allows concurrent writers."""
         return self
 
     def read(self, sql: str, *values: object) -> Rows:
         """Return the rows of a query, for verification."""
         with translated():
-            rows: Rows = self._line.run(self._on_reader("fetch", numbered(sql), values))
+            rows: Rows = self._loop_thread.run(self._on_reader("fetch", numbered(sql), values))
             return rows
 
     @contextmanager
@@ -109,13 +109,13 @@ class PostgresqlDatabase:
         Every transaction of the shop writes to exactly one of the two tables, so this cannot
         deadlock.
         """
-        till = self.till()
-        till.begin()
-        till.rows("SET LOCAL lock_timeout = '10s'")
-        till.rows("LOCK TABLE postroom_outbox, postroom_inbox IN EXCLUSIVE MODE")
+        connection = self.connect()
+        connection.begin()
+        connection.rows("SET LOCAL lock_timeout = '10s'")
+        connection.rows("LOCK TABLE postroom_outbox, postroom_inbox IN EXCLUSIVE MODE")
         yield
-        till.rollback()
-        till.close()
+        connection.rollback()
+        connection.close()
 
     def remove(self) -> None:
         """Drop the schema and disconnect."""
@@ -128,7 +128,7 @@ class PostgresqlDatabase:
         """Disconnect."""
         reader, self._reader = self._reader, None
         if reader is not None:
-            self._line.run(terminate(reader))
+            self._loop_thread.run(terminate(reader))
 
     async def _create(self, tables: str, rows: Sequence[Write]) -> None:
         reader = await self._connected()
@@ -142,14 +142,12 @@ class PostgresqlDatabase:
         reader = await self._connected()
         try:
             return await getattr(reader, what)(sql, *values)
-        except (*LOST, asyncpg.OperatorInterventionError):
+        except (*CONNECTION_ERRORS, asyncpg.OperatorInterventionError):
             reader.terminate()
         reader = await self._connected()
         return await getattr(reader, what)(sql, *values)
 
     async def _connected(self) -> Any:
         if self._reader is None or self._reader.is_closed():
-            self._reader = await connect(
-                self._address, server_settings={"search_path": self.schema}
-            )
+            self._reader = await connect(self._url, server_settings={"search_path": self.schema})
         return self._reader

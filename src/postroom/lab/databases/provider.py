@@ -8,9 +8,9 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Protocol
 
-from postroom.lab.brokers.base import Berth, BrokerServer
-from postroom.lab.cleanup import Will, running_server
-from postroom.lab.environment import Places, run_sql
+from postroom.lab.brokers.base import BrokerLocation, BrokerServer
+from postroom.lab.cleanup import CleanupManifest, running_server
+from postroom.lab.environment import Environment, run_sql
 from postroom.lab.errors import DriverMissing
 from postroom.lab.servers.postgresql import PID_FILE, PostgresqlServer, any_server
 
@@ -19,25 +19,25 @@ POSTGRESQL = "postgresql"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Site:
+class Deployment:
     """The databases, broker and servers of one shop."""
 
-    places: Places
+    env: Environment
     server: PostgresqlServer | None = None
     """The server of its databases, if the lab started it."""
     broker: BrokerServer | None = None
     """The server of its broker, if the lab started it."""
-    will: Will
+    manifest: CleanupManifest
 
 
-def offers(store: str) -> frozenset[str]:
+def store_capabilities(store: str) -> frozenset[str]:
     """Return the values of `Scenario.needs` that this store satisfies."""
     if store == SQLITE:
         return frozenset({SQLITE})
     return frozenset({POSTGRESQL, "server"} if store == POSTGRESQL else {POSTGRESQL})
 
 
-class Ground(Protocol):
+class DatabaseProvider(Protocol):
     """Provides databases to each shop of a run."""
 
     @property
@@ -50,111 +50,121 @@ class Ground(Protocol):
         """The name prefix of the schemas kept on a server; empty if none are kept."""
         ...
 
-    def site(
-        self, root: Path, berth: Berth, *, alone: bool = False
-    ) -> AbstractAsyncContextManager[Site]:
-        """Provide a site for one shop; `alone` requests a dedicated server."""
+    def provide(
+        self, root: Path, location: BrokerLocation, *, dedicated: bool = False
+    ) -> AbstractAsyncContextManager[Deployment]:
+        """Provide the databases of one shop; `dedicated` requests a dedicated server."""
         ...
 
 
-class Files:
+class SqliteProvider:
     """SQLite files."""
 
     store = SQLITE
     kept = ""
 
-    def __init__(self, will: Will) -> None:
+    def __init__(self, manifest: CleanupManifest) -> None:
         """Use the run's cleanup manifest."""
-        self._will = will
+        self._manifest = manifest
 
     @asynccontextmanager
-    async def site(self, root: Path, berth: Berth, *, alone: bool = False) -> AsyncIterator[Site]:
+    async def provide(
+        self, root: Path, location: BrokerLocation, *, dedicated: bool = False
+    ) -> AsyncIterator[Deployment]:
         """Provide SQLite files in `root`."""
-        del alone
-        places = Places(root, broker_address=berth.address)
+        del dedicated
+        env = Environment(root, broker_url=location.url)
         try:
-            yield Site(places=places, broker=berth.server, will=self._will)
+            yield Deployment(env=env, broker=location.server, manifest=self._manifest)
         finally:
-            places.close()
+            env.close()
 
 
-class Address:
+class ExternalServerProvider:
     """Separate schemas in a PostgreSQL database that the user supplied."""
 
     store = POSTGRESQL
 
-    def __init__(self, will: Will, address: str, *, keep: bool = False) -> None:
-        """Use the database at `address`; with `keep`, the schemas are not dropped."""
-        self._will = will
-        self._address = address
+    def __init__(self, manifest: CleanupManifest, url: str, *, keep: bool = False) -> None:
+        """Use the database at `url`; with `keep`, the schemas are not dropped."""
+        self._manifest = manifest
+        self._url = url
         self._prefix = f"postroom_lab_{secrets.token_hex(4)}"
         self.kept = self._prefix if keep else ""
         if not keep:
-            will.schemas.append((address, self._prefix))
-            will.write()
+            manifest.schemas.append((url, self._prefix))
+            manifest.write()
 
     @asynccontextmanager
-    async def site(self, root: Path, berth: Berth, *, alone: bool = False) -> AsyncIterator[Site]:
+    async def provide(
+        self, root: Path, location: BrokerLocation, *, dedicated: bool = False
+    ) -> AsyncIterator[Deployment]:
         """Provide uniquely named schemas."""
-        del alone
+        del dedicated
         schema = f"{self._prefix}_{_slug(root)}"
-        places = Places(root, self._address, schema, berth.address)
+        env = Environment(root, self._url, schema, location.url)
         try:
-            yield Site(places=places, broker=berth.server, will=self._will)
+            yield Deployment(env=env, broker=location.server, manifest=self._manifest)
         finally:
             try:
                 if not self.kept:
-                    places.remove()
+                    env.remove()
             finally:
-                places.close()
+                env.close()
 
 
-class OwnServers:
+class ManagedServerProvider:
     """PostgreSQL servers started by the lab: one shared, and dedicated ones on request."""
 
     store = POSTGRESQL
     kept = ""
 
-    def __init__(self, will: Will, server: PostgresqlServer) -> None:
+    def __init__(self, manifest: CleanupManifest, server: PostgresqlServer) -> None:
         """Use this running server as the shared one."""
-        self._will = will
+        self._manifest = manifest
         self._server = server
 
     @asynccontextmanager
-    async def site(self, root: Path, berth: Berth, *, alone: bool = False) -> AsyncIterator[Site]:
+    async def provide(
+        self, root: Path, location: BrokerLocation, *, dedicated: bool = False
+    ) -> AsyncIterator[Deployment]:
         """Provide schemas, which are removed with the server."""
         async with AsyncExitStack() as stack:
             server = self._server
-            if alone:
-                server = await stack.enter_async_context(_new_server(self._will))
-            places = Places(root, server.url, f"lab_{_slug(root)}", berth.address)
-            stack.callback(places.close)
-            yield Site(places=places, server=server, broker=berth.server, will=self._will)
+            if dedicated:
+                server = await stack.enter_async_context(_new_server(self._manifest))
+            env = Environment(root, server.url, f"lab_{_slug(root)}", location.url)
+            stack.callback(env.close)
+            yield Deployment(
+                env=env, server=server, broker=location.server, manifest=self._manifest
+            )
 
 
 @asynccontextmanager
-async def ground(store: str, will: Will, *, keep: bool = False) -> AsyncIterator[Ground]:
+async def database_provider(
+    store: str, manifest: CleanupManifest, *, keep: bool = False
+) -> AsyncIterator[DatabaseProvider]:
     """Yield the database provider for `store`: `sqlite`, `postgresql` or a PostgreSQL URL.
 
-    Raises DriverMissing, ServerMissing if no server is installed, and Unusable if the URL is
+    Raises DriverMissing, ServerMissing if no server is installed, and Unavailable if the URL is
     unreachable.
     """
     if store == SQLITE:
-        yield Files(will)
+        yield SqliteProvider(manifest)
         return
     if find_spec("asyncpg") is None:
         raise DriverMissing("the lab needs asyncpg for PostgreSQL: install `postroom[postgresql]`")
     if store != POSTGRESQL:
         run_sql(store, "SELECT 1")  # fail early if it is unreachable
-        yield Address(will, store, keep=keep)
+        yield ExternalServerProvider(manifest, store, keep=keep)
         return
-    async with _new_server(will) as server:
-        yield OwnServers(will, server)
+    async with _new_server(manifest) as server:
+        yield ManagedServerProvider(manifest, server)
 
 
 def _slug(root: Path) -> str:
     return root.name.replace("-", "_")
 
 
-def _new_server(will: Will) -> AbstractAsyncContextManager[PostgresqlServer]:
-    return running_server(will, "postgresql", [PID_FILE], lambda home: any_server(home=home))
+def _new_server(manifest: CleanupManifest) -> AbstractAsyncContextManager[PostgresqlServer]:
+    return running_server(manifest, "postgresql", [PID_FILE], lambda home: any_server(home=home))

@@ -15,26 +15,26 @@ from psycopg_pool import ConnectionPool
 
 from postroom.connections import psycopg_transactions
 from postroom.errors import NoTransaction
-from postroom.lab.databases.base import Rows, Write, part
-from postroom.lab.errors import Unusable, Violated
+from postroom.lab.databases.base import Rows, Write, savepoint_block
+from postroom.lab.errors import ConstraintViolation, Unavailable
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
 from postroom.route import Routes
 from postroom.store import Writer
 
-CONNECT = 3
+CONNECT_TIMEOUT = 3
 """The connect timeout in seconds."""
-_AT_ONCE = 8
+_POOL_SIZE = 8
 
 
-class PsycopgTill:
+class PsycopgConnection:
     """Writes orders on a psycopg connection."""
 
     client = "psycopg"
 
-    def __init__(self, address: str, begin: str, store: Writer, routes: Routes) -> None:
+    def __init__(self, url: str, begin: str, store: Writer, routes: Routes) -> None:
         """Connect at the first transaction; `begin` is the SQL that starts one."""
-        self._address = address
+        self._url = url
         self._begin = begin
         self._outbox = SyncOutbox(store, routes=routes)
         self._open: psycopg.Connection | None = None
@@ -44,7 +44,10 @@ class PsycopgTill:
         with _translated():
             if self._open is None or self._open.closed:
                 self._open = psycopg.connect(
-                    self._address, autocommit=True, connect_timeout=CONNECT, prepare_threshold=None
+                    self._url,
+                    autocommit=True,
+                    connect_timeout=CONNECT_TIMEOUT,
+                    prepare_threshold=None,
                 )
             _run(self._open, self._begin)
 
@@ -61,7 +64,7 @@ class PsycopgTill:
 
     def savepoint(self) -> AbstractContextManager[None]:
         """Run a block in a savepoint that is rolled back if the block raises."""
-        return part(self.rows)
+        return savepoint_block(self.rows)
 
     def rows(self, sql: str, *values: object) -> Rows:
         """Run a statement; return its rows, if it has any."""
@@ -82,18 +85,18 @@ class PsycopgTill:
     @property
     def _connection(self) -> psycopg.Connection:
         if self._open is None:
-            raise Unusable("not connected yet")
+            raise Unavailable("not connected yet")
         return self._open
 
 
 @dataclass(frozen=True, slots=True)
-class PsycopgHands:
+class PsycopgHandlerClient:
     """Database access for synchronous handlers, through a psycopg pool."""
 
     begin: Callable[[], AbstractContextManager[psycopg.Connection]]
 
     client = "psycopg"
-    awaits = False
+    is_async = False
 
     def write(self, connection: psycopg.Connection, writes: Sequence[Write]) -> None:
         """Run the statements in the transaction."""
@@ -102,14 +105,14 @@ class PsycopgHands:
 
 
 @asynccontextmanager
-async def psycopg_hands(address: str, local: str) -> AsyncIterator[PsycopgHands]:
+async def psycopg_handler_client(url: str, local: str) -> AsyncIterator[PsycopgHandlerClient]:
     """Open a pool; the SQL in `local` runs at the start of each transaction."""
     pool = ConnectionPool(
-        address,
+        url,
         min_size=1,
-        max_size=_AT_ONCE,
-        timeout=CONNECT,
-        kwargs={"prepare_threshold": None, "connect_timeout": CONNECT},
+        max_size=_POOL_SIZE,
+        timeout=CONNECT_TIMEOUT,
+        kwargs={"prepare_threshold": None, "connect_timeout": CONNECT_TIMEOUT},
         open=True,
     )
     transactions = psycopg_transactions(pool)
@@ -121,9 +124,9 @@ async def psycopg_hands(address: str, local: str) -> AsyncIterator[PsycopgHands]
             yield connection
 
     try:
-        yield PsycopgHands(begin)
+        yield PsycopgHandlerClient(begin)
     finally:
-        pool.close(timeout=CONNECT)
+        pool.close(timeout=CONNECT_TIMEOUT)
 
 
 def _run(connection: psycopg.Connection, sql: str, values: Sequence[object] = ()) -> Rows:
@@ -138,8 +141,8 @@ def _translated() -> Iterator[None]:
     try:
         yield
     except psycopg.IntegrityError as error:
-        raise Violated(str(error)) from error
+        raise ConstraintViolation(str(error)) from error
     except (psycopg.OperationalError, psycopg.InterfaceError, psycopg.InternalError) as error:
-        raise Unusable(f"{type(error).__name__}: {error}") from error
+        raise Unavailable(f"{type(error).__name__}: {error}") from error
     except NoTransaction as error:
-        raise Unusable(error.reason) from error
+        raise Unavailable(error.reason) from error

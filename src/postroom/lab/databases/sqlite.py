@@ -8,14 +8,14 @@ from datetime import timedelta
 from pathlib import Path
 
 from postroom.connections import sqlite3_transactions
-from postroom.lab.databases.base import Rows, Write, part
-from postroom.lab.errors import Unusable, Violated
+from postroom.lab.databases.base import Rows, Write, savepoint_block
+from postroom.lab.errors import ConstraintViolation, Unavailable
 from postroom.lab.shop import TOPIC, routes
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
 from postroom.stores.sqlite import SqliteStore
 
-PATIENCE = timedelta(seconds=1)
+TIMEOUT = timedelta(seconds=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,26 +39,26 @@ class SqliteDatabase:
             for sql, values in rows:
                 connection.execute(sql, values)
 
-    def till(self, number: int = 0, *, topic: str = TOPIC) -> "SqliteTill":
+    def connect(self, number: int = 0, *, topic: str = TOPIC) -> "SqliteConnection":
         """Return a connection for writing orders, whose messages go to `topic`."""
         del number
-        return SqliteTill(self.path, topic)
+        return SqliteConnection(self.path, topic)
 
     @asynccontextmanager
-    async def hands(self) -> AsyncIterator["SqliteHands"]:
+    async def handler_client(self) -> AsyncIterator["SqliteHandlerClient"]:
         """Provide a consumer's database access."""
-        yield SqliteHands(sqlite3_transactions(self.path, timeout=PATIENCE.total_seconds()))
+        yield SqliteHandlerClient(sqlite3_transactions(self.path, timeout=TIMEOUT.total_seconds()))
 
-    def store(self, *, patience: timedelta = PATIENCE) -> SqliteStore:
+    def store(self, *, timeout: timedelta = TIMEOUT) -> SqliteStore:
         """Return Postroom's store for this file, not opened."""
-        return SqliteStore(self.path, busy_timeout=patience)
+        return SqliteStore(self.path, busy_timeout=timeout)
 
-    def at_once(self, sql: str, *values: object) -> int:
+    def execute(self, sql: str, *values: object) -> int:
         """Run a statement in a transaction of its own; return how many rows it affected."""
         with closing(connect(self.path)) as connection:
             return connection.execute(sql, values).rowcount
 
-    def aside(self) -> "SqliteDatabase":
+    def secondary(self) -> "SqliteDatabase":
         """Return a second file, because SQLite allows one writer at a time."""
         return SqliteDatabase(self.path.with_suffix(".aside.db"))
 
@@ -70,7 +70,7 @@ class SqliteDatabase:
                 connection.execute("PRAGMA query_only = ON")
                 return connection.execute(sql, values).fetchall()
         except sqlite3.OperationalError as error:
-            raise Unusable(f"{self.name}: {error}") from error
+            raise Unavailable(f"{self.name}: {error}") from error
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -87,7 +87,7 @@ class SqliteDatabase:
         """Do nothing: nothing is kept open."""
 
 
-class SqliteTill:
+class SqliteConnection:
     """Writes orders on a sqlite3 connection. The file allows one transaction at a time."""
 
     client = "sqlite3"
@@ -112,7 +112,7 @@ class SqliteTill:
 
     def savepoint(self) -> AbstractContextManager[None]:
         """Run a block in a savepoint that is rolled back if the block raises."""
-        return part(self.rows)
+        return savepoint_block(self.rows)
 
     def rows(self, sql: str, *values: object) -> Rows:
         """Run a statement; return its rows, if it has any."""
@@ -131,13 +131,13 @@ class SqliteTill:
 
 
 @dataclass(frozen=True, slots=True)
-class SqliteHands:
+class SqliteHandlerClient:
     """Database access for synchronous handlers, through sqlite3."""
 
     begin: Callable[[], AbstractContextManager[sqlite3.Connection]]
 
     client = "sqlite3"
-    awaits = False
+    is_async = False
 
     def write(self, connection: sqlite3.Connection, writes: Sequence[Write]) -> None:
         """Run the statements in the transaction."""
@@ -157,6 +157,6 @@ def _translated() -> Iterator[None]:
     try:
         yield
     except sqlite3.OperationalError as error:
-        raise Unusable(str(error)) from error
+        raise Unavailable(str(error)) from error
     except sqlite3.IntegrityError as error:
-        raise Violated(str(error)) from error
+        raise ConstraintViolation(str(error)) from error

@@ -5,159 +5,161 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 
-from postroom.lab.async_helpers import to_its_end
-from postroom.lab.brokers.base import BrokerServer, Routed, Starved, Wired
-from postroom.lab.environment import furnish
-from postroom.lab.harness import Stage
+from postroom.lab.async_helpers import run_shielded
+from postroom.lab.brokers.base import Blockable, BrokerServer, Proxyable, Unbindable
+from postroom.lab.environment import create_topology
+from postroom.lab.harness import Harness
 from postroom.lab.servers.proxy import Proxy
 
-_LANE = "broker"
+_TRACK = "broker"
 _CAPACITY = 20
 """Messages that a saturated broker accepts from a relay per publish timeout."""
 _SIZE = 400
 """Approximate size of a message on the wire, in bytes."""
 
 
-def server(stage: Stage) -> BrokerServer:
+def server(harness: Harness) -> BrokerServer:
     """Return the broker's server, which the lab has started."""
-    if stage.site.broker is None:
+    if harness.deployment.broker is None:
         raise LookupError("the lab did not start this broker")
-    return stage.site.broker
+    return harness.deployment.broker
 
 
-async def crash(stage: Stage) -> None:
+async def crash(harness: Harness) -> None:
     """Kill all of the broker's processes with SIGKILL."""
-    if not stage.broker_kills:
+    if not harness.broker_kills:
         # A long-running server would have persisted its topology before the crash.
-        await to_its_end(server(stage).flush)
-    await to_its_end(server(stage).kill)
-    stage.broker_kills += 1
-    stage.marks.point(_LANE, "killed")
-    stage.marks.begin(_LANE, "fault", "down")
+        await run_shielded(server(harness).flush)
+    await run_shielded(server(harness).kill)
+    harness.broker_kills += 1
+    harness.timeline.instant(_TRACK, "killed")
+    harness.timeline.begin(_TRACK, "fault", "down")
 
 
-async def shut_down(stage: Stage) -> None:
+async def shut_down(harness: Harness) -> None:
     """Shut the broker down cleanly."""
-    await to_its_end(server(stage).stop)
-    stage.marks.begin(_LANE, "fault", "down")
+    await run_shielded(server(harness).stop)
+    harness.timeline.begin(_TRACK, "fault", "down")
 
 
-async def start(stage: Stage) -> None:
+async def start(harness: Harness) -> None:
     """Restart the broker and wait until it accepts connections."""
-    await to_its_end(server(stage).start)
-    stage.marks.end(_LANE, "fault")
+    await run_shielded(server(harness).start)
+    harness.timeline.end(_TRACK, "fault")
 
 
 @asynccontextmanager
-async def down(stage: Stage, how: Callable[[Stage], Awaitable[None]]) -> AsyncIterator[None]:
+async def down(harness: Harness, how: Callable[[Harness], Awaitable[None]]) -> AsyncIterator[None]:
     """Stop the broker with `crash` or `shut_down`, and restart it after the block."""
-    await how(stage)
+    await how(harness)
     try:
         yield
     finally:
-        await start(stage)
+        await start(harness)
 
 
 @asynccontextmanager
-async def starved(stage: Stage) -> AsyncIterator[None]:
+async def blocked(harness: Harness) -> AsyncIterator[None]:
     """Block publishes at the broker during the block."""
-    broker = _starved(stage)
-    await to_its_end(broker.starve)
-    stage.marks.begin(_LANE, "fault", "publishes blocked")
+    broker = _blockable(harness)
+    await run_shielded(broker.block_publishes)
+    harness.timeline.begin(_TRACK, "fault", "publishes blocked")
     try:
         yield
     finally:
-        await to_its_end(broker.feed)
-        stage.marks.end(_LANE, "fault")
+        await run_shielded(broker.unblock_publishes)
+        harness.timeline.end(_TRACK, "fault")
 
 
 @asynccontextmanager
-async def unbound(stage: Stage) -> AsyncIterator[None]:
+async def unbound(harness: Harness) -> AsyncIterator[None]:
     """Make all messages unroutable during the block."""
-    broker = stage.places.broker
-    if not isinstance(broker, Routed):
+    broker = harness.env.broker
+    if not isinstance(broker, Unbindable):
         raise TypeError("this broker's routing cannot be removed")
     broker.unbind()
-    stage.marks.begin(_LANE, "fault", "routing removed")
+    harness.timeline.begin(_TRACK, "fault", "routing removed")
     try:
         yield
     finally:
         broker.bind()
-        stage.marks.end(_LANE, "fault")
+        harness.timeline.end(_TRACK, "fault")
 
 
-def _starved(stage: Stage) -> Starved:
-    for one in (stage.places.broker, stage.site.broker):
-        if isinstance(one, Starved):
+def _blockable(harness: Harness) -> Blockable:
+    for one in (harness.env.broker, harness.deployment.broker):
+        if isinstance(one, Blockable):
             return one
     raise TypeError("this broker cannot block publishes")
 
 
 @asynccontextmanager
-async def frozen(stage: Stage) -> AsyncIterator[None]:
+async def frozen(harness: Harness) -> AsyncIterator[None]:
     """Freeze the broker during the block; its connections stay open."""
-    server(stage).signal(signal.SIGSTOP)
-    stage.marks.begin(_LANE, "frozen")
+    server(harness).signal(signal.SIGSTOP)
+    harness.timeline.begin(_TRACK, "frozen")
     try:
         yield
     finally:
-        server(stage).signal(signal.SIGCONT)
-        stage.marks.end(_LANE, "frozen")
+        server(harness).signal(signal.SIGCONT)
+        harness.timeline.end(_TRACK, "frozen")
 
 
 @asynccontextmanager
-async def bare(stage: Stage) -> AsyncIterator[None]:
+async def without_topology(harness: Harness) -> AsyncIterator[None]:
     """Remove the shop's topology, and create it again after the block."""
-    broker = stage.places.broker
-    await to_its_end(broker.remove)
-    stage.marks.begin(_LANE, "fault", "topology missing")
+    broker = harness.env.broker
+    await run_shielded(broker.remove)
+    harness.timeline.begin(_TRACK, "fault", "topology missing")
     try:
         yield
     finally:
-        await furnish(stage.places)
-        stage.marks.end(_LANE, "fault")
+        await create_topology(harness.env)
+        harness.timeline.end(_TRACK, "fault")
 
 
 @contextmanager
-def behind_proxy(stage: Stage) -> Iterator[tuple[Proxy, str]]:
+def behind_proxy(harness: Harness) -> Iterator[tuple[Proxy, str]]:
     """Yield a proxy to the broker, and the shop's broker URL through that proxy."""
-    broker = stage.places.broker
-    if not isinstance(broker, Wired):
+    broker = harness.env.broker
+    if not isinstance(broker, Proxyable):
         raise TypeError("this broker cannot be reached through a proxy")
     with Proxy(broker.host, broker.port, at=broker.proxy_port) as proxy:
-        yield proxy, broker.through(proxy.port)
+        yield proxy, broker.proxied_url(proxy.port)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Narrows:
+class ThrottledPath:
     """A path to the broker that can be throttled."""
 
-    address: str
+    url: str
     """The broker URL for relays that use this path."""
     saturate: Callable[[], None]
     relieve: Callable[[], None]
 
 
 @contextmanager
-def narrows(stage: Stage) -> Iterator[Narrows]:
+def throttled_path(harness: Harness) -> Iterator[ThrottledPath]:
     """Yield a path through a proxy if it may use any port; otherwise throttle in `FaultyBroker`."""
-    broker = stage.places.broker
-    if not isinstance(broker, Wired) or broker.proxy_port:
-        yield Narrows(
-            address=stage.places.broker_address,
-            saturate=lambda: stage.fault("saturated", capacity=_CAPACITY / (broker.lease / 2)),
-            relieve=stage.fault,
+    broker = harness.env.broker
+    if not isinstance(broker, Proxyable) or broker.proxy_port:
+        yield ThrottledPath(
+            url=harness.env.broker_url,
+            saturate=lambda: harness.set_broker_faults(
+                "saturated", capacity=_CAPACITY / (broker.lease / 2)
+            ),
+            relieve=harness.set_broker_faults,
         )
         return
 
-    with behind_proxy(stage) as (proxy, address):
+    with behind_proxy(harness) as (proxy, url):
 
         def saturate() -> None:
             proxy.throttle(_CAPACITY * _SIZE)
-            stage.marks.begin(_LANE, "fault", "saturated")
+            harness.timeline.begin(_TRACK, "fault", "saturated")
 
         def relieve() -> None:
             proxy.throttle(None)
-            stage.marks.end(_LANE, "fault")
+            harness.timeline.end(_TRACK, "fault")
 
-        yield Narrows(address=address, saturate=saturate, relieve=relieve)
+        yield ThrottledPath(url=url, saturate=saturate, relieve=relieve)

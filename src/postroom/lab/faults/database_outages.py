@@ -4,17 +4,17 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
-from postroom.lab.async_helpers import to_its_end
+from postroom.lab.async_helpers import run_shielded
 from postroom.lab.environment import run_sql
-from postroom.lab.errors import Unmet
-from postroom.lab.harness import Stage
+from postroom.lab.errors import WaitTimeout
+from postroom.lab.harness import Harness
 from postroom.lab.servers.postgresql import PostgresqlServer
 
-_LANE = "server"
-_PATIENCE = 20.0
-_GLANCE = 0.05
+_TRACK = "server"
+_TIMEOUT = 20.0
+_POLL_INTERVAL = 0.05
 _SYNCHRONOUS = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'"
-_END_SOME = """
+_TERMINATE_SESSIONS = """
 SELECT pg_terminate_backend(pid), wrote FROM (
     SELECT pid, backend_xid IS NOT NULL AS wrote FROM pg_stat_activity AS session
     WHERE datname = current_database() AND pid <> pg_backend_pid() AND xact_start IS NOT NULL
@@ -30,88 +30,88 @@ SELECT pg_terminate_backend(pid), wrote FROM (
 """Terminates random sessions whose open transaction has touched the shop's tables."""
 
 
-def server(stage: Stage) -> PostgresqlServer:
+def server(harness: Harness) -> PostgresqlServer:
     """Return the server, which the lab has started."""
-    if stage.site.server is None:
+    if harness.deployment.server is None:
         raise LookupError("the lab did not start this server")
-    return stage.site.server
+    return harness.deployment.server
 
 
-async def crash(stage: Stage, which: PostgresqlServer | None = None) -> None:
+async def crash(harness: Harness, which: PostgresqlServer | None = None) -> None:
     """Kill all processes of a server (by default the shop's) with SIGKILL."""
-    await to_its_end((which or server(stage)).kill)
-    stage.server_kills += 1
-    stage.marks.point(_LANE, "killed")
-    stage.marks.begin(_LANE, "fault", "down")
+    await run_shielded((which or server(harness)).kill)
+    harness.server_kills += 1
+    harness.timeline.instant(_TRACK, "killed")
+    harness.timeline.begin(_TRACK, "fault", "down")
 
 
-async def shut_down(stage: Stage) -> None:
+async def shut_down(harness: Harness) -> None:
     """Stop the server with a fast shutdown, which does not wait for clients."""
-    await to_its_end(server(stage).stop)
-    stage.marks.begin(_LANE, "fault", "down")
+    await run_shielded(server(harness).stop)
+    harness.timeline.begin(_TRACK, "fault", "down")
 
 
-async def start(stage: Stage) -> None:
+async def start(harness: Harness) -> None:
     """Restart the server and wait until it accepts connections."""
-    await to_its_end(server(stage).start)
-    stage.marks.end(_LANE, "fault")
+    await run_shielded(server(harness).start)
+    harness.timeline.end(_TRACK, "fault")
 
 
 async def follow(standby: PostgresqlServer, primary: PostgresqlServer) -> None:
     """Start `standby` as a synchronous replica of `primary`."""
-    await to_its_end(lambda: standby.follow(primary))
-    await to_its_end(lambda: _wait_for_both(primary.url))
+    await run_shielded(lambda: standby.follow(primary))
+    await run_shielded(lambda: _require_synchronous(primary.url))
 
 
-async def promote(stage: Stage, standby: PostgresqlServer) -> None:
+async def promote(harness: Harness, standby: PostgresqlServer) -> None:
     """Promote the standby and wait until it accepts writes."""
 
     def promoted() -> None:
         run_sql(standby.url, "SELECT pg_promote()")
 
-    await to_its_end(promoted)
-    stage.marks.end(_LANE, "fault")
+    await run_shielded(promoted)
+    harness.timeline.end(_TRACK, "fault")
 
 
 @asynccontextmanager
-async def down(stage: Stage, how: Callable[[Stage], Awaitable[None]]) -> AsyncIterator[None]:
+async def down(harness: Harness, how: Callable[[Harness], Awaitable[None]]) -> AsyncIterator[None]:
     """Stop the server with `crash` or `shut_down`, and restart it after the block."""
-    await how(stage)
+    await how(harness)
     try:
         yield
     finally:
-        await start(stage)
+        await start(harness)
 
 
-def _wait_for_both(address: str) -> None:
-    run_sql(address, "ALTER SYSTEM SET synchronous_standby_names = '*'")
-    run_sql(address, "SELECT pg_reload_conf()")
-    until = time.monotonic() + _PATIENCE
-    while not run_sql(address, _SYNCHRONOUS)[0][0]:
-        if time.monotonic() > until:
-            raise Unmet("the standby replicates synchronously")
-        time.sleep(_GLANCE)
+def _require_synchronous(url: str) -> None:
+    run_sql(url, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+    run_sql(url, "SELECT pg_reload_conf()")
+    deadline = time.monotonic() + _TIMEOUT
+    while not run_sql(url, _SYNCHRONOUS)[0][0]:
+        if time.monotonic() > deadline:
+            raise WaitTimeout("the standby replicates synchronously")
+        time.sleep(_POLL_INTERVAL)
 
 
-def end_sessions(stage: Stage, most: int) -> tuple[int, int]:
-    """Terminate up to `most` of the shop's sessions in the middle of a transaction.
+def terminate_sessions(harness: Harness, limit: int) -> tuple[int, int]:
+    """Terminate up to `limit` of the shop's sessions in the middle of a transaction.
 
     Returns how many were terminated, and how many of those had already written.
     """
-    rows = stage.places.shop.read(_END_SOME, stage.places.schema, most)
+    rows = harness.env.shop.read(_TERMINATE_SESSIONS, harness.env.schema, limit)
     ended = [wrote for done, wrote in rows if done]
     return len(ended), sum(ended)
 
 
 @asynccontextmanager
-async def read_only(stage: Stage) -> AsyncIterator[None]:
+async def read_only(harness: Harness) -> AsyncIterator[None]:
     """Make the server refuse writes during the block, in existing sessions too."""
-    stage.places.shop.read("ALTER SYSTEM SET default_transaction_read_only = on")
-    stage.places.shop.read("SELECT pg_reload_conf()")
-    stage.marks.begin(_LANE, "fault", "read-only")
+    harness.env.shop.read("ALTER SYSTEM SET default_transaction_read_only = on")
+    harness.env.shop.read("SELECT pg_reload_conf()")
+    harness.timeline.begin(_TRACK, "fault", "read-only")
     try:
         yield
     finally:
-        stage.places.shop.read("ALTER SYSTEM RESET default_transaction_read_only")
-        stage.places.shop.read("SELECT pg_reload_conf()")
-        stage.marks.end(_LANE, "fault")
+        harness.env.shop.read("ALTER SYSTEM RESET default_transaction_read_only")
+        harness.env.shop.read("SELECT pg_reload_conf()")
+        harness.timeline.end(_TRACK, "fault")

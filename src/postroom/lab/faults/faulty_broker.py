@@ -14,7 +14,7 @@ from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, Refu
 from postroom.message import Message
 from postroom.relay import RelayBroker
 
-_GLANCE = 0.02
+_POLL_INTERVAL = 0.02
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,9 +40,9 @@ class Faults:
 
     def write(self, path: Path) -> None:
         """Activate these faults atomically for all processes."""
-        fresh = path.with_suffix(".new")
-        fresh.write_text(json.dumps(asdict(self)))
-        fresh.replace(path)
+        new = path.with_suffix(".new")
+        new.write_text(json.dumps(asdict(self)))
+        new.replace(path)
 
     @staticmethod
     def read(path: Path) -> "Faults":
@@ -76,17 +76,17 @@ class FaultyBroker:
     ) -> Sequence[BrokerError | None]:
         """Publish the messages, subject to the active faults."""
         faults = Faults.read(self._path)
-        if await self._waits(messages, timeout):
-            return [_no_answer() for _ in messages]
+        if await self._wait_for_gate(messages, timeout):
+            return [_timed_out() for _ in messages]
         if faults.hang:
             await self._broker.publish(messages[: len(messages) // 2], timeout=timeout)
             await asyncio.sleep(timeout.total_seconds())
-            return [_no_answer() for _ in messages]
-        if killers := {message.id for message in messages} & set(self._killers(faults)):
-            return await self._close(messages, killers, timeout)
+            return [_timed_out() for _ in messages]
+        if closing := {message.id for message in messages} & set(self._closing_ids(faults)):
+            return await self._close(messages, closing, timeout)
         if faults.delay:
             await asyncio.sleep(min(faults.delay, timeout.total_seconds()))
-        return await self._take(messages, faults, timeout)
+        return await self._accept(messages, faults, timeout)
 
     async def ping(self) -> None:
         """Ping the broker; raise BrokerUnavailable while `hang` is set."""
@@ -94,25 +94,25 @@ class FaultyBroker:
             raise BrokerUnavailable("the broker accepts connections but does not reply")
         await self._broker.ping()
 
-    async def _waits(self, messages: Sequence[Message], timeout: timedelta) -> bool:
+    async def _wait_for_gate(self, messages: Sequence[Message], timeout: timedelta) -> bool:
         """Wait until no message is listed in `gate`; return True on timeout."""
         ids = {message.id for message in messages}
-        end = asyncio.get_running_loop().time() + timeout.total_seconds() * 0.9
+        deadline = asyncio.get_running_loop().time() + timeout.total_seconds() * 0.9
         while ids & set(Faults.read(self._path).gate):
-            if asyncio.get_running_loop().time() > end:
+            if asyncio.get_running_loop().time() > deadline:
                 return True
-            await asyncio.sleep(_GLANCE)
+            await asyncio.sleep(_POLL_INTERVAL)
         return False
 
-    def _killers(self, faults: Faults) -> Sequence[str]:
+    def _closing_ids(self, faults: Faults) -> Sequence[str]:
         limit = faults.closes
         return [id_ for id_ in faults.closes_on if not limit or self._closed[id_] < limit]
 
     async def _close(
-        self, messages: Sequence[Message], killers: set[str], timeout: timedelta
+        self, messages: Sequence[Message], closing: set[str], timeout: timedelta
     ) -> Sequence[BrokerError | None]:
-        """Simulate a closed connection at the first of `killers`; earlier messages arrive."""
-        first = next(i for i, message in enumerate(messages) if message.id in killers)
+        """Simulate a closed connection at the first of `closing`; earlier messages arrive."""
+        first = next(i for i, message in enumerate(messages) if message.id in closing)
         self._closed[messages[first].id] += 1
         if first:
             await self._broker.publish(messages[:first], timeout=timeout)
@@ -121,7 +121,7 @@ class FaultyBroker:
             OutcomeUnknown("the broker closed the channel", error_reply=reply) for _ in messages
         ]
 
-    async def _take(
+    async def _accept(
         self, messages: Sequence[Message], faults: Faults, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
         refused = [self._refuses(message, faults) for message in messages]
@@ -131,12 +131,12 @@ class FaultyBroker:
             room = int(faults.capacity * timeout.total_seconds())
             late = max(len(passed) - room, 0)
             await asyncio.sleep(min(len(passed), room) / faults.capacity)
-        taken = passed[: len(passed) - late]
-        answers: list[BrokerError | None] = []
-        if taken:
-            answers.extend(await self._broker.publish(taken, timeout=timeout))
-        answers.extend(_no_answer() for _ in range(late))
-        rest = iter(answers)
+        accepted = passed[: len(passed) - late]
+        results: list[BrokerError | None] = []
+        if accepted:
+            results.extend(await self._broker.publish(accepted, timeout=timeout))
+        results.extend(_timed_out() for _ in range(late))
+        rest = iter(results)
         return [
             RefusedForNow("no queue is bound for the message yet") if no else next(rest)
             for no in refused
@@ -156,5 +156,5 @@ class FaultyBroker:
         return True
 
 
-def _no_answer() -> OutcomeUnknown:
+def _timed_out() -> OutcomeUnknown:
     return OutcomeUnknown("no reply within the timeout", timed_out=True)

@@ -18,7 +18,7 @@ WRITE_LOCKED = "write-locked"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Point:
+class KillPoint:
     """A point in message processing at which a process sends itself a signal."""
 
     event: str
@@ -29,16 +29,16 @@ class Point:
     """Count only events with this message id; empty for any message."""
 
 
-class Trap:
+class Trigger:
     """Sends the signal to its own process when the point is reached.
 
     It is an ordinary observer, so Postroom needs no test hooks. SIGKILL allows no cleanup.
     """
 
-    def __init__(self, point: Point | None) -> None:
-        """Arm the trap for this point; with None it never fires."""
+    def __init__(self, point: KillPoint | None) -> None:
+        """Arm the trigger for this point; with None it never fires."""
         self._point = point
-        self._left = point.nth if point else 0
+        self._remaining = point.nth if point else 0
 
     def observe(self, event: Event) -> None:
         """Count an event of a relay or a consumer."""
@@ -51,23 +51,23 @@ class Trap:
             return
         if point.message and point.message not in messages:
             return
-        self._left -= 1
-        if self._left == 0:
+        self._remaining -= 1
+        if self._remaining == 0:
             # Another thread frozen with SQLite's write lock would block every other process.
             with _forks.paused() if point.signal == signal.SIGSTOP else nullcontext():
                 signal.raise_signal(point.signal)
 
 
-class TrappedSqliteStore(SqliteStore):
-    """Reports WRITE_LOCKED to a trap, since no event is emitted inside a transaction."""
+class TriggeringSqliteStore(SqliteStore):
+    """Reports WRITE_LOCKED to a trigger, since no event is emitted inside a transaction."""
 
-    def __init__(self, path: Path, trap: Trap) -> None:
+    def __init__(self, path: Path, trigger: Trigger) -> None:
         super().__init__(path)
-        self._trap = trap
+        self._trigger = trigger
 
     def _owned(self, session: Session, lanes: Iterable[Lane]) -> set[LaneId]:
         owned = super()._owned(session, lanes)
-        self._trap.reach(WRITE_LOCKED)
+        self._trigger.reach(WRITE_LOCKED)
         return owned
 
 

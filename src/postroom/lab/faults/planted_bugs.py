@@ -13,7 +13,7 @@ from postroom._clock import SystemClock, to_micros
 from postroom.broker import BrokerFeatures
 from postroom.errors import BrokerError
 from postroom.lab.databases.base import Database
-from postroom.lab.roles.config import Brief
+from postroom.lab.roles.config import ProcessConfig
 from postroom.lab.shop import routes
 from postroom.lane import Lane
 from postroom.message import Entry, Message
@@ -49,22 +49,22 @@ PLANTS: Mapping[str, str] = {
 _SEEN = "CREATE TABLE IF NOT EXISTS seen (id TEXT PRIMARY KEY)"
 
 
-def outbox(brief: Brief) -> SyncOutbox:
+def outbox(config: ProcessConfig) -> SyncOutbox:
     """Return the SQLite outbox of the `autocommit` order service."""
-    store = SqliteStore(brief.places.file("shop"))
-    kind = _Unchecked if brief.plant == NO_SAVEPOINT_CHECK else SyncOutbox
-    return kind(store, routes=routes(brief.places.broker.topic))
+    store = SqliteStore(config.env.file("shop"))
+    outbox_class = _Unchecked if config.plant == NO_SAVEPOINT_CHECK else SyncOutbox
+    return outbox_class(store, routes=routes(config.env.broker.topic))
 
 
-def relay_store(brief: Brief) -> Store:
+def relay_store(config: ProcessConfig) -> Store:
     """Return the store that a relay works on."""
-    shop = brief.places.shop
-    store = shop.store(patience=timedelta(seconds=brief.lease / 2))
-    match brief.plant:
+    shop = config.env.shop
+    store = shop.store(timeout=timedelta(seconds=config.lease / 2))
+    match config.plant:
         case "mark-first":
             return cast("Store", _MarkFirst(store))
         case "no-fence":
-            return cast("Store", _NoFence(store, shop, timedelta(seconds=brief.lease)))
+            return cast("Store", _NoFence(store, shop, timedelta(seconds=config.lease)))
         case "no-hold":
             return cast("Store", _NoHold(store))
         case "by-position":
@@ -72,21 +72,21 @@ def relay_store(brief: Brief) -> Store:
     return store
 
 
-def relay_broker(brief: Brief, broker: RelayBroker) -> RelayBroker:
+def relay_broker(config: ProcessConfig, broker: RelayBroker) -> RelayBroker:
     """Return the broker that a relay publishes to."""
-    return _Unconfirmed(broker) if brief.plant == NO_CONFIRM else broker
+    return _Unconfirmed(broker) if config.plant == NO_CONFIRM else broker
 
 
-def believed_lease(brief: Brief) -> timedelta:
+def assumed_lease(config: ProcessConfig) -> timedelta:
     """Return the lease that the relay assumes; under `no-fence` it exceeds the real one."""
-    seconds = 60 if brief.plant == NO_FENCE else brief.lease
+    seconds = 60 if config.plant == NO_FENCE else config.lease
     return timedelta(seconds=seconds)
 
 
-def inbox(brief: Brief) -> Store:
+def inbox(config: ProcessConfig) -> Store:
     """Return the store for a consumer's inbox and stored messages."""
-    database = brief.places.effects(brief.consumer)
-    match brief.plant:
+    database = config.env.effects(config.consumer)
+    match config.plant:
         case "inbox-outside":
             return cast("Store", _Outside(database))
         case "inbox-mark-first":
@@ -138,8 +138,8 @@ class _NoFence(_Planted):
     def __init__(self, store: Store, database: Database, lease: timedelta) -> None:
         super().__init__(store)
         self._database = database
-        self._short = lease
-        self._ever: dict[tuple[str, int], Lane] = {}
+        self._real_lease = lease
+        self._all_lanes: dict[tuple[str, int], Lane] = {}
 
     async def lease(
         self,
@@ -152,17 +152,17 @@ class _NoFence(_Planted):
     ) -> Sequence[Lane]:
         del lease
         lanes = await self._store.lease(
-            relay, routes=routes, lease=self._short, renewal=renewal, busy=busy
+            relay, routes=routes, lease=self._real_lease, renewal=renewal, busy=busy
         )
-        self._ever.update({(lane.route, lane.number): lane for lane in lanes})
-        return list(self._ever.values())
+        self._all_lanes.update({(lane.route, lane.number): lane for lane in lanes})
+        return list(self._all_lanes.values())
 
     async def settle(
         self, lanes: Sequence[Lane], settled: Sequence[Settled], *, keep: bool
     ) -> frozenset[int]:
         del lanes, keep
         for one in settled:
-            self._database.at_once(
+            self._database.execute(
                 "UPDATE postroom_outbox SET state = ?, blocks = ?, due_at = ?, error = ?"
                 " WHERE seq = ? AND id = ?",
                 *_unfenced(one),
@@ -223,12 +223,12 @@ class _Outside(_Planted):
 
     def __init__(self, database: Database) -> None:
         super().__init__(database.store())
-        self._memory = database.aside()
-        self._memory.create(_SEEN)
+        self._seen = database.secondary()
+        self._seen.create(_SEEN)
 
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:
         sql = "INSERT INTO seen VALUES (?) ON CONFLICT DO NOTHING"
-        if self._memory.at_once(sql, message_id):
+        if self._seen.execute(sql, message_id):
             return self._store.mark(consumer, message_id, key=key)
         return Statement(_NOTHING, [{}])
 

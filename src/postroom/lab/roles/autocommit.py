@@ -10,35 +10,35 @@ from importlib.util import find_spec
 
 from postroom.errors import NoTransaction
 from postroom.lab import shop
-from postroom.lab.errors import Mishap
+from postroom.lab.errors import DeliberateFailure
 from postroom.lab.faults import planted_bugs
 from postroom.lab.journal import Journal
-from postroom.lab.roles.config import Brief
+from postroom.lab.roles.config import ProcessConfig
 
 
-def run(brief: Brief, journal: Journal) -> None:
+def run(config: ProcessConfig, journal: Journal) -> None:
     """Write orders with sqlite3 and, if installed, SQLAlchemy; roll back every second one."""
     journal.write("ready")
-    with closing(sqlite3.connect(brief.places.file("shop"), timeout=10)) as connection:
+    with closing(sqlite3.connect(config.env.file("shop"), timeout=10)) as connection:
         connection.isolation_level = None
-        for number in range(brief.orders):
+        for number in range(config.orders):
             try:
-                _in_autocommit(connection, brief, journal, number)
-            except Mishap:
+                _in_autocommit(connection, config, journal, number)
+            except DeliberateFailure:
                 connection.rollback()
     if find_spec("sqlalchemy") is not None:
         from postroom.lab.roles import sqlalchemy_savepoint  # noqa: PLC0415 - needs SQLAlchemy
 
-        sqlalchemy_savepoint.run(brief, journal)
-    journal.write("done", orders=brief.orders)
+        sqlalchemy_savepoint.run(config, journal)
+    journal.write("done", orders=config.orders)
 
 
 def _in_autocommit(
-    connection: sqlite3.Connection, brief: Brief, journal: Journal, number: int
+    connection: sqlite3.Connection, config: ProcessConfig, journal: Journal, number: int
 ) -> None:
     """Call `put` before BEGIN; if that is refused, repeat it inside the transaction."""
-    outbox = planted_bugs.outbox(brief)
-    name = shop.customer(number % brief.customers)
+    outbox = planted_bugs.outbox(config)
+    name = shop.customer(number % config.customers)
     fails = number % 2 == 1
     try:
         order = shop.OrderPlaced(customer=name, n=_count(connection, name) + 1, amount=number)
@@ -52,7 +52,7 @@ def _in_autocommit(
     connection.execute("UPDATE customers SET orders = ? WHERE name = ?", (order.n, name))
     connection.execute(*shop.order_row(order, sent))
     if fails:
-        raise Mishap
+        raise DeliberateFailure
     connection.execute("COMMIT")
 
 

@@ -6,27 +6,27 @@ from pathlib import Path
 from typing import Any, Literal
 
 from postroom.consumer import Mode
-from postroom.lab.environment import Places
-from postroom.lab.faults.kill_points import Point
+from postroom.lab.environment import Environment
+from postroom.lab.faults.kill_points import KillPoint
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Brief:
+class ProcessConfig:
     """The role and settings of one process. Fields that its role does not use are ignored."""
 
     role: str
     name: str
     root: str
-    address: str = ""
+    database_url: str = ""
     """URL of the PostgreSQL database with the shop's schemas; empty for SQLite."""
     schema: str = ""
     """Prefix of the schema names."""
-    broker: str = ""
+    broker_url: str = ""
     """URL of the shop's broker; empty for the embedded broker."""
     number: int = 0
     """Ordinal of the process among those of its role."""
     seed: int = 0
-    point: Point | None = None
+    point: KillPoint | None = None
     """The point at which the process sends itself a signal."""
     plant: str = ""
     """Name of the planted bug to run with, if any."""
@@ -36,11 +36,11 @@ class Brief:
     """Orders to write before exiting; 0 means until SIGTERM."""
     per_second: float = 100
     customers: int = 10
-    careful: bool = True
+    mixed: bool = True
     """Whether to mix in rollbacks, savepoints and failing commits."""
-    dawdles: float = 0
+    slow_commits: float = 0
     """Fraction of transactions that stay open for up to 50 ms before the commit."""
-    smudged: float = 0
+    flaky: float = 0
     """Fraction of orders whose first attempts fail in the consumers."""
 
     # relays
@@ -63,11 +63,11 @@ class Brief:
     database: str = ""
 
     @property
-    def places(self) -> Places:
+    def env(self) -> Environment:
         """The locations of the shop's files and databases."""
-        return Places(Path(self.root), self.address, self.schema, self.broker)
+        return Environment(Path(self.root), self.database_url, self.schema, self.broker_url)
 
-    def but(self, **changes: Any) -> "Brief":
+    def replace(self, **changes: Any) -> "ProcessConfig":
         """Return a copy with some fields changed."""
         return replace(self, **changes)
 
@@ -76,8 +76,8 @@ class Brief:
         return json.dumps(asdict(self))
 
     @staticmethod
-    def from_json(text: str) -> "Brief":
+    def from_json(text: str) -> "ProcessConfig":
         """Parse the output of `to_json`."""
         fields = json.loads(text)
         point = fields.pop("point")
-        return Brief(**fields, point=Point(**point) if point else None)
+        return ProcessConfig(**fields, point=KillPoint(**point) if point else None)

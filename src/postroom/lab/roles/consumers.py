@@ -8,42 +8,42 @@ from typing import Any
 
 from postroom.consumer import AsyncContext, Consumer, Context
 from postroom.lab import shop
-from postroom.lab.databases.base import Hands
+from postroom.lab.databases.base import HandlerClient
 from postroom.lab.faults import planted_bugs
-from postroom.lab.faults.kill_points import Trap
+from postroom.lab.faults.kill_points import Trigger
 from postroom.lab.journal import Journal
-from postroom.lab.roles.config import Brief
-from postroom.lab.roles.lifecycle import PROBE, open_broker, opened, stop_on_sigterm
+from postroom.lab.roles.config import ProcessConfig
+from postroom.lab.roles.lifecycle import PROBE, make_broker, open_store, stop_on_sigterm
 from postroom.retry import Backoff, RetryPolicy
 
 
-def run(brief: Brief, journal: Journal, trap: Trap) -> None:
+def run(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
     """Consume until SIGTERM."""
-    asyncio.run(_run(brief, journal, trap))
+    asyncio.run(_run(config, journal, trigger))
 
 
-async def _run(brief: Brief, journal: Journal, trap: Trap) -> None:
+async def _run(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
     stop = stop_on_sigterm()
-    store = planted_bugs.inbox(brief)
-    if not await opened(store, stop):
+    store = planted_bugs.inbox(config)
+    if not await open_store(store, stop):
         return
-    broker = open_broker(brief)
+    broker = make_broker(config)
     await broker.open()
-    async with brief.places.effects(brief.consumer).hands() as hands:
+    async with config.env.effects(config.consumer).handler_client() as access:
         consumer = Consumer(
-            brief.consumer,
-            begin=hands.begin,
+            config.consumer,
+            begin=access.begin,
             store=store,
-            mode=brief.mode,
-            routes=shop.routes(brief.places.broker.topic),
-            retry=_retries(brief),
-            starts=brief.starts,
+            mode=config.mode,
+            routes=shop.routes(config.env.broker.topic),
+            retry=_retries(config),
+            starts=config.starts,
             probe=PROBE,
-            lease=timedelta(seconds=brief.lease),
-            observers=(journal.observe, trap.observe),
+            lease=timedelta(seconds=config.lease),
+            observers=(journal.observe, trigger.observe),
         )
-        consumer.on(shop.OrderPlaced)(_handler(brief, hands))
-        journal.write("ready", client=hands.client)
+        consumer.on(shop.OrderPlaced)(_handler(config, access))
+        journal.write("ready", client=access.client)
         try:
             await consumer.run(broker, stop)
         finally:
@@ -51,27 +51,27 @@ async def _run(brief: Brief, journal: Journal, trap: Trap) -> None:
             await store.close()
 
 
-def _handler(brief: Brief, hands: Hands) -> Callable[[Any, Any], Any]:
-    async def take_async(order: shop.OrderPlaced, context: AsyncContext[Any]) -> None:
-        await hands.write(context.connection, shop.effect(order, context.message.id))
-        _read(order, context.attempt or 1)
-        if brief.pause:
-            await asyncio.sleep(brief.pause)
+def _handler(config: ProcessConfig, access: HandlerClient) -> Callable[[Any, Any], Any]:
+    async def handle_async(order: shop.OrderPlaced, context: AsyncContext[Any]) -> None:
+        await access.write(context.connection, shop.effect(order, context.message.id))
+        _check_readable(order, context.attempt or 1)
+        if config.pause:
+            await asyncio.sleep(config.pause)
 
-    def take(order: shop.OrderPlaced, context: Context[Any]) -> None:
-        hands.write(context.connection, shop.effect(order, context.message.id))
-        _read(order, context.attempt or 1)
-        if brief.pause:
-            time.sleep(brief.pause)
+    def handle(order: shop.OrderPlaced, context: Context[Any]) -> None:
+        access.write(context.connection, shop.effect(order, context.message.id))
+        _check_readable(order, context.attempt or 1)
+        if config.pause:
+            time.sleep(config.pause)
 
-    return take_async if hands.awaits else take
+    return handle_async if access.is_async else handle
 
 
-def _read(order: shop.OrderPlaced, look: int) -> None:
-    if not shop.readable(order, look):
+def _check_readable(order: shop.OrderPlaced, attempt: int) -> None:
+    if not shop.readable(order, attempt):
         raise ValueError("the order is unreadable")
 
 
-def _retries(brief: Brief) -> RetryPolicy:
+def _retries(config: ProcessConfig) -> RetryPolicy:
     backoff = Backoff(initial=timedelta(milliseconds=200), maximum=timedelta(seconds=1), jitter=0.2)
-    return RetryPolicy(max_attempts=brief.attempts, backoff=backoff)
+    return RetryPolicy(max_attempts=config.attempts, backoff=backoff)

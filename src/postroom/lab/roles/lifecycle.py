@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from postroom.broker import Broker
 from postroom.errors import StoreUnavailable
-from postroom.lab.roles.config import Brief
+from postroom.lab.roles.config import ProcessConfig
 from postroom.retry import Backoff
 from postroom.store import Store
 
@@ -15,12 +15,12 @@ PROBE = Backoff(initial=timedelta(milliseconds=100), maximum=timedelta(seconds=0
 _PAUSE = 0.1
 
 
-def open_broker(brief: Brief) -> Broker:
+def make_broker(config: ProcessConfig) -> Broker:
     """Return the shop's broker, not opened."""
-    return brief.places.broker.client(max_message_bytes=brief.max_message_bytes)
+    return config.env.broker.client(max_message_bytes=config.max_message_bytes)
 
 
-async def opened(store: Store, stop: asyncio.Event) -> bool:
+async def open_store(store: Store, stop: asyncio.Event) -> bool:
     """Open the store, retrying while it is unavailable; return False if `stop` is set first."""
     while not stop.is_set():
         try:

@@ -8,14 +8,14 @@ from datetime import timedelta
 
 from postroom.broker import Broker
 from postroom.lab.async_helpers import connected
-from postroom.lab.errors import Unusable
+from postroom.lab.errors import Unavailable
 from postroom.lab.faults import planted_bugs
 from postroom.lab.faults.faulty_broker import FaultyBroker
-from postroom.lab.faults.kill_points import WRITE_LOCKED, Trap, TrappedSqliteStore
+from postroom.lab.faults.kill_points import WRITE_LOCKED, Trigger, TriggeringSqliteStore
 from postroom.lab.journal import Journal
 from postroom.lab.roles import autocommit, consumers
-from postroom.lab.roles.config import Brief
-from postroom.lab.roles.lifecycle import PROBE, open_broker, opened, stop_on_sigterm
+from postroom.lab.roles.config import ProcessConfig
+from postroom.lab.roles.lifecycle import PROBE, make_broker, open_store, stop_on_sigterm
 from postroom.lab.roles.naive import naive_consumer, naive_orders
 from postroom.lab.roles.orders import OrderService
 from postroom.relay import Relay, RelayOptions
@@ -24,32 +24,32 @@ from postroom.route import Route, Routes
 from postroom.store import Store
 
 
-def _orders(brief: Brief, journal: Journal, trap: Trap) -> None:
-    OrderService(brief, journal, trap).run()
+def _orders(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    OrderService(config, journal, trigger).run()
 
 
-def _careless(brief: Brief, journal: Journal, trap: Trap) -> None:
-    del trap
-    autocommit.run(brief, journal)
+def _autocommit(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    del trigger
+    autocommit.run(config, journal)
 
 
-def _relay(brief: Brief, journal: Journal, trap: Trap) -> None:
-    asyncio.run(_run_relay(brief, journal, trap))
+def _relay(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    asyncio.run(_run_relay(config, journal, trigger))
 
 
-async def _run_relay(brief: Brief, journal: Journal, trap: Trap) -> None:
+async def _run_relay(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
     stop = stop_on_sigterm()
-    store = _relay_store(brief, trap)
-    broker = open_broker(brief)
-    if not await opened(store, stop):
+    store = _relay_store(config, trigger)
+    broker = make_broker(config)
+    if not await open_store(store, stop):
         return
     await broker.open()
     relay = Relay(
         store,
-        planted_bugs.relay_broker(brief, FaultyBroker(broker, brief.places.faults)),
-        routes=Routes([Route(retry=_retries(brief), on_dead=brief.on_dead)]),
-        options=_relay_options(brief),
-        observers=(journal.observe, trap.observe),
+        planted_bugs.relay_broker(config, FaultyBroker(broker, config.env.faults)),
+        routes=Routes([Route(retry=_retries(config), on_dead=config.on_dead)]),
+        options=_relay_options(config),
+        observers=(journal.observe, trigger.observe),
     )
     journal.write("ready")
     try:
@@ -59,57 +59,57 @@ async def _run_relay(brief: Brief, journal: Journal, trap: Trap) -> None:
         await store.close()
 
 
-def _relay_store(brief: Brief, trap: Trap) -> Store:
-    if brief.point is not None and brief.point.event == WRITE_LOCKED:
-        return TrappedSqliteStore(brief.places.file("shop"), trap)
-    return planted_bugs.relay_store(brief)
+def _relay_store(config: ProcessConfig, trigger: Trigger) -> Store:
+    if config.point is not None and config.point.event == WRITE_LOCKED:
+        return TriggeringSqliteStore(config.env.file("shop"), trigger)
+    return planted_bugs.relay_store(config)
 
 
-def _locker(brief: Brief, journal: Journal, trap: Trap) -> None:
+def _locker(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
     """Hold a database's write lock until SIGTERM."""
-    del trap
+    del trigger
     stopping: list[int] = []
     signal.signal(signal.SIGTERM, lambda number, _frame: stopping.append(number))
     try:
-        with brief.places.database(brief.database).locked():
+        with config.env.database(config.database).locked():
             journal.write("ready")
             while not stopping:
                 time.sleep(0.02)
-    except Unusable as error:
+    except Unavailable as error:
         journal.write("refused", error=str(error))
 
 
-def _naive_orders(brief: Brief, journal: Journal, trap: Trap) -> None:
-    del trap
-    asyncio.run(_with_broker(brief, journal, naive_orders))
+def _naive_orders(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    del trigger
+    asyncio.run(_with_broker(config, journal, naive_orders))
 
 
-def _naive_consumer(brief: Brief, journal: Journal, trap: Trap) -> None:
-    del trap
-    asyncio.run(_with_broker(brief, journal, naive_consumer))
+def _naive_consumer(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    del trigger
+    asyncio.run(_with_broker(config, journal, naive_consumer))
 
 
 async def _with_broker(
-    brief: Brief,
+    config: ProcessConfig,
     journal: Journal,
-    work: Callable[[Brief, Journal, Broker], Awaitable[None]],
+    work: Callable[[ProcessConfig, Journal, Broker], Awaitable[None]],
 ) -> None:
-    async with connected(open_broker(brief)) as broker:
-        await work(brief, journal, broker)
+    async with connected(make_broker(config)) as broker:
+        await work(config, journal, broker)
 
 
-def _retries(brief: Brief) -> RetryPolicy:
+def _retries(config: ProcessConfig) -> RetryPolicy:
     return RetryPolicy(
-        max_attempts=brief.attempts,
+        max_attempts=config.attempts,
         backoff=Backoff(initial=timedelta(milliseconds=100), maximum=timedelta(seconds=1)),
     )
 
 
-def _relay_options(brief: Brief) -> RelayOptions:
+def _relay_options(config: ProcessConfig) -> RelayOptions:
     return RelayOptions(
-        lease=planted_bugs.believed_lease(brief),
+        lease=planted_bugs.assumed_lease(config),
         renewal=timedelta(seconds=0.5),
-        publish_timeout=timedelta(seconds=brief.publish_timeout),
+        publish_timeout=timedelta(seconds=config.publish_timeout),
         batch=100,
         poll=timedelta(seconds=0.2),
         sweep=timedelta(seconds=0.5),
@@ -117,9 +117,9 @@ def _relay_options(brief: Brief) -> RelayOptions:
     )
 
 
-ROLES: Mapping[str, Callable[[Brief, Journal, Trap], None]] = {
+ROLES: Mapping[str, Callable[[ProcessConfig, Journal, Trigger], None]] = {
     "orders": _orders,
-    "autocommit": _careless,
+    "autocommit": _autocommit,
     "relay": _relay,
     "consumer": consumers.run,
     "locker": _locker,
@@ -128,9 +128,9 @@ ROLES: Mapping[str, Callable[[Brief, Journal, Trap], None]] = {
 }
 
 
-def play(text: str) -> None:
-    """Run the role that a JSON-encoded `Brief` describes, until it finishes."""
-    brief = Brief.from_json(text)
-    journal = Journal(brief.places.journals / f"{brief.name}.jsonl")
-    journal.write("started", role=brief.role)
-    ROLES[brief.role](brief, journal, Trap(brief.point))
+def run_role(text: str) -> None:
+    """Run the role that a JSON-encoded `ProcessConfig` describes, until it finishes."""
+    config = ProcessConfig.from_json(text)
+    journal = Journal(config.env.journals / f"{config.name}.jsonl")
+    journal.write("started", role=config.role)
+    ROLES[config.role](config, journal, Trigger(config.point))

@@ -4,240 +4,250 @@ import time
 from collections.abc import Sequence
 
 from postroom.lab import inspection, shop
-from postroom.lab.brokers.base import ALARM, BARE, LIMIT, ROUTES, SERVER, WIRE
+from postroom.lab.brokers.base import BLOCKING, MANAGED_SERVER, PROXY, ROUTING, SIZE_LIMIT, TOPOLOGY
 from postroom.lab.faults import broker_outages
 from postroom.lab.faults.planted_bugs import NO_CONFIRM
-from postroom.lab.harness import Stage
-from postroom.lab.processes import Actor
+from postroom.lab.harness import Harness
+from postroom.lab.processes import Process
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios.helpers import (
     BROKER_OUTAGE,
     RAISED_LIMIT,
-    SOON,
-    Complaints,
-    nobodys_fault,
+    RECOVERY_TIMEOUT,
+    OutageReports,
+    check_no_attempts,
     open_shop,
-    said_more,
+    wait_for_event,
 )
 
-_SILENCE = 20
+_DETECTION_TIMEOUT = 20
 """Seconds allowed for detecting a dead connection, and for other processes to take over."""
 _LARGE = "x" * 500_000
 """Above the limit of the lab's servers, and below the limit of the relay in `too_large`."""
 _SIBLINGS = 20
 
 
-async def broker_killed(stage: Stage) -> None:
+async def broker_killed(harness: Harness) -> None:
     """The broker is killed under load and restarted; then it is shut down and restarted."""
-    services = await open_shop(stage)
+    services = await open_shop(harness)
     for how in (broker_outages.crash, broker_outages.shut_down):
-        complaints = Complaints(stage, BROKER_OUTAGE, "relay", "consumer")
-        async with broker_outages.down(stage, how):
-            await complaints.of_all()
-            await stage.wait_for_orders()
+        reports = OutageReports(harness, BROKER_OUTAGE, "relay", "consumer")
+        async with broker_outages.down(harness, how):
+            await reports.wait_for_all()
+            await harness.wait_for_orders()
             # Stop ordering, to measure recovery time and not how fast a backlog drains.
-            await stage.stop(*services)
-        stage.healed()
-        await stage.goes_on("the broker restarted", SOON)
+            await harness.stop(*services)
+        harness.start_recovery()
+        await harness.check_recovery("the broker restarted", RECOVERY_TIMEOUT)
         for service in services:
             service.start()
-        await stage.moving(10)
-    await stage.stop(*services)
-    await nobodys_fault(stage)
+        await harness.wait_for_effects(10)
+    await harness.stop(*services)
+    await check_no_attempts(harness)
 
 
-async def broker_killed_retrying(stage: Stage) -> None:
+async def broker_killed_retrying(harness: Harness) -> None:
     """The broker is killed while messages wait in it for a retry."""
-    poisoned = {stage.place(number, note=shop.POISON) for number in range(10)}
+    poisoned = {harness.place_order(number, note=shop.POISON) for number in range(10)}
     for number in range(10):
-        stage.place(number)
-    stage.start("relay")
-    consumers = stage.start_consumers(attempts=10, mode="broker")
+        harness.place_order(number)
+    harness.start("relay")
+    consumers = harness.start_consumers(attempts=10, mode="broker")
     for consumer in consumers:
-        await said_more(stage, consumer, "HandlerFailed", 2 * len(poisoned))
-    complaints = Complaints(stage, BROKER_OUTAGE, "consumer")
-    async with broker_outages.down(stage, broker_outages.crash):
-        await complaints.of_all()
-    stage.healed()
-    await stage.still()
-    given_up = sum(len(one.said("DeadLettered")) for one in consumers)
-    stage.check("every poison message was dead-lettered", given_up >= 2 * len(poisoned))
-    graves = {(grave.group, grave.message_id) for grave in stage.places.broker.graves()}
-    every = {(group, id_) for group in stage.places.consumers for id_ in poisoned}
-    stage.check("only the poison messages are dead letters of both consumers", graves == every)
-    reasons = inspection.reasons(stage.places).values()
-    stage.check(
+        await wait_for_event(harness, consumer, "HandlerFailed", 2 * len(poisoned))
+    reports = OutageReports(harness, BROKER_OUTAGE, "consumer")
+    async with broker_outages.down(harness, broker_outages.crash):
+        await reports.wait_for_all()
+    harness.start_recovery()
+    await harness.drain()
+    dead_lettered = sum(len(one.logged("DeadLettered")) for one in consumers)
+    harness.check("every poison message was dead-lettered", dead_lettered >= 2 * len(poisoned))
+    dead_letters = {
+        (letter.group, letter.message_id) for letter in harness.env.broker.dead_letters()
+    }
+    expected = {(group, id_) for group in harness.env.consumers for id_ in poisoned}
+    harness.check(
+        "only the poison messages are dead letters of both consumers", dead_letters == expected
+    )
+    reasons = inspection.reasons(harness.env).values()
+    harness.check(
         "each dead letter names the handler's error", all("unreadable" in text for text in reasons)
     )
 
 
-async def broker_cut(stage: Stage) -> None:
+async def broker_cut(harness: Harness) -> None:
     """One relay's and one consumer's packets to the broker are silently dropped."""
-    with broker_outages.behind_proxy(stage) as (proxy, address):
-        relay = stage.start("relay", "partitioned relay", broker=address)
-        consumer = stage.start("consumer", "shipping-1", consumer="shipping", broker=address)
-        stage.start("consumer", "billing-1", consumer="billing")
-        services = [stage.start("orders", per_second=10) for _ in range(2)]
-        await stage.moving(10)
-        stage.start("relay", "successor")
-        stage.start("consumer", "shipping-2", consumer="shipping")
-        await stage.ready()
+    with broker_outages.behind_proxy(harness) as (proxy, url):
+        relay = harness.start("relay", "partitioned relay", broker_url=url)
+        consumer = harness.start("consumer", "shipping-1", consumer="shipping", broker_url=url)
+        harness.start("consumer", "billing-1", consumer="billing")
+        services = [harness.start("orders", per_second=10) for _ in range(2)]
+        await harness.wait_for_effects(10)
+        harness.start("relay", "successor")
+        harness.start("consumer", "shipping-2", consumer="shipping")
+        await harness.wait_ready()
         proxy.silence()
-        stage.marks.begin("network", "fault", "packets dropped")
-        await said_more(stage, relay, "Paused", 0, _SILENCE)
-        await said_more(stage, consumer, "ConsumerPaused", 0, _SILENCE)
-        await stage.goes_on("a relay and a consumer detected the network partition", _SILENCE)
-        given = bool(relay.said("LanesGiven"))
-        stage.check("the relay released its lanes to one that can reach the broker", given)
+        harness.timeline.begin("network", "fault", "packets dropped")
+        await wait_for_event(harness, relay, "Paused", 0, _DETECTION_TIMEOUT)
+        await wait_for_event(harness, consumer, "ConsumerPaused", 0, _DETECTION_TIMEOUT)
+        await harness.check_recovery(
+            "a relay and a consumer detected the network partition", _DETECTION_TIMEOUT
+        )
+        given = bool(relay.logged("LanesGiven"))
+        harness.check("the relay released its lanes to one that can reach the broker", given)
         proxy.restore()
-        stage.marks.end("network", "fault")
-        stage.healed()
-        await said_more(stage, relay, "Resumed", 0)
-        await said_more(stage, consumer, "ConsumerResumed", 0)
-        await stage.stop(*services)
-        await stage.still()
-        await stage.stop(relay, consumer)
-    await nobodys_fault(stage)
-    for actor in (relay, consumer):
-        actor.start(broker=stage.places.broker_address)
+        harness.timeline.end("network", "fault")
+        harness.start_recovery()
+        await wait_for_event(harness, relay, "Resumed", 0)
+        await wait_for_event(harness, consumer, "ConsumerResumed", 0)
+        await harness.stop(*services)
+        await harness.drain()
+        await harness.stop(relay, consumer)
+    await check_no_attempts(harness)
+    for process in (relay, consumer):
+        process.start(broker_url=harness.env.broker_url)
 
 
-async def broker_frozen(stage: Stage) -> None:
+async def broker_frozen(harness: Harness) -> None:
     """The broker is frozen with its connections open, and later resumed."""
-    services = await open_shop(stage)
-    complaints = Complaints(stage, BROKER_OUTAGE, "relay")
-    async with broker_outages.frozen(stage):
-        await complaints.of_all()
-        await stage.wait_for_orders()
-    stage.healed()
-    await stage.goes_on("the broker resumed", SOON)
-    await stage.stop(*services)
-    await nobodys_fault(stage)
+    services = await open_shop(harness)
+    reports = OutageReports(harness, BROKER_OUTAGE, "relay")
+    async with broker_outages.frozen(harness):
+        await reports.wait_for_all()
+        await harness.wait_for_orders()
+    harness.start_recovery()
+    await harness.check_recovery("the broker resumed", RECOVERY_TIMEOUT)
+    await harness.stop(*services)
+    await check_no_attempts(harness)
 
 
-async def broker_bare(stage: Stage) -> None:
+async def broker_bare(harness: Harness) -> None:
     """All processes start before the topology is created."""
-    async with broker_outages.bare(stage):
-        relays = [stage.start("relay", attempts=100) for _ in range(2)]
-        stage.start_consumers()
-        services = [stage.start("orders", per_second=20) for _ in range(2)]
-        await stage.wait_for_orders(60)
-        if not stage.plant:
-            await stage.until("the relays pause or retry", lambda: all(map(_waits, relays)))
-            stage.check("no message was marked sent", stage.states()["sent"] == 0)
-    stage.healed()
-    await stage.goes_on("the topology was created", SOON)
-    await stage.stop(*services)
-    await stage.still()
-    stage.check("no message became a dead letter", not inspection.reasons(stage.places))
+    async with broker_outages.without_topology(harness):
+        relays = [harness.start("relay", attempts=100) for _ in range(2)]
+        harness.start_consumers()
+        services = [harness.start("orders", per_second=20) for _ in range(2)]
+        await harness.wait_for_orders(60)
+        if not harness.plant:
+            await harness.wait_until(
+                "the relays pause or retry", lambda: all(map(_is_backing_off, relays))
+            )
+            harness.check("no message was marked sent", harness.states()["sent"] == 0)
+    harness.start_recovery()
+    await harness.check_recovery("the topology was created", RECOVERY_TIMEOUT)
+    await harness.stop(*services)
+    await harness.drain()
+    harness.check("no message became a dead letter", not inspection.reasons(harness.env))
 
 
-async def broker_blocked(stage: Stage) -> None:
+async def broker_blocked(harness: Harness) -> None:
     """The broker blocks publishes for a while, but keeps delivering."""
-    services = await open_shop(stage)
-    relays, consumers = stage.actors_of("relay"), stage.actors_of("consumer")
-    async with broker_outages.starved(stage):
-        await Complaints(stage, BROKER_OUTAGE, "relay").of_all()
-        await stage.wait_for_orders()
-        disturbed = [actor.name for actor in consumers if actor.said("ConsumerPaused")]
-        stage.check(f"consumers kept running (paused: {disturbed})", not disturbed)
-    stage.healed()
-    until = time.monotonic() + SOON
-    await stage.goes_on("publishes were unblocked", SOON)
+    services = await open_shop(harness)
+    relays, consumers = harness.with_role("relay"), harness.with_role("consumer")
+    async with broker_outages.blocked(harness):
+        await OutageReports(harness, BROKER_OUTAGE, "relay").wait_for_all()
+        await harness.wait_for_orders()
+        disturbed = [process.name for process in consumers if process.logged("ConsumerPaused")]
+        harness.check(f"consumers kept running (paused: {disturbed})", not disturbed)
+    harness.start_recovery()
+    deadline = time.monotonic() + RECOVERY_TIMEOUT
+    await harness.check_recovery("publishes were unblocked", RECOVERY_TIMEOUT)
     for relay in relays:
         # Each relay resumes after its own probe, and the order may have gone through the other.
-        await said_more(stage, relay, "Resumed", 0, until - time.monotonic())
-    await stage.stop(*services)
-    await nobodys_fault(stage)
+        await wait_for_event(harness, relay, "Resumed", 0, deadline - time.monotonic())
+    await harness.stop(*services)
+    await check_no_attempts(harness)
 
 
-async def broker_unbound(stage: Stage) -> None:
+async def broker_unbound(harness: Harness) -> None:
     """Messages are unroutable for a while, so they are refused and retried."""
-    relays = [stage.start("relay", attempts=100) for _ in range(2)]
-    stage.start_consumers()
-    services = [stage.start("orders", per_second=40) for _ in range(2)]
+    relays = [harness.start("relay", attempts=100) for _ in range(2)]
+    harness.start_consumers()
+    services = [harness.start("orders", per_second=40) for _ in range(2)]
     # A relay that got its lanes later would find only messages already waiting for a retry.
-    await stage.until("both relays send", lambda: all(relay.said("Sent") for relay in relays))
-    await stage.moving(10)
-    async with broker_outages.unbound(stage):
-        for relay in () if stage.plant else relays:
-            await said_more(stage, relay, "Retried", 0)
-        await stage.wait_for_orders()
-    stage.healed()
-    await stage.stop(*services)
-    await stage.still()
-    stage.check("no message became a dead letter", not inspection.reasons(stage.places))
-    stage.check("refusals were counted as attempts", inspection.attempts(stage.places) > 0)
+    await harness.wait_until(
+        "both relays send", lambda: all(relay.logged("Sent") for relay in relays)
+    )
+    await harness.wait_for_effects(10)
+    async with broker_outages.unbound(harness):
+        for relay in () if harness.plant else relays:
+            await wait_for_event(harness, relay, "Retried", 0)
+        await harness.wait_for_orders()
+    harness.start_recovery()
+    await harness.stop(*services)
+    await harness.drain()
+    harness.check("no message became a dead letter", not inspection.reasons(harness.env))
+    harness.check("refusals were counted as attempts", inspection.attempts(harness.env) > 0)
 
 
-async def too_large(stage: Stage) -> None:
+async def too_large(harness: Harness) -> None:
     """One of a key's twenty messages exceeds the broker's limit, in a batch with other keys."""
     large = ""
     for number in range(_SIBLINGS):
         if number == _SIBLINGS // 2:
-            large = stage.place(0, note=_LARGE)
+            large = harness.place_order(0, note=_LARGE)
         else:
-            stage.place(0)
+            harness.place_order(0)
         for other in range(1, 4):
-            stage.place(other)
-    stage.start_consumers()
-    relay = stage.start("relay", attempts=3, max_message_bytes=RAISED_LIMIT)
-    service = stage.start("orders", orders=40)
-    await stage.ended(service)
-    await stage.still()
+            harness.place_order(other)
+    harness.start_consumers()
+    relay = harness.start("relay", attempts=3, max_message_bytes=RAISED_LIMIT)
+    service = harness.start("orders", orders=40)
+    await harness.wait_exited(service)
+    await harness.drain()
     # If the broker does not report its limit, the relay finds the message by retrying.
-    blamed = {line["id"] for line in (*relay.said("Retried"), *relay.said("Dead"))}
-    stage.check("only the oversized message used attempts", blamed == {large})
-    reasons = inspection.reasons(stage.places)
-    stage.check("only the oversized message is dead", set(reasons) == {large})
-    told = str(reasons.get(large))
-    stage.check(
-        f"the dead letter's reason names its size ({told})",
-        any(w in told for w in ("size", "bytes")),
+    attempted = {record["id"] for record in (*relay.logged("Retried"), *relay.logged("Dead"))}
+    harness.check("only the oversized message used attempts", attempted == {large})
+    reasons = inspection.reasons(harness.env)
+    harness.check("only the oversized message is dead", set(reasons) == {large})
+    reason = str(reasons.get(large))
+    harness.check(
+        f"the dead letter's reason names its size ({reason})",
+        any(w in reason for w in ("size", "bytes")),
     )
 
 
-def _waits(relay: Actor) -> bool:
+def _is_backing_off(relay: Process) -> bool:
     """Return whether a relay has paused or scheduled a retry."""
-    return bool(relay.said("Paused") or relay.said("Retried"))
+    return bool(relay.logged("Paused") or relay.logged("Retried"))
 
 
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="broker-killed",
         summary="the broker is killed under load, and later shut down cleanly",
-        play=broker_killed,
-        of_broker=SERVER,
-        alone_at_broker=True,
+        run=broker_killed,
+        needs_broker=MANAGED_SERVER,
+        dedicated_broker=True,
         timed=True,
     ),
     Scenario(
         name="broker-killed-retrying",
         summary="the broker is killed while messages wait in it for a retry",
-        play=broker_killed_retrying,
-        of_broker=SERVER,
-        alone_at_broker=True,
+        run=broker_killed_retrying,
+        needs_broker=MANAGED_SERVER,
+        dedicated_broker=True,
     ),
     Scenario(
         name="broker-cut",
         summary="a relay's and a consumer's packets to the broker are silently dropped",
-        play=broker_cut,
-        of_broker=WIRE,
+        run=broker_cut,
+        needs_broker=PROXY,
         timed=True,
     ),
     Scenario(
         name="broker-frozen",
         summary="the broker freezes for a while with its connections open",
-        play=broker_frozen,
-        of_broker=SERVER,
-        alone_at_broker=True,
+        run=broker_frozen,
+        needs_broker=MANAGED_SERVER,
+        dedicated_broker=True,
         timed=True,
     ),
     Scenario(
         name="broker-bare",
         summary="all processes start before the topics, streams or queues exist",
-        play=broker_bare,
-        of_broker=BARE,
+        run=broker_bare,
+        needs_broker=TOPOLOGY,
         plants=(NO_CONFIRM,),
         figures=("lost",),
         timed=True,
@@ -245,25 +255,25 @@ SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="broker-blocked",
         summary="the broker blocks publishes for a while, but keeps delivering",
-        play=broker_blocked,
-        of_broker=ALARM,
-        alone_at_broker=True,
+        run=broker_blocked,
+        needs_broker=BLOCKING,
+        dedicated_broker=True,
         timed=True,
     ),
     Scenario(
         name="broker-unbound",
         summary="messages are unroutable for a while, so they are refused and retried",
-        play=broker_unbound,
+        run=broker_unbound,
         # With fewer keys, one relay sometimes owns the lanes of all of them.
         customers=40,
-        of_broker=ROUTES,
+        needs_broker=ROUTING,
         plants=(NO_CONFIRM,),
         figures=("lost",),
     ),
     Scenario(
         name="too-large",
         summary="one of a key's twenty messages exceeds the broker's size limit",
-        play=too_large,
-        of_broker=LIMIT,
+        run=too_large,
+        needs_broker=SIZE_LIMIT,
     ),
 )

@@ -3,116 +3,120 @@
 from collections.abc import Sequence
 
 from postroom.lab import inspection
-from postroom.lab.brokers.base import FILE
+from postroom.lab.brokers.base import EMBEDDED_FILE
 from postroom.lab.faults import broker_outages
-from postroom.lab.harness import Stage
+from postroom.lab.harness import Harness
 from postroom.lab.scenario import Scenario
 
 
-async def broker_locked(stage: Stage) -> None:
+async def broker_locked(harness: Harness) -> None:
     """Another process locks the broker's file, and is later killed."""
-    relay = stage.start("relay")
-    stage.start_consumers()
-    services = [stage.start("orders", per_second=40) for _ in range(2)]
-    await stage.moving(10)
-    locker = await stage.lock("broker")
-    await stage.until("the relay pauses", lambda: bool(relay.said("Paused")), 20)
-    await stage.stop(*services)
+    relay = harness.start("relay")
+    harness.start_consumers()
+    services = [harness.start("orders", per_second=40) for _ in range(2)]
+    await harness.wait_for_effects(10)
+    locker = await harness.lock("broker")
+    await harness.wait_until("the relay pauses", lambda: bool(relay.logged("Paused")), 20)
+    await harness.stop(*services)
     locker.kill()
-    await stage.ended(locker)
-    stage.marks.end("broker", "fault")
-    stage.healed()
-    await stage.until("the relay resumes", lambda: bool(relay.said("Resumed")))
-    _nobodys_fault(stage)
+    await harness.wait_exited(locker)
+    harness.timeline.end("broker", "fault")
+    harness.start_recovery()
+    await harness.wait_until("the relay resumes", lambda: bool(relay.logged("Resumed")))
+    _check_outbox_attempts(harness)
 
 
-async def broker_missing(stage: Stage) -> None:
+async def broker_missing(harness: Harness) -> None:
     """The broker's file is missing when the relay and consumers start, and is restored later."""
-    everyone = [stage.start("relay"), *stage.start_consumers()]
-    service = stage.start("orders", orders=30)
-    await stage.ended(service)
-    await stage.still()
-    await stage.stop(*everyone)
-    folder = stage.places.broker_file.parent
+    processes = [harness.start("relay"), *harness.start_consumers()]
+    service = harness.start("orders", orders=30)
+    await harness.wait_exited(service)
+    await harness.drain()
+    await harness.stop(*processes)
+    folder = harness.env.broker_file.parent
     away = folder.rename(folder.with_name("broker-away"))
-    stage.marks.begin("broker", "fault", "missing")
-    for actor in everyone:
-        actor.start()
+    harness.timeline.begin("broker", "fault", "missing")
+    for process in processes:
+        process.start()
     service.start()
-    await stage.ended(service)
-    await stage.until("the relay pauses", lambda: bool(everyone[0].said_now("Paused")))
-    stage.check("messages wait in the outbox", stage.states()["ready"] > 0)
+    await harness.wait_exited(service)
+    await harness.wait_until(
+        "the relay pauses", lambda: bool(processes[0].logged_since_start("Paused"))
+    )
+    harness.check("messages wait in the outbox", harness.states()["ready"] > 0)
     away.rename(folder)
-    stage.marks.end("broker", "fault")
-    stage.healed()
-    await stage.until("the relay resumes", lambda: bool(everyone[0].said_now("Resumed")))
-    _nobodys_fault(stage)
+    harness.timeline.end("broker", "fault")
+    harness.start_recovery()
+    await harness.wait_until(
+        "the relay resumes", lambda: bool(processes[0].logged_since_start("Resumed"))
+    )
+    _check_outbox_attempts(harness)
 
 
-async def broker_hung(stage: Stage) -> None:
+async def broker_hung(harness: Harness) -> None:
     """The broker slows down, then accepts half of each batch without replying."""
-    relay = stage.start("relay")
-    stage.start_consumers()
-    services = [stage.start("orders", per_second=40) for _ in range(2)]
-    await stage.moving(10)
-    stage.fault("slow", delay=0.5)
-    await stage.moving(10)
-    stage.fault("hung", hang=True)
-    await stage.until("the relay pauses", lambda: bool(relay.said("Paused")))
-    await stage.stop(*services)
-    stage.fault()
-    stage.healed()
-    await stage.until("the relay resumes", lambda: bool(relay.said("Resumed")))
-    _nobodys_fault(stage)
+    relay = harness.start("relay")
+    harness.start_consumers()
+    services = [harness.start("orders", per_second=40) for _ in range(2)]
+    await harness.wait_for_effects(10)
+    harness.set_broker_faults("slow", delay=0.5)
+    await harness.wait_for_effects(10)
+    harness.set_broker_faults("hung", hang=True)
+    await harness.wait_until("the relay pauses", lambda: bool(relay.logged("Paused")))
+    await harness.stop(*services)
+    harness.set_broker_faults()
+    harness.start_recovery()
+    await harness.wait_until("the relay resumes", lambda: bool(relay.logged("Resumed")))
+    _check_outbox_attempts(harness)
 
 
-async def peak_day(stage: Stage) -> None:
+async def peak_day(harness: Harness) -> None:
     """Orders arrive faster than the broker accepts them, and publishes time out."""
-    with broker_outages.narrows(stage) as way:
-        relays = [stage.start("relay", broker=way.address) for _ in range(2)]
-        stage.start_consumers()
-        await stage.ready()
-        way.saturate()
-        services = [stage.start("orders", per_second=100) for _ in range(3)]
-        await stage.until(
-            "a publish times out", lambda: any(relay.said("Paused") for relay in relays)
+    with broker_outages.throttled_path(harness) as path:
+        relays = [harness.start("relay", broker_url=path.url) for _ in range(2)]
+        harness.start_consumers()
+        await harness.wait_ready()
+        path.saturate()
+        services = [harness.start("orders", per_second=100) for _ in range(3)]
+        await harness.wait_until(
+            "a publish times out", lambda: any(relay.logged("Paused") for relay in relays)
         )
-        await stage.wait_for_orders(100)
-        await stage.stop(*services)
-        way.relieve()
-        stage.healed()
-        _nobodys_fault(stage)
-        await stage.still()
-        await stage.stop(*relays)
+        await harness.wait_for_orders(100)
+        await harness.stop(*services)
+        path.relieve()
+        harness.start_recovery()
+        _check_outbox_attempts(harness)
+        await harness.drain()
+        await harness.stop(*relays)
 
 
-def _nobodys_fault(stage: Stage) -> None:
-    stage.check("no attempt was counted", inspection.attempts(stage.places) == 0)
-    stage.check("no message became a dead letter", stage.states()["dead"] == 0)
+def _check_outbox_attempts(harness: Harness) -> None:
+    harness.check("no attempt was counted", inspection.attempts(harness.env) == 0)
+    harness.check("no message became a dead letter", harness.states()["dead"] == 0)
 
 
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="broker-locked",
         summary="the broker's file is locked for several seconds under load",
-        play=broker_locked,
-        of_broker=FILE,
+        run=broker_locked,
+        needs_broker=EMBEDDED_FILE,
     ),
     Scenario(
         name="broker-missing",
         summary="the broker's file is missing when the relay and consumers start",
-        play=broker_missing,
-        of_broker=FILE,
+        run=broker_missing,
+        needs_broker=EMBEDDED_FILE,
     ),
     Scenario(
         name="broker-hung",
         summary="the broker slows down, then accepts messages without confirming them",
-        play=broker_hung,
+        run=broker_hung,
     ),
     Scenario(
         name="peak-day",
         summary="orders arrive faster than the broker accepts them, and publishes time out",
-        play=peak_day,
+        run=peak_day,
         customers=80,
     ),
 )

@@ -9,207 +9,218 @@ from functools import partial
 from postroom.lab import inspection, shop
 from postroom.lab.cleanup import running_server
 from postroom.lab.faults import database_outages
-from postroom.lab.faults.kill_points import Point
+from postroom.lab.faults.kill_points import KillPoint
 from postroom.lab.faults.planted_bugs import BY_POSITION
-from postroom.lab.harness import Stage
+from postroom.lab.harness import Harness
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios.helpers import (
     DATABASE_OUTAGE,
-    SOON,
-    Complaints,
-    nobodys_fault,
+    RECOVERY_TIMEOUT,
+    OutageReports,
+    check_no_attempts,
     open_shop,
-    said_more,
+    wait_for_event,
 )
 from postroom.lab.servers import pgbouncer
 from postroom.lab.servers.proxy import Proxy
 
 _LATE = 8
 """Customers whose order is committed late."""
-_SILENCE = 20
+_DETECTION_TIMEOUT = 20
 """Seconds allowed for a consumer to detect a dead connection.
 
 Its client times out twice: on the statement, and then on the rollback.
 """
 _WAITING = 5
 """Batches that wait for a consumer when the database begins to refuse writes."""
-_ENDED = 40
+_MIN_TERMINATED = 40
 """The minimum number of sessions to terminate in the middle of a transaction."""
 
 
-async def server_restart(stage: Stage) -> None:
+async def server_restart(harness: Harness) -> None:
     """The server is shut down and restarted twice under load."""
-    await _restart(stage, database_outages.shut_down, times=2)
+    await _restart(harness, database_outages.shut_down, times=2)
 
 
-async def server_killed(stage: Stage) -> None:
+async def server_killed(harness: Harness) -> None:
     """The server and all its processes die by SIGKILL, three times, and recover."""
-    await _restart(stage, database_outages.crash, times=3)
+    await _restart(harness, database_outages.crash, times=3)
 
 
-async def _restart(stage: Stage, how: Callable[[Stage], Awaitable[None]], *, times: int) -> None:
-    services = await open_shop(stage)
+async def _restart(
+    harness: Harness, how: Callable[[Harness], Awaitable[None]], *, times: int
+) -> None:
+    services = await open_shop(harness)
     for _ in range(times):
-        complaints = Complaints(stage, DATABASE_OUTAGE, "relay", "orders")
-        async with database_outages.down(stage, how):
-            await complaints.of_all()
-        stage.healed()
-        await stage.goes_on("the server restarted", SOON)
-    await stage.stop(*services)
-    await nobodys_fault(stage)
+        reports = OutageReports(harness, DATABASE_OUTAGE, "relay", "orders")
+        async with database_outages.down(harness, how):
+            await reports.wait_for_all()
+        harness.start_recovery()
+        await harness.check_recovery("the server restarted", RECOVERY_TIMEOUT)
+    await harness.stop(*services)
+    await check_no_attempts(harness)
 
 
-async def backend_terminated(stage: Stage) -> None:
+async def backend_terminated(harness: Harness) -> None:
     """At least forty sessions, of all roles, are terminated in the middle of a transaction."""
-    services = await open_shop(stage, per_second=20)
-    parts = {"relay", "consumer", "orders"}
-    complaints = Complaints(stage, DATABASE_OUTAGE, *parts)
-    ended = wrote = 0
-    until = time.monotonic() + 30
-    while (ended < _ENDED or complaints.parts() < parts) and time.monotonic() < until:
-        some, of_them_wrote = database_outages.end_sessions(stage, 3)
-        ended, wrote = ended + some, wrote + of_them_wrote
+    services = await open_shop(harness, per_second=20)
+    roles = {"relay", "consumer", "orders"}
+    reports = OutageReports(harness, DATABASE_OUTAGE, *roles)
+    terminated = wrote = 0
+    deadline = time.monotonic() + 30
+    while (terminated < _MIN_TERMINATED or reports.roles() < roles) and time.monotonic() < deadline:
+        some, of_them_wrote = database_outages.terminate_sessions(harness, 3)
+        terminated, wrote = terminated + some, wrote + of_them_wrote
         await asyncio.sleep(0.05)
-    stage.healed()
-    stage.check(f"enough sessions were terminated mid-transaction ({ended})", ended >= _ENDED)
-    stage.check(f"some terminated sessions had written ({wrote})", wrote >= _ENDED // 4)
-    stage.check("services, relays and consumers all lost sessions", complaints.parts() == parts)
-    await stage.goes_on("the last session was terminated", SOON)
-    await stage.stop(*services)
-    await nobodys_fault(stage)
+    harness.start_recovery()
+    harness.check(
+        f"enough sessions were terminated mid-transaction ({terminated})",
+        terminated >= _MIN_TERMINATED,
+    )
+    harness.check(f"some terminated sessions had written ({wrote})", wrote >= _MIN_TERMINATED // 4)
+    harness.check("services, relays and consumers all lost sessions", reports.roles() == roles)
+    await harness.check_recovery("the last session was terminated", RECOVERY_TIMEOUT)
+    await harness.stop(*services)
+    await check_no_attempts(harness)
 
 
-async def wire_cut(stage: Stage) -> None:
+async def wire_cut(harness: Harness) -> None:
     """One relay's and one consumer's packets to the database are silently dropped."""
-    with Proxy("127.0.0.1", database_outages.server(stage).port) as proxy:
-        address = f"postgresql://postgres@127.0.0.1:{proxy.port}/postgres"
-        relay = stage.start("relay", "partitioned relay", address=address)
-        consumer = stage.start("consumer", "shipping-1", consumer="shipping", address=address)
-        stage.start("consumer", "billing-1", consumer="billing")
-        services = [stage.start("orders", per_second=10) for _ in range(2)]
-        await stage.moving(10)
+    with Proxy("127.0.0.1", database_outages.server(harness).port) as proxy:
+        url = f"postgresql://postgres@127.0.0.1:{proxy.port}/postgres"
+        relay = harness.start("relay", "partitioned relay", database_url=url)
+        consumer = harness.start("consumer", "shipping-1", consumer="shipping", database_url=url)
+        harness.start("consumer", "billing-1", consumer="billing")
+        services = [harness.start("orders", per_second=10) for _ in range(2)]
+        await harness.wait_for_effects(10)
         proxy.silence()
-        stage.marks.begin("network", "fault", "packets dropped")
-        await said_more(stage, relay, "StoreLost", 0)
-        stage.start("relay", "successor")
-        await said_more(stage, consumer, "ConsumerPaused", 0, _SILENCE)
-        stage.start("consumer", "shipping-2", consumer="shipping")
+        harness.timeline.begin("network", "fault", "packets dropped")
+        await wait_for_event(harness, relay, "StoreLost", 0)
+        harness.start("relay", "successor")
+        await wait_for_event(harness, consumer, "ConsumerPaused", 0, _DETECTION_TIMEOUT)
+        harness.start("consumer", "shipping-2", consumer="shipping")
         # The consumer releases its other deliveries as each handler times out.
-        await stage.goes_on("a relay and a consumer detected the network partition", _SILENCE)
+        await harness.check_recovery(
+            "a relay and a consumer detected the network partition", _DETECTION_TIMEOUT
+        )
         proxy.restore()
-        stage.marks.end("network", "fault")
-        stage.healed()
-        await said_more(stage, relay, "StoreBack", 0)
-        await said_more(stage, consumer, "ConsumerResumed", 0)
-        await stage.stop(*services)
-        await stage.still()
-        await stage.stop(relay, consumer)
-    await nobodys_fault(stage)
-    for actor in (relay, consumer):
-        actor.start(address=stage.through)
+        harness.timeline.end("network", "fault")
+        harness.start_recovery()
+        await wait_for_event(harness, relay, "StoreBack", 0)
+        await wait_for_event(harness, consumer, "ConsumerResumed", 0)
+        await harness.stop(*services)
+        await harness.drain()
+        await harness.stop(relay, consumer)
+    await check_no_attempts(harness)
+    for process in (relay, consumer):
+        process.start(database_url=harness.database_url)
 
 
-async def read_only(stage: Stage) -> None:
+async def read_only(harness: Harness) -> None:
     """The server refuses all writes for a while, like a demoted primary."""
-    services = await open_shop(stage)
+    services = await open_shop(harness)
     # An idle consumer would not notice, and nothing is published during the fault, so queue some
     # messages for it first.
-    shipping = stage.actors["shipping-1"]
-    await stage.stop(shipping)
-    before = _published(stage)
-    await stage.until("messages wait for shipping", lambda: _published(stage) > before + _WAITING)
-    complaints = Complaints(stage, DATABASE_OUTAGE, "relay", "orders")
-    async with database_outages.read_only(stage):
-        told = len(shipping.said("ConsumerPaused"))
+    shipping = harness.processes["shipping-1"]
+    await harness.stop(shipping)
+    before = _published(harness)
+    await harness.wait_until(
+        "messages wait for shipping", lambda: _published(harness) > before + _WAITING
+    )
+    reports = OutageReports(harness, DATABASE_OUTAGE, "relay", "orders")
+    async with database_outages.read_only(harness):
+        count = len(shipping.logged("ConsumerPaused"))
         shipping.start()
-        await said_more(stage, shipping, "ConsumerPaused", told)
-        await complaints.of_all()
-    stage.healed()
-    await stage.goes_on("writes were allowed again", SOON)
-    await stage.stop(*services)
-    await nobodys_fault(stage)
+        await wait_for_event(harness, shipping, "ConsumerPaused", count)
+        await reports.wait_for_all()
+    harness.start_recovery()
+    await harness.check_recovery("writes were allowed again", RECOVERY_TIMEOUT)
+    await harness.stop(*services)
+    await check_no_attempts(harness)
 
 
-def _published(stage: Stage) -> int:
-    return sum(len(actor.said("Published")) for actor in stage.actors_of("relay"))
+def _published(harness: Harness) -> int:
+    return sum(len(process.logged("Published")) for process in harness.with_role("relay"))
 
 
-async def held_snapshot(stage: Stage) -> None:
+async def held_snapshot(harness: Harness) -> None:
     """Another session holds a REPEATABLE READ snapshot all the time: nothing can be vacuumed."""
-    with closing(stage.places.till()) as other:
+    with closing(harness.env.connect()) as other:
         other.begin()
         other.rows("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
         ((before,),) = other.rows("SELECT count(*) FROM orders")
-        mortal = stage.start("relay", "killed relay", point=Point(event="Published", nth=3))
-        services = await open_shop(stage, per_second=40)
-        await stage.ended(mortal)
-        await stage.moving(400, seconds=60)
-        await stage.stop(*services)
-        await stage.still()
+        killed = harness.start("relay", "killed relay", point=KillPoint(event="Published", nth=3))
+        services = await open_shop(harness, per_second=40)
+        await harness.wait_exited(killed)
+        await harness.wait_for_effects(400, seconds=60)
+        await harness.stop(*services)
+        await harness.drain()
         ((after,),) = other.rows("SELECT count(*) FROM orders")
-        stage.check("the snapshot was held", (before, after) == (0, 0))
+        harness.check("the snapshot was held", (before, after) == (0, 0))
         other.rollback()
-    stage.healed()
-    await nobodys_fault(stage)
+    harness.start_recovery()
+    await check_no_attempts(harness)
 
 
-async def late_commit(stage: Stage) -> None:
+async def late_commit(harness: Harness) -> None:
     """One transaction puts its messages first and commits last."""
-    with closing(stage.places.till()) as late:
+    with closing(harness.env.connect()) as late:
         late.begin()
         for number in range(_LATE):
             late.rows("INSERT INTO customers (name, orders) VALUES (?, 0)", f"late-{number}")
-            shop.place(late, f"late-{number}", amount=1)
-        services = await open_shop(stage, per_second=40)
-        await stage.moving(400, seconds=60)
-        await stage.stop(*services)
-        await stage.still()
-        before = inspection.effect_count(stage.places)
+            shop.place_order(late, f"late-{number}", amount=1)
+        services = await open_shop(harness, per_second=40)
+        await harness.wait_for_effects(400, seconds=60)
+        await harness.stop(*services)
+        await harness.drain()
+        before = inspection.effect_count(harness.env)
         late.commit()
-    stage.healed()
-    if stage.plant:
+    harness.start_recovery()
+    if harness.plant:
         return
-    await stage.until(
+    await harness.wait_until(
         "the late orders are sent",
-        lambda: inspection.effect_count(stage.places) == before + 2 * _LATE,
-        SOON,
+        lambda: inspection.effect_count(harness.env) == before + 2 * _LATE,
+        RECOVERY_TIMEOUT,
     )
-    await nobodys_fault(stage)
+    await check_no_attempts(harness)
 
 
-async def pooled(stage: Stage) -> None:
+async def pooled(harness: Harness) -> None:
     """All processes connect through pgbouncer in transaction mode; a relay and a consumer die."""
-    create = partial(pgbouncer.Pgbouncer, database_outages.server(stage).port)
-    async with running_server(stage.site.will, "pgbouncer", [pgbouncer.PID_FILE], create) as pooler:
-        stage.through = pooler.url
-        await _work_through_pooler(stage)
+    create = partial(pgbouncer.Pgbouncer, database_outages.server(harness).port)
+    async with running_server(
+        harness.deployment.manifest, "pgbouncer", [pgbouncer.PID_FILE], create
+    ) as pooler:
+        harness.database_url = pooler.url
+        await _work_through_pooler(harness)
 
 
-async def _work_through_pooler(stage: Stage) -> None:
-    relay = stage.start("relay", point=Point(event="Published", nth=5))
-    other = stage.start("relay")
-    consumers = stage.start_consumers(2)
-    services = [stage.start("orders", per_second=30) for _ in range(3)]
-    await stage.moving(20)
+async def _work_through_pooler(harness: Harness) -> None:
+    relay = harness.start("relay", point=KillPoint(event="Published", nth=5))
+    other = harness.start("relay")
+    consumers = harness.start_consumers(2)
+    services = [harness.start("orders", per_second=30) for _ in range(3)]
+    await harness.wait_for_effects(20)
     consumers[0].kill()
-    await stage.ended(relay, consumers[0])
-    await stage.stop(*services)
+    await harness.wait_exited(relay, consumers[0])
+    await harness.stop(*services)
     consumers[0].start()
     relay.start(point=None)
-    stage.healed()
-    await stage.still()
-    stage.check("the relay was killed", relay.kills == 1)
+    harness.start_recovery()
+    await harness.drain()
+    harness.check("the relay was killed", relay.kills == 1)
     # Detection starts when the relay first idles, and may wait seconds for a test notification.
-    await stage.until(
-        "the relay detects the pooler", lambda: "transaction pooler" in other.complaints()
+    await harness.wait_until(
+        "the relay detects the pooler", lambda: "transaction pooler" in other.stderr()
     )
-    told = other.complaints().count("transaction pooler")
-    stage.check(f"a relay warns once that it falls back to polling ({told})", told == 1)
-    await nobodys_fault(stage)
-    await stage.stop(*stage.actors.values())
-    stage.through = stage.places.address
-    for actor in (other, *consumers):
-        actor.start(address=stage.through)
+    count = other.stderr().count("transaction pooler")
+    harness.check(f"a relay warns once that it falls back to polling ({count})", count == 1)
+    await check_no_attempts(harness)
+    await harness.stop(*harness.processes.values())
+    harness.database_url = harness.env.database_url
+    for process in (other, *consumers):
+        process.start(database_url=harness.database_url)
 
 
 def _no_pgbouncer() -> str:
@@ -220,52 +231,52 @@ SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="server-restart",
         summary="the database server is shut down and restarted under load",
-        play=server_restart,
+        run=server_restart,
         needs="server",
-        alone=True,
+        dedicated_database=True,
         timed=True,
     ),
     Scenario(
         name="server-killed",
         summary="the database server is killed with all its processes, and recovers",
-        play=server_killed,
+        run=server_killed,
         needs="server",
-        alone=True,
+        dedicated_database=True,
         timed=True,
     ),
     Scenario(
         name="backend-terminated",
         summary="database sessions are terminated mid-transaction",
-        play=backend_terminated,
+        run=backend_terminated,
         needs="postgresql",
         timed=True,
     ),
     Scenario(
         name="wire-cut",
         summary="a relay's and a consumer's packets to the database are silently dropped",
-        play=wire_cut,
+        run=wire_cut,
         needs="server",
         timed=True,
     ),
     Scenario(
         name="read-only",
         summary="the database refuses every write for a while",
-        play=read_only,
+        run=read_only,
         needs="server",
-        alone=True,
+        dedicated_database=True,
         timed=True,
     ),
     Scenario(
         name="held-snapshot",
         summary="another session holds a REPEATABLE READ snapshot throughout",
-        play=held_snapshot,
+        run=held_snapshot,
         customers=40,
         needs="postgresql",
     ),
     Scenario(
         name="late-commit",
         summary="a transaction that put its messages first commits last",
-        play=late_commit,
+        run=late_commit,
         needs="postgresql",
         plants=(BY_POSITION,),
         figures=("stuck",),
@@ -273,9 +284,9 @@ SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="pooled",
         summary="all processes connect through pgbouncer in transaction mode",
-        play=pooled,
+        run=pooled,
         customers=40,
         needs="server",
-        lacks=_no_pgbouncer,
+        skip_reason=_no_pgbouncer,
     ),
 )

@@ -3,49 +3,51 @@
 from collections.abc import Sequence
 
 from postroom.lab.faults import database_outages
-from postroom.lab.harness import Stage
+from postroom.lab.harness import Harness
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios.helpers import (
     DATABASE_OUTAGE,
-    SOON,
-    Complaints,
-    nobodys_fault,
+    RECOVERY_TIMEOUT,
+    OutageReports,
+    check_no_attempts,
     open_shop,
 )
 from postroom.lab.servers.postgresql import PID_FILE, PostgresqlServer, new_home
 
 
-async def failover(stage: Stage) -> None:
+async def failover(harness: Harness) -> None:
     """Fail over between two servers and back; the clients' URL lists both hosts."""
-    first = database_outages.server(stage)
-    second = _another(stage, first)
+    first = database_outages.server(harness)
+    second = _second_server(harness, first)
     hosts = f"127.0.0.1:{first.port},127.0.0.1:{second.port}"
-    stage.move(f"postgresql://postgres@{hosts}/postgres?target_session_attrs=read-write")
+    harness.switch_database(
+        f"postgresql://postgres@{hosts}/postgres?target_session_attrs=read-write"
+    )
     await database_outages.follow(second, first)
-    services = await open_shop(stage)
+    services = await open_shop(harness)
     for primary, standby in ((first, second), (second, first)):
-        complaints = Complaints(stage, DATABASE_OUTAGE, "relay", "orders")
-        await database_outages.crash(stage, primary)
+        reports = OutageReports(harness, DATABASE_OUTAGE, "relay", "orders")
+        await database_outages.crash(harness, primary)
         try:
-            await complaints.of_all()
+            await reports.wait_for_all()
         finally:
-            await database_outages.promote(stage, standby)
-        stage.healed()
-        await stage.goes_on("the standby was promoted", SOON)
+            await database_outages.promote(harness, standby)
+        harness.start_recovery()
+        await harness.check_recovery("the standby was promoted", RECOVERY_TIMEOUT)
         # One of the two hosts in the URL now becomes a read-only standby.
         await database_outages.follow(primary, standby)
-        await stage.goes_on("the old primary rejoined as a standby", SOON)
-    await stage.stop(*services)
-    await nobodys_fault(stage)
+        await harness.check_recovery("the old primary rejoined as a standby", RECOVERY_TIMEOUT)
+    await harness.stop(*services)
+    await check_no_attempts(harness)
 
 
-def _another(stage: Stage, first: PostgresqlServer) -> PostgresqlServer:
+def _second_server(harness: Harness, first: PostgresqlServer) -> PostgresqlServer:
     """Return a second server of the same version, not started; removed after verification."""
     home = new_home("postgresql")
-    stage.site.will.add_server(home, PID_FILE)
+    harness.deployment.manifest.add_server(home, PID_FILE)
     second = PostgresqlServer(first.binaries, home=home)
-    stage.at_the_end(second.remove)
-    stage.at_the_end(lambda: stage.site.will.drop_server(home))
+    harness.on_close(second.remove)
+    harness.on_close(lambda: harness.deployment.manifest.drop_server(home))
     return second
 
 
@@ -53,9 +55,9 @@ SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="failover",
         summary="the primary is killed and its standby promoted; then they swap back",
-        play=failover,
+        run=failover,
         needs="server",
-        alone=True,
+        dedicated_database=True,
         timed=True,
     ),
 )

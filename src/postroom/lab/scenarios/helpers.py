@@ -4,10 +4,10 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from postroom.lab import inspection
-from postroom.lab.harness import Stage
-from postroom.lab.processes import Actor
+from postroom.lab.harness import Harness
+from postroom.lab.processes import Process
 
-SOON = 10
+RECOVERY_TIMEOUT = 10
 """The recovery deadline in seconds."""
 LONG_LEASE: Mapping[str, Any] = {"lease": 60, "publish_timeout": 15}
 """For a relay whose duplicates or attempts are counted: load must not cause a timeout."""
@@ -22,59 +22,59 @@ DATABASE_OUTAGE = {"relay": "StoreLost", "consumer": "ConsumerPaused", "orders":
 """The event that each role logs when its database is unavailable."""
 
 
-async def open_shop(stage: Stage, *, per_second: float = _PER_SECOND) -> Sequence[Actor]:
+async def open_shop(harness: Harness, *, per_second: float = _PER_SECOND) -> Sequence[Process]:
     """Start two relays, both consumers and three order services; return the services.
 
     The default rate is low enough for consumers on a busy machine to keep up, so that scenarios
     measure recovery time and not how fast a backlog drains.
     """
     for _ in range(2):
-        stage.start("relay")
-    stage.start_consumers()
-    services = [stage.start("orders", per_second=per_second) for _ in range(3)]
-    await stage.moving(10)
+        harness.start("relay")
+    harness.start_consumers()
+    services = [harness.start("orders", per_second=per_second) for _ in range(3)]
+    await harness.wait_for_effects(10)
     return services
 
 
-async def nobodys_fault(stage: Stage) -> None:
+async def check_no_attempts(harness: Harness) -> None:
     """Drain the backlog, then check that the outage caused no attempt, failure or dead letter."""
-    await stage.still()
-    stage.check("no attempt was counted", inspection.attempts(stage.places) == 0)
-    stage.check("no message became a dead letter", not inspection.reasons(stage.places))
-    failed = sum(len(actor.said("HandlerFailed")) for actor in stage.actors_of("consumer"))
-    stage.check("no handler failure was counted", failed == 0)
+    await harness.drain()
+    harness.check("no attempt was counted", inspection.attempts(harness.env) == 0)
+    harness.check("no message became a dead letter", not inspection.reasons(harness.env))
+    failed = sum(len(process.logged("HandlerFailed")) for process in harness.with_role("consumer"))
+    harness.check("no handler failure was counted", failed == 0)
 
 
-async def said_more(
-    stage: Stage, actor: Actor, event: str, before: int, seconds: float = SOON
+async def wait_for_event(
+    harness: Harness, process: Process, event: str, before: int, seconds: float = RECOVERY_TIMEOUT
 ) -> None:
     """Wait until a process has logged `event` more than `before` times."""
-    what = f"{actor.name} logs {event}"
-    await stage.until(what, lambda: len(actor.said(event)) > before, seconds)
+    what = f"{process.name} logs {event}"
+    await harness.wait_until(what, lambda: len(process.logged(event)) > before, seconds)
 
 
-class Complaints:
+class OutageReports:
     """Tracks which processes report an outage."""
 
-    def __init__(self, stage: Stage, events: Mapping[str, str], *roles: str) -> None:
+    def __init__(self, harness: Harness, events: Mapping[str, str], *roles: str) -> None:
         """Record how often each process with these roles has logged its role's event."""
-        self._stage = stage
+        self._harness = harness
         self._events = events
         self._before = [
-            (actor, len(actor.said(events[role])))
+            (process, len(process.logged(events[role])))
             for role in roles
-            for actor in stage.actors_of(role)
+            for process in harness.with_role(role)
         ]
 
-    async def of_all(self) -> None:
-        """Wait until every process has reported a new outage. Raises Unmet on timeout."""
-        for actor, before in self._before:
-            await said_more(self._stage, actor, self._events[actor.brief.role], before)
+    async def wait_for_all(self) -> None:
+        """Wait until every process has reported a new outage. Raises WaitTimeout on timeout."""
+        for process, before in self._before:
+            await wait_for_event(self._harness, process, self._events[process.config.role], before)
 
-    def parts(self) -> set[str]:
+    def roles(self) -> set[str]:
         """Return the roles in which some process has reported a new outage."""
         return {
-            actor.brief.role
-            for actor, before in self._before
-            if len(actor.said(self._events[actor.brief.role])) > before
+            process.config.role
+            for process, before in self._before
+            if len(process.logged(self._events[process.config.role])) > before
         }

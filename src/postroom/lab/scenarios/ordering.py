@@ -4,152 +4,152 @@ from collections.abc import Sequence
 
 from postroom.lab import inspection
 from postroom.lab.faults.planted_bugs import NO_HOLD
-from postroom.lab.harness import Stage
-from postroom.lab.processes import Actor
+from postroom.lab.harness import Harness
+from postroom.lab.processes import Process
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios.helpers import LONG_LEASE, OVERSIZED, RAISED_LIMIT
 from postroom.message import State
 from postroom.store import Query
 
 
-async def refused_for_now(stage: Stage) -> None:
+async def refused_for_now(harness: Harness) -> None:
     """The broker refuses one message three times; its key waits, and other keys continue."""
-    refused = stage.place(0)
-    stage.place(0)
-    stage.place(0)
-    stage.fault("refuses one message", refuse={refused: 3})
-    stage.start_consumers()
-    relay = stage.start("relay", **LONG_LEASE)
-    service = stage.start("orders", orders=60)
-    await stage.ended(service)
-    await stage.still()
-    stage.check("the message was refused three times", len(relay.said("Retried")) == 3)
-    stage.check("only the refused message used attempts", inspection.attempts(stage.places) == 3)
+    refused = harness.place_order(0)
+    harness.place_order(0)
+    harness.place_order(0)
+    harness.set_broker_faults("refuses one message", refuse={refused: 3})
+    harness.start_consumers()
+    relay = harness.start("relay", **LONG_LEASE)
+    service = harness.start("orders", orders=60)
+    await harness.wait_exited(service)
+    await harness.drain()
+    harness.check("the message was refused three times", len(relay.logged("Retried")) == 3)
+    harness.check("only the refused message used attempts", inspection.attempts(harness.env) == 3)
 
 
-async def refused_for_good(stage: Stage) -> None:
+async def refused_for_good(harness: Harness) -> None:
     """An oversized message becomes dead, its key continues, and it is replayed later."""
-    large = stage.place(0, note=OVERSIZED)
-    stage.place(0)
-    stage.start_consumers()
-    relay = stage.start("relay", **LONG_LEASE)
-    service = stage.start("orders", orders=40)
-    await stage.ended(service)
-    await stage.still()
-    stage.check(
+    large = harness.place_order(0, note=OVERSIZED)
+    harness.place_order(0)
+    harness.start_consumers()
+    relay = harness.start("relay", **LONG_LEASE)
+    service = harness.start("orders", orders=40)
+    await harness.wait_exited(service)
+    await harness.drain()
+    harness.check(
         "the oversized message is dead, with a reason",
-        bool(inspection.reasons(stage.places).get(large)),
+        bool(inspection.reasons(harness.env).get(large)),
     )
-    stage.check("no other message is dead", stage.states()["dead"] == 1)
-    stage.excused.add(large)
-    await _with_larger_limit(stage, relay)
-    async with stage.desk() as desk:
+    harness.check("no other message is dead", harness.states()["dead"] == 1)
+    harness.order_exempt.add(large)
+    await _with_larger_limit(harness, relay)
+    async with harness.desk() as desk:
         replayed = await desk.replay(Query(ids=[large]))
-    stage.check("one message was replayed", replayed == 1)
-    stage.healed()
-    await stage.still()
-    stage.check("no dead letter remains", stage.states()["dead"] == 0)
+    harness.check("one message was replayed", replayed == 1)
+    harness.start_recovery()
+    await harness.drain()
+    harness.check("no dead letter remains", harness.states()["dead"] == 0)
 
 
-async def parked_key(stage: Stage) -> None:
+async def parked_key(harness: Harness) -> None:
     """An oversized message is parked, and its key waits until it is replayed."""
-    large, relay = await _park(stage)
-    await _with_larger_limit(stage, relay)
-    async with stage.desk() as desk:
+    large, relay = await _park(harness)
+    await _with_larger_limit(harness, relay)
+    async with harness.desk() as desk:
         replayed = await desk.replay(Query(ids=[large]))
-    stage.check("one message was replayed", replayed == 1)
-    stage.healed()
-    await stage.still()
-    stage.check("no dead or held message remains", _at_rest(stage) == (0, 0))
+    harness.check("one message was replayed", replayed == 1)
+    harness.start_recovery()
+    await harness.drain()
+    harness.check("no dead or held message remains", _dead_and_held(harness) == (0, 0))
 
 
-async def released_key(stage: Stage) -> None:
+async def released_key(harness: Harness) -> None:
     """An oversized message is parked, and its key is released to continue without it."""
-    large, _ = await _park(stage)
-    async with stage.desk() as desk:
+    large, _ = await _park(harness)
+    async with harness.desk() as desk:
         released = await desk.release(Query(ids=[large]))
-    stage.check("one key was released", released == 1)
-    stage.healed()
-    await stage.still()
-    stage.check("only the dead message remains", _at_rest(stage) == (1, 0))
+    harness.check("one key was released", released == 1)
+    harness.start_recovery()
+    await harness.drain()
+    harness.check("only the dead message remains", _dead_and_held(harness) == (1, 0))
 
 
-async def ends_connection(stage: Stage) -> None:
+async def ends_connection(harness: Harness) -> None:
     """One message makes the broker close the connection, which fails its whole batch."""
     for number in range(1, 6):
-        stage.place(number)
-    killer = stage.place(0)
-    stage.place(0)
+        harness.place_order(number)
+    killer = harness.place_order(0)
+    harness.place_order(0)
     for number in range(1, 10):
-        stage.place(number)
-    stage.fault("closes the connection on one message", closes_on=(killer,), closes=4)
-    stage.start_consumers()
-    relay = stage.start("relay", **LONG_LEASE)
-    service = stage.start("orders", orders=40)
-    await stage.ended(service)
-    await stage.still()
-    suspected = {line["id"] for line in relay.said("Suspected")}
-    stage.check("the message that closes the connection was suspected", killer in suspected)
-    blamed = {line["id"] for line in relay.said("Retried")}
-    stage.check("no other message used attempts", blamed == {killer})
+        harness.place_order(number)
+    harness.set_broker_faults("closes the connection on one message", closes_on=(killer,), closes=4)
+    harness.start_consumers()
+    relay = harness.start("relay", **LONG_LEASE)
+    service = harness.start("orders", orders=40)
+    await harness.wait_exited(service)
+    await harness.drain()
+    suspected = {record["id"] for record in relay.logged("Suspected")}
+    harness.check("the message that closes the connection was suspected", killer in suspected)
+    attempted = {record["id"] for record in relay.logged("Retried")}
+    harness.check("no other message used attempts", attempted == {killer})
 
 
-async def _park(stage: Stage) -> tuple[str, Actor]:
-    large = stage.place(0, note=OVERSIZED)
-    stage.place(0)
-    stage.place(0)
-    stage.start_consumers()
-    relay = stage.start("relay", on_dead="park", **LONG_LEASE)
-    service = stage.start("orders", orders=40)
-    await stage.ended(service)
-    await stage.still()
-    dead, held = _at_rest(stage)
-    stage.check("the message is parked and the rest of its key is held", dead == 1 and held >= 2)
-    stage.check("no other message is unsent", sum(_unsent(stage).values()) == 0)
+async def _park(harness: Harness) -> tuple[str, Process]:
+    large = harness.place_order(0, note=OVERSIZED)
+    harness.place_order(0)
+    harness.place_order(0)
+    harness.start_consumers()
+    relay = harness.start("relay", on_dead="park", **LONG_LEASE)
+    service = harness.start("orders", orders=40)
+    await harness.wait_exited(service)
+    await harness.drain()
+    dead, held = _dead_and_held(harness)
+    harness.check("the message is parked and the rest of its key is held", dead == 1 and held >= 2)
+    harness.check("no other message is unsent", sum(_unsent(harness).values()) == 0)
     return large, relay
 
 
-async def _with_larger_limit(stage: Stage, relay: Actor) -> None:
-    await stage.stop(relay)
+async def _with_larger_limit(harness: Harness, relay: Process) -> None:
+    await harness.stop(relay)
     relay.start(max_message_bytes=RAISED_LIMIT)
-    await stage.ready(relay)
+    await harness.wait_ready(relay)
 
 
-def _at_rest(stage: Stage) -> tuple[int, int]:
-    states = stage.states()
+def _dead_and_held(harness: Harness) -> tuple[int, int]:
+    states = harness.states()
     return states["dead"], states["held"]
 
 
-def _unsent(stage: Stage) -> dict[str, int]:
-    return {state: stage.states()[state] for state in (State.READY, State.WAITING)}
+def _unsent(harness: Harness) -> dict[str, int]:
+    return {state: harness.states()[state] for state in (State.READY, State.WAITING)}
 
 
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="refused-for-now",
         summary="the broker refuses a message three times; its key keeps its order",
-        play=refused_for_now,
+        run=refused_for_now,
         plants=(NO_HOLD,),
         figures=("out_of_order",),
     ),
     Scenario(
         name="refused-for-good",
         summary="an oversized message becomes dead, its key continues, and it is replayed",
-        play=refused_for_good,
+        run=refused_for_good,
     ),
     Scenario(
         name="parked-key",
         summary="an oversized message is parked; its key waits until it is replayed",
-        play=parked_key,
+        run=parked_key,
     ),
     Scenario(
         name="released-key",
         summary="an oversized message is parked; an operator releases its key",
-        play=released_key,
+        run=released_key,
     ),
     Scenario(
         name="ends-connection",
         summary="one message makes the broker close the connection; only it uses attempts",
-        play=ends_connection,
+        run=ends_connection,
     ),
 )

@@ -2,69 +2,71 @@
 
 from collections.abc import Sequence
 
-from postroom.lab.faults.kill_points import Point
+from postroom.lab.faults.kill_points import KillPoint
 from postroom.lab.faults.planted_bugs import NO_SAVEPOINT_CHECK
-from postroom.lab.harness import Stage
+from postroom.lab.harness import Harness
 from postroom.lab.scenario import Scenario
 
 
-async def commit_fails(stage: Stage) -> None:
+async def commit_fails(harness: Harness) -> None:
     """Three services have failing transactions; one is killed before a commit, and one after."""
-    stage.start("relay")
-    stage.start_consumers()
-    before = stage.start("orders", orders=60, point=Point(event="before-commit", nth=12))
-    after = stage.start("orders", orders=60, point=Point(event="after-commit", nth=12))
-    calm = stage.start("orders", orders=60)
-    await stage.ended(before, after)
-    stage.check(
+    harness.start("relay")
+    harness.start_consumers()
+    before = harness.start("orders", orders=60, point=KillPoint(event="before-commit", nth=12))
+    after = harness.start("orders", orders=60, point=KillPoint(event="after-commit", nth=12))
+    calm = harness.start("orders", orders=60)
+    await harness.wait_exited(before, after)
+    harness.check(
         "one service was killed before a commit, and one after", before.kills + after.kills == 2
     )
-    for actor in (before, after):
-        actor.start(point=None, orders=40)
-    await stage.ended(before, after, calm)
+    for process in (before, after):
+        process.start(point=None, orders=40)
+    await harness.wait_exited(before, after, calm)
 
     services = (before, after, calm)
     for event in ("rolled-back", "commit-failed"):
-        seen = sum(len(actor.said(event)) for actor in services)
-        stage.check(f"the error reached the calling service ({event})", seen > 0)
+        seen = sum(len(process.logged(event)) for process in services)
+        harness.check(f"the error reached the calling service ({event})", seen > 0)
 
 
-async def savepoint_trap(stage: Stage) -> None:
+async def savepoint_trap(harness: Harness) -> None:
     """A service puts messages outside a transaction, and in savepoints that SQLite commits."""
-    stage.start("relay")
-    stage.start_consumers()
-    service = stage.start("autocommit", orders=10)
-    await stage.ended(service)
-    stage.check(
-        "every put outside a transaction was refused", len(service.said("put-refused")) >= 10
+    harness.start("relay")
+    harness.start_consumers()
+    service = harness.start("autocommit", orders=10)
+    await harness.wait_exited(service)
+    harness.check(
+        "every put outside a transaction was refused", len(service.logged("put-refused")) >= 10
     )
 
 
-async def database_locked(stage: Stage) -> None:
+async def database_locked(harness: Harness) -> None:
     """Another process locks the shop database for longer than the relay's timeout."""
-    relay = stage.start("relay")
-    stage.start_consumers()
-    services = [stage.start("orders", per_second=40) for _ in range(2)]
-    await stage.moving(10)
-    locker = await stage.lock("shop")
-    await stage.until("the relay logs the outage", lambda: bool(relay.said("StoreLost")), 20)
-    await stage.unlock(locker)
-    stage.healed()
-    await stage.until("the relay reconnects", lambda: bool(relay.said("StoreBack")))
-    await stage.moving(10)
-    await stage.stop(*services)
+    relay = harness.start("relay")
+    harness.start_consumers()
+    services = [harness.start("orders", per_second=40) for _ in range(2)]
+    await harness.wait_for_effects(10)
+    locker = await harness.lock("shop")
+    await harness.wait_until(
+        "the relay logs the outage", lambda: bool(relay.logged("StoreLost")), 20
+    )
+    await harness.unlock(locker)
+    harness.start_recovery()
+    await harness.wait_until("the relay reconnects", lambda: bool(relay.logged("StoreBack")))
+    await harness.wait_for_effects(10)
+    await harness.stop(*services)
 
 
 SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="commit-fails",
         summary="commits fail, savepoints roll back, and services are killed around a commit",
-        play=commit_fails,
+        run=commit_fails,
     ),
     Scenario(
         name="savepoint-trap",
         summary="a service calls `put` outside a transaction",
-        play=savepoint_trap,
+        run=savepoint_trap,
         needs="sqlite",
         plants=(NO_SAVEPOINT_CHECK,),
         figures=("ghosts",),
@@ -72,6 +74,6 @@ SCENARIOS: Sequence[Scenario] = (
     Scenario(
         name="database-locked",
         summary="the order services' database is locked for several seconds",
-        play=database_locked,
+        run=database_locked,
     ),
 )

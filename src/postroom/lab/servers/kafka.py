@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from postroom.lab.servers.postgresql import ServerMissing, free_port
-from postroom.lab.servers.process import OwnProcess
+from postroom.lab.servers.process import ServerProcess
 
 _CLUSTER = "cG9zdHJvb20tbGFiLTEyMw"
 """A fixed cluster id: a random one may start with a hyphen and be parsed as an option."""
-_FORMATTING = 60.0
+_FORMAT_TIMEOUT = 60.0
 _HEAD = 16
 _JVM = (
     *("-Xms128m", "-Xmx384m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto"),
@@ -42,7 +42,7 @@ USERS: Mapping[str, str] = {"admin": "admin-secret", "clerk": "clerk-secret"}
 """Credentials for the SASL port; the plain port needs no login."""
 
 
-class KafkaServer(OwnProcess):
+class KafkaServer(ServerProcess):
     """One Kafka node that is both broker and controller, on loopback, in its own folder.
 
     Confirmed messages survive a restart, and also SIGKILL, because they are in the page cache.
@@ -85,12 +85,14 @@ class KafkaServer(OwnProcess):
     def begin(self) -> None:
         """Start the server without waiting for it; see `wait`."""
         config = self._folder() / "server.properties"
-        fresh = not config.exists()
+        first_start = not config.exists()
         self._write_files(self._folder())
-        if fresh:
+        if first_start:
             formatting = ("format", "-t", _CLUSTER, "-c", str(config))
-            if self._begin(self._java("kafka.tools.StorageTool", *formatting)).wait(_FORMATTING):
-                raise RuntimeError(f"Kafka's storage could not be formatted:\n{self._told()}")
+            if self._spawn(self._java("kafka.tools.StorageTool", *formatting)).wait(
+                _FORMAT_TIMEOUT
+            ):
+                raise RuntimeError(f"Kafka's storage could not be formatted:\n{self._output()}")
         self._serve(self._java("kafka.Kafka", str(config)))
 
     def wait(self) -> None:
@@ -182,17 +184,17 @@ def libraries() -> Path:
 
 def answers(host: str, port: int) -> bool:
     """Return whether a Kafka broker answers an ApiVersions request."""
-    return len(_said(host, port, struct.pack(">hhih", 18, 0, 1, -1))) > 0
+    return len(_request(host, port, struct.pack(">hhih", 18, 0, 1, -1))) > 0
 
 
 def serves(host: str, port: int) -> bool:
     """Return whether the cluster metadata lists a live broker."""
-    said = _said(host, port, struct.pack(">hhihib", 3, 4, 1, -1, 0, 0))
+    reply = _request(host, port, struct.pack(">hhihib", 3, 4, 1, -1, 0, 0))
     # The fields are length, correlation id, throttle time and number of brokers.
-    return len(said) == _HEAD and bool(struct.unpack(">iiii", said)[-1])
+    return len(reply) == _HEAD and bool(struct.unpack(">iiii", reply)[-1])
 
 
-def _said(host: str, port: int, request: bytes) -> bytes:
+def _request(host: str, port: int, request: bytes) -> bytes:
     """Send a request and return the first bytes of the reply; empty on failure."""
     try:
         with socket.create_connection((host, port), timeout=2) as connection:

@@ -7,10 +7,10 @@ import sys
 from pathlib import Path
 
 from postroom.lab.servers.postgresql import ServerMissing, free_port
-from postroom.lab.servers.process import OwnProcess
+from postroom.lab.servers.process import ServerProcess
 
 
-class NatsServer(OwnProcess):
+class NatsServer(ServerProcess):
     """One server, which keeps its streams in a folder of its own."""
 
     def __init__(

@@ -12,7 +12,7 @@ from postroom.lab.servers.postgresql import free_port, own, unprivileged
 
 PID_FILE = "pgbouncer.pid"
 """The PID file, relative to pgbouncer's folder."""
-_PATIENCE = 20.0
+_TIMEOUT = 20.0
 _SETTINGS = """
 [databases]
 * = host=127.0.0.1 port={server}
@@ -71,16 +71,16 @@ class Pgbouncer:
             start_new_session=True,
             **unprivileged(),
         )
-        until = time.monotonic() + _PATIENCE
-        while time.monotonic() < until and self._process.poll() is None:
+        deadline = time.monotonic() + _TIMEOUT
+        while time.monotonic() < deadline and self._process.poll() is None:
             with socket.socket() as probe:
                 if probe.connect_ex(("127.0.0.1", self.port)) == 0:
                     return
             time.sleep(0.02)
         log = self._home / "log"
-        words = log.read_text(errors="replace") if log.exists() else ""
+        output = log.read_text(errors="replace") if log.exists() else ""
         self.stop()
-        raise RuntimeError(f"pgbouncer did not start:\n{words[-2000:]}")
+        raise RuntimeError(f"pgbouncer did not start:\n{output[-2000:]}")
 
     def stop(self) -> None:
         """Kill pgbouncer, closing all its connections; it has no data to lose."""

@@ -16,7 +16,7 @@ from typing import Any
 
 PID_FILE = "data/postmaster.pid"
 """The PID file, relative to the server's folder."""
-_PATIENCE = 60.0
+_TIMEOUT = 60.0
 _SETTINGS: Mapping[str, str] = {
     "listen_addresses": "127.0.0.1",
     "max_connections": "200",
@@ -55,7 +55,7 @@ class PostgresqlServer:
         """The folder of its programs."""
         self._settings = {**_SETTINGS, **(settings or {})}
         self._home = home
-        self._made = False
+        self._initialised = False
         self._process: subprocess.Popen[bytes] | None = None
         self.port = free_port()
 
@@ -79,11 +79,11 @@ class PostgresqlServer:
         """
         if self._home is None:
             self._home = new_home("postgresql")
-        if not self._made:
+        if not self._initialised:
             own(self._home)
             self.binaries = _reachable(self.binaries, self._home)
             self._initialise(self._home)
-            self._made = True
+            self._initialised = True
         arguments = [
             f"-c{name}={value}"
             for name, value in {
@@ -111,7 +111,7 @@ class PostgresqlServer:
             return
         process.send_signal(how)
         try:
-            process.wait(_PATIENCE)
+            process.wait(_TIMEOUT)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -125,9 +125,9 @@ class PostgresqlServer:
         process.wait()
         # Include children forked at the last moment: an orphan waiting for a dead process's lock
         # keeps the shared memory attached, which prevents a restart.
-        until = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         while self._home and (orphans := _working_in(self._home / "data")):
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 raise RuntimeError(f"PostgreSQL processes did not exit: {orphans}")
             for pid in orphans:
                 _kill(pid)
@@ -155,7 +155,7 @@ class PostgresqlServer:
         )
         if done.returncode:
             raise RuntimeError(f"pg_basebackup failed: {done.stderr.decode(errors='replace')}")
-        self._made = True
+        self._initialised = True
         self.start()
 
     def remove(self) -> None:
@@ -163,7 +163,7 @@ class PostgresqlServer:
         self.stop()
         if self._home is not None:
             shutil.rmtree(self._home, ignore_errors=True)
-            self._home, self._made = None, False
+            self._home, self._initialised = None, False
 
     def _initialise(self, home: Path) -> None:
         done = subprocess.run(
@@ -181,9 +181,9 @@ class PostgresqlServer:
 
     def _wait_ready(self, home: Path) -> None:
         """Wait until the status in the server's PID file is `ready`."""
-        until = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         status = home / PID_FILE
-        while time.monotonic() < until:
+        while time.monotonic() < deadline:
             if self._process is None or self._process.poll() is not None:
                 break
             try:
@@ -234,7 +234,7 @@ def any_server(
 def new_home(what: str) -> Path:
     """Return an empty temporary folder in which an unprivileged user can run a server."""
     folders = [Path(tempfile.gettempdir()), Path("/tmp"), Path("/var/tmp")]  # noqa: S108
-    found = next((folder for folder in folders if _passable(folder)), None)
+    found = next((folder for folder in folders if _accessible(folder)), None)
     return Path(tempfile.mkdtemp(prefix=f"postroom-{what}-", dir=found))
 
 
@@ -265,13 +265,13 @@ def own(path: Path) -> None:
 
 def _reachable(binaries: Path, home: Path) -> Path:
     """Return a program folder that the server's user can access, copying it if necessary."""
-    if _passable(binaries):
+    if _accessible(binaries):
         return binaries
     copied = shutil.copytree(binaries.parent, home / "programs", symlinks=True)
     return copied / binaries.name
 
 
-def _passable(folder: Path) -> bool:
+def _accessible(folder: Path) -> bool:
     """Return whether the user that runs the servers can enter the folder."""
     if os.geteuid() != 0:
         return True

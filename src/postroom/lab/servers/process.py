@@ -13,14 +13,14 @@ from postroom.lab.servers.postgresql import new_home
 
 PID_FILE = "pid"
 """The PID file, relative to the server's folder."""
-_PATIENCE = 60.0
-_GLANCE = 0.02
+_TIMEOUT = 60.0
+_POLL_INTERVAL = 0.02
 _OUTPUT = "output"
-_AT_REST = {"T", "Z", "X"}
+_STOPPED_STATES = {"T", "Z", "X"}
 """States of threads that are stopped, or have ended."""
 
 
-class OwnProcess:
+class ServerProcess:
     """Stops, freezes and removes a single-process server."""
 
     def __init__(self, name: str, home: Path | None) -> None:
@@ -38,7 +38,7 @@ class OwnProcess:
         if how is not signal.SIGKILL:
             process.send_signal(signal.SIGCONT)  # a frozen process cannot handle the signal
         try:
-            process.wait(_PATIENCE)
+            process.wait(_TIMEOUT)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
@@ -69,7 +69,7 @@ class OwnProcess:
             self._home = new_home(self._name.lower())
         return self._home
 
-    def _begin(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
+    def _spawn(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
         """Start a process whose output is kept in the folder."""
         with (self._folder() / _OUTPUT).open("ab") as output:
             return subprocess.Popen(
@@ -83,22 +83,22 @@ class OwnProcess:
 
     def _serve(self, command: Sequence[str]) -> None:
         """Start the server process and write its PID file."""
-        self._process = self._begin(command)
+        self._process = self._spawn(command)
         (self._folder() / PID_FILE).write_text(str(self._process.pid))
 
     def _wait(self, answers: Callable[[], bool]) -> None:
         """Poll until `answers` is true. Raises RuntimeError with the output on failure."""
-        until = time.monotonic() + _PATIENCE
-        while time.monotonic() < until:
+        deadline = time.monotonic() + _TIMEOUT
+        while time.monotonic() < deadline:
             if self._process is None or self._process.poll() is not None:
                 break
             if answers():
                 return
-            time.sleep(_GLANCE)
+            time.sleep(_POLL_INTERVAL)
         self.kill()
-        raise RuntimeError(f"{self._name} did not start:\n{self._told()}")
+        raise RuntimeError(f"{self._name} did not start:\n{self._output()}")
 
-    def _told(self) -> str:
+    def _output(self) -> str:
         """Return the last part of the server's output."""
         output = self._folder() / _OUTPUT
         return output.read_text(errors="replace")[-3000:] if output.exists() else ""
@@ -110,11 +110,11 @@ def send(group: int, number: signal.Signals) -> None:
     Threads stop one by one, and the last may still answer requests. Without /proc there is no wait.
     """
     os.killpg(group, number)
-    until = time.monotonic() + _PATIENCE
-    while number is signal.SIGSTOP and not _AT_REST.issuperset(_states(group)):
-        if time.monotonic() > until:
+    deadline = time.monotonic() + _TIMEOUT
+    while number is signal.SIGSTOP and not _STOPPED_STATES.issuperset(_states(group)):
+        if time.monotonic() > deadline:
             raise RuntimeError(f"the processes of group {group} did not stop")
-        time.sleep(_GLANCE)
+        time.sleep(_POLL_INTERVAL)
 
 
 def _states(group: int) -> Iterator[str]:

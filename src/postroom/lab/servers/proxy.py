@@ -14,10 +14,10 @@ _CHUNK = 65_536
 _RESET = struct.pack("ii", 1, 0)
 
 
-class Wire(Enum):
+class Mode(Enum):
     """How the proxy treats data and new connections."""
 
-    WHOLE = auto()
+    FORWARD = auto()
     """Bytes pass both ways."""
     SILENT = auto()
     """Data is silently dropped, as by a pulled cable or a firewall."""
@@ -38,7 +38,7 @@ class Proxy:
         """Forward to `host` and `port`; `at` is the port to listen on, or 0 for any."""
         self._target = (host, port)
         self._at = at
-        self._wire = Wire.WHOLE
+        self._mode = Mode.FORWARD
         self._left: int | None = None
         """Chunks left to forward before going silent; None if that is not scheduled."""
         self._delay = 0.0
@@ -80,7 +80,7 @@ class Proxy:
 
     def refuse(self) -> None:
         """Reset every open connection, and each new one."""
-        self._call(lambda: self._set(Wire.REFUSED))
+        self._call(lambda: self._set(Mode.REFUSED))
         self._call(self._reset)
 
     def reset(self) -> None:
@@ -99,19 +99,19 @@ class Proxy:
         """Limit each direction of each connection to `rate` bytes per second; None lifts it."""
         self._rate = rate
 
-    def _set(self, wire: Wire) -> None:
-        self._wire, self._left = wire, None
+    def _set(self, mode: Mode) -> None:
+        self._mode, self._left = mode, None
 
     def _restore(self) -> None:
         # Do both in one loop iteration, so that a client that reconnects at once is not silenced.
-        self._set(Wire.WHOLE)
+        self._set(Mode.FORWARD)
         self._reset()
 
     def _silence(self, after: int) -> None:
         if after:
             self._left = after
         else:
-            self._set(Wire.SILENT)
+            self._set(Mode.SILENT)
 
     def _count_down(self) -> None:
         if self._left is not None:
@@ -146,15 +146,15 @@ class Proxy:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
         try:
-            await self._pass_on(reader, writer)
+            await self._forward(reader, writer)
         except asyncio.CancelledError:
             # The cancellation is expected, and asyncio would log it.
             return
         finally:
             _abort(writer)
 
-    async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._wire is Wire.REFUSED:
+    async def _forward(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._mode is Mode.REFUSED:
             return
         try:
             upstream_reader, upstream_writer = await asyncio.open_connection(*self._target)
@@ -178,19 +178,19 @@ class Proxy:
 
     async def _pump(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
-            while chunk := await reader.read(self._portion()):
+            while chunk := await reader.read(self._read_size()):
                 if self._delay:
                     await asyncio.sleep(self._delay)
                 if self._rate is not None:
                     await asyncio.sleep(len(chunk) / self._rate)
-                if self._wire is Wire.SILENT:
+                if self._mode is Mode.SILENT:
                     continue
                 self._count_down()
                 writer.write(chunk)
                 await writer.drain()
                 self.passed += len(chunk)
 
-    def _portion(self) -> int:
+    def _read_size(self) -> int:
         """Return the read size: 50 ms of data when throttled."""
         return _CHUNK if self._rate is None else max(int(self._rate / 20), 1)
 

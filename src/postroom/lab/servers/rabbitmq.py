@@ -18,7 +18,7 @@ from postroom.lab.servers.process import send
 
 PID_FILES = ("pid", "mapper.pid")
 """The PID files of the server and its port mapper, relative to the server's folder."""
-_PATIENCE = 90.0
+_TIMEOUT = 90.0
 _SETTINGS: Mapping[str, str] = {
     "loopback_users": "none",
     "log.console": "false",
@@ -94,8 +94,8 @@ class RabbitmqServer:
 
         Raises RuntimeError with the server's log on failure.
         """
-        until = time.monotonic() + _PATIENCE
-        while time.monotonic() < until:
+        deadline = time.monotonic() + _TIMEOUT
+        while time.monotonic() < deadline:
             if self._process is None or self._process.poll() is not None:
                 break
             try:
@@ -120,7 +120,7 @@ class RabbitmqServer:
             return
         os.killpg(process.pid, how)
         try:
-            process.wait(_PATIENCE)
+            process.wait(_TIMEOUT)
         except subprocess.TimeoutExpired:
             os.killpg(process.pid, signal.SIGKILL)
             process.wait()
@@ -137,11 +137,11 @@ class RabbitmqServer:
         """
         self.control("eval", "mnesia:sync_log(), lists:foreach(fun dets:sync/1, dets:all()).")
 
-    def starve(self) -> None:
+    def block_publishes(self) -> None:
         """Raise the memory alarm, which blocks publishers but not consumers."""
         self.control("set_vm_memory_high_watermark", "absolute", "1MB")
 
-    def feed(self) -> None:
+    def unblock_publishes(self) -> None:
         """Clear the memory alarm."""
         self.control("set_vm_memory_high_watermark", _SETTINGS["vm_memory_high_watermark.relative"])
 
@@ -286,8 +286,8 @@ def ask(url: str, method: str, path: str, body: object = None) -> object:
     `?management=PORT` in the URL sets the port (default 15672). Raises OSError.
     """
     head, _, query = url.partition("?")
-    userinfo, _, place = head.partition("://")[2].rpartition("@")
-    host = place.partition("/")[0].partition(":")[0]
+    userinfo, _, location = head.partition("://")[2].rpartition("@")
+    host = location.partition("/")[0].partition(":")[0]
     options = dict(part.partition("=")[::2] for part in query.split("&") if part)
     request = urllib.request.Request(
         f"http://{host}:{options.get('management', 15672)}/api{path}",
@@ -300,10 +300,10 @@ def ask(url: str, method: str, path: str, body: object = None) -> object:
         },
     )
     # Deleting a virtual host with hundreds of queues takes long on a busy machine.
-    timeout = 10 if method == "GET" else _PATIENCE
+    timeout = 10 if method == "GET" else _TIMEOUT
     with urllib.request.urlopen(request, timeout=timeout) as answer:  # noqa: S310 - always http
-        said = answer.read()
-    return json.loads(said) if said else None
+        reply = answer.read()
+    return json.loads(reply) if reply else None
 
 
 def make_vhost(url: str, name: str) -> str:

@@ -8,10 +8,10 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from postroom.lab.servers.postgresql import ServerMissing, free_port
-from postroom.lab.servers.process import OwnProcess
+from postroom.lab.servers.process import ServerProcess
 
 
-class RedisServer(OwnProcess):
+class RedisServer(ServerProcess):
     """One server on loopback, in its own folder.
 
     With `persistent` (`appendonly`), data survives a restart, and also SIGKILL, because unsynced
@@ -103,24 +103,24 @@ def any_server(
 
 def answers(host: str, port: int) -> bool:
     """Return whether a Redis server answers, even if it requires a login."""
-    return _said(host, port, b"PING\r\n").startswith((b"+PONG", b"-NOAUTH"))
+    return _request(host, port, b"PING\r\n").startswith((b"+PONG", b"-NOAUTH"))
 
 
 def version(url: str) -> str | None:
     """Return the server's name and major version, such as `valkey-9`; None if unknown."""
     parts = urlsplit(url)
-    said = _said(parts.hostname or "127.0.0.1", parts.port or 6379, b"INFO server\r\n").decode()
-    lines = dict(line.partition(":")[::2] for line in said.splitlines())
+    reply = _request(parts.hostname or "127.0.0.1", parts.port or 6379, b"INFO server\r\n").decode()
+    lines = dict(line.partition(":")[::2] for line in reply.splitlines())
     for name in ("valkey", "redis"):
         if number := lines.get(f"{name}_version"):
             return f"{name}-{number.partition('.')[0]}"
     return None
 
 
-def _said(host: str, port: int, command: bytes) -> bytes:
+def _request(host: str, port: int, command: bytes) -> bytes:
     try:
-        with socket.create_connection((host, port), timeout=1) as wire:
-            wire.sendall(command)
-            return wire.recv(65_536)
+        with socket.create_connection((host, port), timeout=1) as connection:
+            connection.sendall(command)
+            return connection.recv(65_536)
     except OSError:
         return b""

@@ -16,47 +16,47 @@ class AnswerTests(BrokerHooks):
     """`ack`, `retry`, `release` and `reject`."""
 
     async def test_the_first_delivery_says_that_it_is_the_first(self, stage: Stage) -> None:
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("a"))
 
-            delivery = await receive(box)
+            delivery = await receive(deliveries)
 
             assert delivery.attempt == (1 if stage.features.counts_attempts else None)
             assert not delivery.redelivered
 
     async def test_an_acknowledged_message_does_not_come_again(self, stage: Stage) -> None:
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("a"))
-            await (await receive(box)).ack()
+            await (await receive(deliveries)).ack()
 
         await stage.publish(stage.message("b"))
 
-        async with stage.subscribe() as box:
-            assert (await receive(box)).message.id == "b"
+        async with stage.subscribe() as deliveries:
+            assert (await receive(deliveries)).message.id == "b"
 
     async def test_a_retry_comes_again_and_counts(self, stage: Stage) -> None:
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("a"))
-            await (await receive(box)).retry(SOON, "not yet")
-            second = await receive(box)
+            await (await receive(deliveries)).retry(SOON, "not yet")
+            second = await receive(deliveries)
             assert second.message == stage.message("a")
             assert second.redelivered
             await second.retry(SOON, "still not")
 
-            third = await receive(box)
+            third = await receive(deliveries)
 
             assert third.attempt == (3 if stage.features.counts_attempts else None)
 
     async def test_a_retry_waits_for_its_delay(self, stage: Stage) -> None:
         if not stage.features.delays_retry:
             pytest.skip("features.delays_retry is False")
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("a"))
-            delivery = await receive(box)
+            delivery = await receive(deliveries)
             begun = time.monotonic()
 
             await delivery.retry(timedelta(seconds=0.3), "not yet")
-            await receive(box)
+            await receive(deliveries)
 
             assert time.monotonic() - begun >= 0.298  # timers may round to milliseconds
 
@@ -64,68 +64,68 @@ class AnswerTests(BrokerHooks):
         _needs_order(stage)
         if not (stage.features.delays_retry and stage.features.retry_holds_key):
             pytest.skip("features.delays_retry or retry_holds_key is False")
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("k1", key="k"), stage.message("k2", key="k"))
-            await (await receive(box)).retry(timedelta(minutes=1), "not yet")
+            await (await receive(deliveries)).retry(timedelta(minutes=1), "not yet")
             await stage.publish(stage.message("l1", key="l"), stage.message("free"))
 
-            assert await drain(box, 2) == ["l1", "free"]
+            assert await drain(deliveries, 2) == ["l1", "free"]
 
             # Once its delay is over, a key continues in order.
             await stage.publish(stage.message("m1", key="m"), stage.message("m2", key="m"))
-            await (await receive(box)).retry(timedelta(seconds=0.3), "not yet")
-            assert await drain(box, 2) == ["m1", "m2"]
+            await (await receive(deliveries)).retry(timedelta(seconds=0.3), "not yet")
+            assert await drain(deliveries, 2) == ["m1", "m2"]
 
     async def test_a_release_comes_again_at_once_and_does_not_count(self, stage: Stage) -> None:
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("a"))
-            await (await receive(box)).release()
+            await (await receive(deliveries)).release()
 
-            second = await receive(box)
+            second = await receive(deliveries)
 
             assert second.attempt == (1 if stage.features.counts_attempts else None)
             assert second.redelivered
 
     async def test_a_released_message_keeps_its_place(self, stage: Stage) -> None:
         _needs_order(stage)
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("k1", key="k"), stage.message("k2", key="k"))
-            await (await receive(box)).release()
+            await (await receive(deliveries)).release()
 
-            assert await drain(box, 2) == ["k1", "k2"]
+            assert await drain(deliveries, 2) == ["k1", "k2"]
 
     async def test_a_rejected_message_is_kept_with_its_reason(self, stage: Stage) -> None:
         if not stage.features.dead_letters:
             pytest.skip("features.dead_letters is False")
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("a", key="k"))
 
-            await (await receive(box)).reject("no such order: \ud83d 世界 \x00")
+            await (await receive(deliveries)).reject("no such order: \ud83d 世界 \x00")
 
             [(dead, reason)] = await stage.hooks.dead_letters(stage.broker, "billing")
             assert dead == stage.message("a", key="k")
             assert reason.startswith("no such order: ")
 
     async def test_a_rejected_message_does_not_come_again(self, stage: Stage) -> None:
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("a", key="k"), stage.message("b", key="k"))
-            await (await receive(box)).reject("poison")
+            await (await receive(deliveries)).reject("poison")
 
-            assert await drain(box, 1) == ["b"]
+            assert await drain(deliveries, 1) == ["b"]
 
     async def test_a_native_id_names_a_message_for_as_long_as_the_broker_has_it(
         self, stage: Stage
     ) -> None:
-        async with stage.subscribe(prefetch=2) as box:
+        async with stage.subscribe(prefetch=2) as deliveries:
             await stage.publish(stage.message("a"), stage.message("b"))
-            first, second = await receive(box), await receive(box)
+            first, second = await receive(deliveries), await receive(deliveries)
             await first.release()
-            released = await receive(box)
+            released = await receive(deliveries)
             await released.retry(SOON, "not yet")
-            again = await receive(box)
+            again = await receive(deliveries)
 
-        async with stage.subscribe(prefetch=1) as box:
-            after = await receive(box)
+        async with stage.subscribe(prefetch=1) as deliveries:
+            after = await receive(deliveries)
 
         assert (released.native_id, again.native_id) == (first.native_id, first.native_id)
         if first.native_id is not None:
@@ -135,14 +135,14 @@ class AnswerTests(BrokerHooks):
     async def test_a_retry_survives_the_end_of_the_broker(self, stage: Stage) -> None:
         if not stage.features.durable:
             pytest.skip("features.durable is False")
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("a"))
-            await (await receive(box)).retry(SOON, "not yet")
+            await (await receive(deliveries)).retry(SOON, "not yet")
 
         await stage.restart()
 
-        async with stage.subscribe() as box:
-            again = await receive(box)
+        async with stage.subscribe() as deliveries:
+            again = await receive(deliveries)
         assert again.attempt == (2 if stage.features.counts_attempts else None)
 
 
@@ -154,33 +154,33 @@ _ANSWERS: dict[str, Callable[[Delivery], Awaitable[None]]] = {
 }
 
 
-class LosingTests(BrokerHooks):
+class RedeliveryTests(BrokerHooks):
     """Consumers that leave, close, freeze or die."""
 
     async def test_leaving_gives_back_what_is_out_uncounted(self, stage: Stage) -> None:
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("a"), stage.message("b"))
-            await receive(box)
+            await receive(deliveries)
 
-        async with stage.subscribe() as box:
-            first = await receive(box)
+        async with stage.subscribe() as deliveries:
+            first = await receive(deliveries)
             assert first.message.id == "a"
             assert first.redelivered
             assert first.attempt == (1 if stage.features.counts_attempts else None)
-            assert (await receive(box)).message.id == "b"
+            assert (await receive(deliveries)).message.id == "b"
 
     @pytest.mark.parametrize("answer", _ANSWERS)
     async def test_a_late_answer_after_leaving_is_refused(self, stage: Stage, answer: str) -> None:
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(stage.message("a"), stage.message("b"))
-            late = await receive(box)
+            late = await receive(deliveries)
 
-        async with stage.subscribe() as box:
-            holder = await receive(box)
+        async with stage.subscribe() as deliveries:
+            holder = await receive(deliveries)
             with pytest.raises(DeliveryLost):
                 await _ANSWERS[answer](late)
             await holder.ack()
-            assert await drain(box, 1) == ["b"]
+            assert await drain(deliveries, 1) == ["b"]
 
     @pytest.mark.parametrize("answer", _ANSWERS)
     async def test_what_a_frozen_consumer_had_comes_to_another(
@@ -192,24 +192,24 @@ class LosingTests(BrokerHooks):
             late = await receive(frozen_box)
             await stage.hooks.sever(frozen_client)
 
-            async with stage.subscribe() as box:
-                again, behind = await receive(box), ["b"]
+            async with stage.subscribe() as deliveries:
+                again, behind = await receive(deliveries), ["b"]
                 if again.message.id == "b" and not stage.features.ordered_by_key:
                     # "b" was not in flight, and the broker may be slow to detect the freeze.
                     await again.ack()
-                    again, behind = await receive(box), []
+                    again, behind = await receive(deliveries), []
                 assert again.message.id == "a"
                 assert again.redelivered
                 assert again.attempt == (1 if stage.features.counts_attempts else None)
                 with pytest.raises(DeliveryLost):
                     await _ANSWERS[answer](late)
                 await again.ack()
-                assert await drain(box, len(behind)) == behind
+                assert await drain(deliveries, len(behind)) == behind
 
     async def test_a_close_ends_waiting_with_an_error(self, stage: Stage) -> None:
         client = await stage.another()
-        async with stage.subscribe(by=client) as box:
-            waiting = asyncio.create_task(receive(box))
+        async with stage.subscribe(by=client) as deliveries:
+            waiting = asyncio.create_task(receive(deliveries))
             await asyncio.sleep(0)
 
             await client.close()
@@ -219,22 +219,22 @@ class LosingTests(BrokerHooks):
 
     async def test_a_close_gives_back_what_is_out(self, stage: Stage) -> None:
         client = await stage.another()
-        async with stage.subscribe(by=client) as box:
+        async with stage.subscribe(by=client) as deliveries:
             await stage.publish(stage.message("a"))
-            await receive(box)
+            await receive(deliveries)
             await client.close()
         await stage.broker.open()
 
-        async with stage.subscribe() as box:
-            assert (await receive(box)).message.id == "a"
+        async with stage.subscribe() as deliveries:
+            assert (await receive(deliveries)).message.id == "a"
 
     async def test_a_cancelled_wait_loses_nothing(self, stage: Stage) -> None:
         """A message in transit to a cancelled wait is received by the next one."""
         names = [str(number) for number in range(20)]
         received: list[str] = []
-        async with stage.subscribe(prefetch=3) as box:
+        async with stage.subscribe(prefetch=3) as deliveries:
             for pause, name in enumerate(names):
-                waiting = asyncio.ensure_future(anext(box))
+                waiting = asyncio.ensure_future(anext(deliveries))
                 await stage.publish(stage.message(name, key="k"))
                 for _ in range(pause):
                     await asyncio.sleep(0)
@@ -244,7 +244,7 @@ class LosingTests(BrokerHooks):
                     received.append(result.message.id)
                     await result.ack()
 
-            received += await drain(box, len(names) - len(received))
+            received += await drain(deliveries, len(names) - len(received))
 
         assert received == names
 

@@ -38,8 +38,8 @@ class DeadLetterTests(BrokerHooks):
 
         assert [letter.message.id for letter in listed] == names[:100]
         assert counts == [40, 210]
-        async with stage.subscribe(prefetch=50) as box:
-            assert await drain(box, len(names)) == names
+        async with stage.subscribe(prefetch=50) as deliveries:
+            assert await drain(deliveries, len(names)) == names
 
     async def test_the_largest_message_survives_retry_and_dead_letter(self, stage: Stage) -> None:
         if not stage.features.dead_letters:
@@ -47,17 +47,17 @@ class DeadLetterTests(BrokerHooks):
         size = min(stage.features.max_message_bytes or 100_000, 2**24)
         payload = random.Random(1).randbytes(size)  # noqa: S311 - test data
         message = replace(stage.message("a", key="k"), payload=payload, headers={"tenant": "ä"})
-        async with stage.subscribe() as box:
+        async with stage.subscribe() as deliveries:
             await stage.publish(message)
 
-            await (await receive(box)).retry(SOON, "long " * 1000)
-            await (await receive(box)).reject("long " * 1000)
+            await (await receive(deliveries)).retry(SOON, "long " * 1000)
+            await (await receive(deliveries)).reject("long " * 1000)
 
             [(dead, _)] = await stage.hooks.dead_letters(stage.broker, "billing")
             assert dead == message
             if isinstance(stage.broker, Keeper):
                 await stage.broker.replay_dead("billing")
-                assert (await receive(box)).message == message
+                assert (await receive(deliveries)).message == message
 
 
 class DeployTests(BrokerHooks):
@@ -72,8 +72,8 @@ class DeployTests(BrokerHooks):
 
         await stage.publish(stage.message("a", topic=new[1]))
 
-        async with stage.subscribe(topics=new) as box:
-            assert await drain(box, 1) == ["a"]
+        async with stage.subscribe(topics=new) as deliveries:
+            assert await drain(deliveries, 1) == ["a"]
 
 
 def _keeper(stage: Stage) -> Keeper:
@@ -85,11 +85,11 @@ def _keeper(stage: Stage) -> Keeper:
 async def _dead(stage: Stage, count: int) -> list[str]:
     """Reject that many messages of one key; return their ids in order."""
     names = []
-    async with stage.subscribe(prefetch=50) as box:
+    async with stage.subscribe(prefetch=50) as deliveries:
         for number in range(count):
             await stage.publish(stage.message(str(number), key="k"))
         for _ in range(count):
-            delivery = await receive(box)
+            delivery = await receive(deliveries)
             names.append(delivery.message.id)
             await delivery.reject("poison")
     return names

@@ -25,12 +25,12 @@ class PublishingTests(BrokerHooks):
 
         await stage.publish(stage.message("a"))
 
-        async with stage.subscribe() as box:
-            assert (await receive(box)).message == stage.message("a")
+        async with stage.subscribe() as deliveries:
+            assert (await receive(deliveries)).message == stage.message("a")
 
     async def test_a_waiting_consumer_receives_what_is_published_later(self, stage: Stage) -> None:
-        async with stage.subscribe() as box:
-            waiting = asyncio.create_task(receive(box))
+        async with stage.subscribe() as deliveries:
+            waiting = asyncio.create_task(receive(deliveries))
             await asyncio.sleep(0)
             await stage.publish(stage.message("a"))
 
@@ -47,8 +47,8 @@ class PublishingTests(BrokerHooks):
             batch = names[start : start + 10]
             await stage.publish(*(stage.message(name, key="k") for name in batch))
 
-        async with stage.subscribe() as box:
-            assert await drain(box, 30) == names
+        async with stage.subscribe() as deliveries:
+            assert await drain(deliveries, 30) == names
 
     async def test_the_same_message_twice_is_received_twice(self, stage: Stage) -> None:
         """A broker that deduplicates by id may deliver only one; the id never changes."""
@@ -58,8 +58,8 @@ class PublishingTests(BrokerHooks):
         await stage.publish(stage.message("a"))
         await stage.publish(stage.message("end"))
 
-        async with stage.subscribe() as box:
-            names = [(await receive(box)).message.id for _ in range(2)]
+        async with stage.subscribe() as deliveries:
+            names = [(await receive(deliveries)).message.id for _ in range(2)]
         assert names in (["a", "a"], ["a", "end"])
 
     async def test_a_topic_without_groups_takes_messages_or_says_no(self, stage: Stage) -> None:
@@ -79,8 +79,8 @@ class PublishingTests(BrokerHooks):
             for number, client in enumerate(clients):
                 group.create_task(publish(client, f"key-{number}"))
 
-        async with stage.subscribe() as box:
-            names = await drain(box, 40)
+        async with stage.subscribe() as deliveries:
+            names = await drain(deliveries, 40)
         for number in range(4):
             mine = [name for name in names if name.startswith(f"key-{number}-")]
             assert mine == [f"key-{number}-{step}" for step in range(10)]
@@ -93,8 +93,8 @@ class PublishingTests(BrokerHooks):
 
         await stage.restart()
 
-        async with stage.subscribe() as box:
-            assert await drain(box, 2) == ["a", "b"]
+        async with stage.subscribe() as deliveries:
+            assert await drain(deliveries, 2) == ["a", "b"]
 
 
 class LimitTests(BrokerHooks):
@@ -106,8 +106,8 @@ class LimitTests(BrokerHooks):
 
         await stage.publish(large)
 
-        async with stage.subscribe() as box:
-            assert (await receive(box)).message == large
+        async with stage.subscribe() as deliveries:
+            assert (await receive(deliveries)).message == large
 
     async def test_a_larger_one_is_refused_for_good_and_others_are_not(self, stage: Stage) -> None:
         await stage.found()
@@ -116,8 +116,8 @@ class LimitTests(BrokerHooks):
         kinds = await stage.attempt(stage.message("a", key="l"), huge, stage.message("b"))
 
         assert kinds == [None, RefusedForGood, None]
-        async with stage.subscribe() as box:
-            assert sorted(await drain(box, 2)) == ["a", "b"]
+        async with stage.subscribe() as deliveries:
+            assert sorted(await drain(deliveries, 2)) == ["a", "b"]
 
     async def test_a_refusal_stops_later_messages_of_its_key_as_declared(
         self, stage: Stage
@@ -186,8 +186,8 @@ class RoundTripTests(BrokerHooks):
 
         await stage.publish(sent)
 
-        async with stage.subscribe() as box:
-            assert (await receive(box)).message == sent
+        async with stage.subscribe() as deliveries:
+            assert (await receive(deliveries)).message == sent
 
     async def test_ids_are_compared_as_they_are(self, stage: Stage) -> None:
         await stage.found()
@@ -195,8 +195,8 @@ class RoundTripTests(BrokerHooks):
 
         await stage.publish(*(stage.message(name, key="k") for name in names))
 
-        async with stage.subscribe() as box:
-            assert await drain(box, len(names)) == names
+        async with stage.subscribe() as deliveries:
+            assert await drain(deliveries, len(names)) == names
 
 
 class ConnectingTests(BrokerHooks):

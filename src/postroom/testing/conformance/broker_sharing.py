@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from postroom.broker import Delivery
-from postroom.testing.conformance.broker_stage import Box, BrokerHooks, Stage, drain, receive
+from postroom.testing.conformance.broker_stage import BrokerHooks, Deliveries, Stage, drain, receive
 
 
 class GroupTests(BrokerHooks):
@@ -19,25 +19,25 @@ class GroupTests(BrokerHooks):
         await stage.publish(*(stage.message(name, key="k") for name in names))
 
         for group in ("billing", "shipping", "audit"):
-            async with stage.subscribe(group) as box:
-                assert await drain(box, 10) == names
+            async with stage.subscribe(group) as deliveries:
+                assert await drain(deliveries, 10) == names
 
     async def test_what_one_group_does_is_nothing_to_the_other(self, stage: Stage) -> None:
         await stage.found("billing", "shipping")
         await stage.publish(stage.message("a", key="k"), stage.message("b", key="k"))
 
-        async with stage.subscribe("billing") as box:
-            await (await receive(box)).reject("not ours")
-            await drain(box, 1)
+        async with stage.subscribe("billing") as deliveries:
+            await (await receive(deliveries)).reject("not ours")
+            await drain(deliveries, 1)
 
-        async with stage.subscribe("shipping") as box:
-            delivery = await receive(box)
+        async with stage.subscribe("shipping") as deliveries:
+            delivery = await receive(deliveries)
             assert delivery.message.id == "a"
             assert not delivery.redelivered
 
     async def test_only_subscribed_topics_are_received(self, stage: Stage) -> None:
         other, wanted = f"{stage.topic}-other", f"{stage.topic}-wanted"
-        async with stage.subscribe(topics=[stage.topic, wanted]) as box:
+        async with stage.subscribe(topics=[stage.topic, wanted]) as deliveries:
             await stage.found("audit", topics=[other])
             await stage.publish(
                 stage.message("not ours", topic=other),
@@ -45,7 +45,7 @@ class GroupTests(BrokerHooks):
                 stage.message("b", topic=wanted),
             )
 
-            assert sorted(await drain(box, 2)) == ["a", "b"]
+            assert sorted(await drain(deliveries, 2)) == ["a", "b"]
 
     async def test_each_message_goes_to_one_consumer_of_the_group(self, stage: Stage) -> None:
         clients = [stage.broker, await stage.another(), await stage.another()]
@@ -55,8 +55,8 @@ class GroupTests(BrokerHooks):
         received: list[str] = []
         complete = asyncio.Event()
 
-        async def consume(box: Box) -> None:
-            async for delivery in box:
+        async def consume(deliveries: Deliveries) -> None:
+            async for delivery in deliveries:
                 received.append(delivery.message.id)
                 await delivery.ack()
                 if len(received) >= len(names):
@@ -68,7 +68,7 @@ class GroupTests(BrokerHooks):
             stage.subscribe(prefetch=2, by=clients[2]) as three,
             asyncio.timeout(15),
         ):
-            tasks = [asyncio.create_task(consume(box)) for box in (one, two, three)]
+            tasks = [asyncio.create_task(consume(deliveries)) for deliveries in (one, two, three)]
             await complete.wait()
             for task in tasks:
                 task.cancel()
@@ -87,9 +87,9 @@ class GroupTests(BrokerHooks):
             stage.subscribe(prefetch=1, by=second) as two,
         ):
             await stage.publish(stage.message("k1", key="k"), stage.message("k2", key="k"))
-            first, box = await _first(one, two)
+            first, deliveries = await _first(one, two)
             await stage.publish(stage.message("l1", key="l"))
-            other = await receive(box)
+            other = await receive(deliveries)
             assert [first.message.id, other.message.id] == ["k1", "l1"]
             await first.ack()
             await other.ack()
@@ -103,10 +103,10 @@ class PrefetchTests(BrokerHooks):
     async def test_no_more_than_prefetch_are_out(self, stage: Stage) -> None:
         await stage.found("billing", "audit")
         names = ["a", "b", "c"]
-        async with stage.subscribe(prefetch=2) as box:
+        async with stage.subscribe(prefetch=2) as deliveries:
             await stage.publish(*(stage.message(name) for name in names))
-            out = [await receive(box), await receive(box)]
-            waiting = asyncio.create_task(receive(box))
+            out = [await receive(deliveries), await receive(deliveries)]
+            waiting = asyncio.create_task(receive(deliveries))
 
             async with stage.subscribe("audit") as audit:
                 assert sorted(await drain(audit, 3)) == names
@@ -117,10 +117,10 @@ class PrefetchTests(BrokerHooks):
 
     @pytest.mark.parametrize("end", ["ack", "retry", "release", "reject"])
     async def test_every_answer_makes_room(self, stage: Stage, end: str) -> None:
-        async with stage.subscribe(prefetch=1) as box:
+        async with stage.subscribe(prefetch=1) as deliveries:
             await stage.publish(*(stage.message(str(number)) for number in range(3)))
             for _ in range(3):
-                delivery = await receive(box)
+                delivery = await receive(deliveries)
                 match end:
                     case "ack":
                         await delivery.ack()
@@ -128,7 +128,7 @@ class PrefetchTests(BrokerHooks):
                         await delivery.retry(timedelta(hours=1), "not today")
                     case "release":
                         await delivery.release()
-                        await (await receive(box)).ack()
+                        await (await receive(deliveries)).ack()
                     case _:
                         await delivery.reject("no")
 
@@ -138,9 +138,9 @@ class PrefetchTests(BrokerHooks):
                 pass
 
 
-async def _first(one: Box, two: Box) -> tuple[Delivery, Box]:
+async def _first(one: Deliveries, two: Deliveries) -> tuple[Delivery, Deliveries]:
     """Return the next delivery of either subscription, and the other subscription."""
-    waits = {asyncio.ensure_future(anext(box)): box for box in (one, two)}
+    waits = {asyncio.ensure_future(anext(deliveries)): deliveries for deliveries in (one, two)}
     done, pending = await asyncio.wait(waits, timeout=15, return_when=asyncio.FIRST_COMPLETED)
     for wait in pending:
         wait.cancel()

@@ -14,12 +14,12 @@ from postroom.broker import Broker, BrokerFeatures, Delivery, Keeper
 from postroom.errors import BrokerError
 from postroom.message import Message
 
-PATIENCE = 15.0
+RECEIVE_TIMEOUT = 15.0
 """The timeout for an expected delivery, in seconds."""
 TIMEOUT = timedelta(seconds=10)
 SOON = timedelta(milliseconds=50)
 
-Box = AsyncIterator[Delivery]
+Deliveries = AsyncIterator[Delivery]
 
 
 class BrokerHooks:
@@ -119,7 +119,7 @@ class Stage:
         topics: Sequence[str] | None = None,
         prefetch: int = 10,
         by: Broker | None = None,
-    ) -> AbstractAsyncContextManager[Box]:
+    ) -> AbstractAsyncContextManager[Deliveries]:
         """Subscribe to the topic of this test."""
         client = by or self.broker
         return client.subscribe(topics or [self.topic], group=group, prefetch=prefetch)
@@ -131,17 +131,17 @@ class Stage:
                 pass
 
 
-async def receive(box: Box) -> Delivery:
+async def receive(deliveries: Deliveries) -> Delivery:
     """Return the next delivery; fail if none arrives in time."""
-    async with asyncio.timeout(PATIENCE):
-        return await anext(box)
+    async with asyncio.timeout(RECEIVE_TIMEOUT):
+        return await anext(deliveries)
 
 
-async def drain(box: Box, count: int) -> list[str]:
+async def drain(deliveries: Deliveries, count: int) -> list[str]:
     """Receive and acknowledge `count` deliveries; return their ids."""
     names: list[str] = []
     for _ in range(count):
-        delivery = await receive(box)
+        delivery = await receive(deliveries)
         names.append(delivery.message.id)
         await delivery.ack()
     return names

@@ -6,7 +6,7 @@ Example:
         async def sever(self, broker): ...
 """
 
-from postroom.testing.conformance.broker_acknowledgements import AnswerTests, LosingTests
+from postroom.testing.conformance.broker_acknowledgements import AnswerTests, RedeliveryTests
 from postroom.testing.conformance.broker_dead_letters import DeadLetterTests, DeployTests
 from postroom.testing.conformance.broker_publishing import (
     ConnectingTests,
@@ -23,7 +23,7 @@ class BrokerSuite(
     RoundTripTests,
     ConnectingTests,
     AnswerTests,
-    LosingTests,
+    RedeliveryTests,
     GroupTests,
     PrefetchTests,
     DeadLetterTests,

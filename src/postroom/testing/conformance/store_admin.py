@@ -19,7 +19,7 @@ from postroom.testing.conformance.stage import (
 )
 
 
-class Act(Protocol):
+class Change(Protocol):
     """One of the three changes below."""
 
     __name__: str
@@ -322,7 +322,7 @@ class ChangingTests(StoreHooks):
 
     @pytest.mark.parametrize("act", [replay, discard, release], ids=lambda act: act.__name__)
     async def test_a_dry_run_counts_exactly_and_changes_nothing(
-        self, stage: Stage, act: Act
+        self, stage: Stage, act: Change
     ) -> None:
         await one_of_each(stage)
         before = await stage.rows()
@@ -335,7 +335,7 @@ class ChangingTests(StoreHooks):
         assert await act(stage, query) == promised > 0
 
     @pytest.mark.parametrize("act", [replay, discard, release], ids=lambda act: act.__name__)
-    async def test_who_did_what_is_kept(self, stage: Stage, act: Act) -> None:
+    async def test_who_did_what_is_kept(self, stage: Stage, act: Change) -> None:
         await one_of_each(stage)
 
         count = await act(stage, Query(states=list(State)))

@@ -20,7 +20,7 @@ STORED = {
 """The outcome of each key's stored message, by key."""
 
 
-class MarkingTests(StoreHooks):
+class InboxTests(StoreHooks):
     """`mark` with a key, `mark_many`, `start`, `advance` and `passed`."""
 
     async def test_a_message_waits_for_those_of_its_key_that_are_stored(self, stage: Stage) -> None:

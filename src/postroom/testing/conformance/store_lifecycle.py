@@ -17,7 +17,7 @@ MOMENT = timedelta(milliseconds=50)
 LONG = timedelta(hours=1)
 
 
-class LifeTests(StoreHooks):
+class LifecycleTests(StoreHooks):
     """From `open` to `close`."""
 
     async def test_opening_and_closing_twice_is_the_same_as_once(self, stage: Stage) -> None:
@@ -92,7 +92,7 @@ class LifeTests(StoreHooks):
         await stage.send_all(lanes)
 
     async def test_another_process_sees_the_same(self, stage: Stage, tmp_path: Path) -> None:
-        other = await another(stage, tmp_path)
+        other = await open_another(stage, tmp_path)
         lanes = await stage.lease("a")
         await stage.put(message("1", key="k"))
         (entry,) = await stage.read(lanes)
@@ -107,7 +107,7 @@ class LifeTests(StoreHooks):
     async def test_two_processes_that_lease_at_once_share(
         self, stage: Stage, tmp_path: Path
     ) -> None:
-        other = Stage(hooks=self, store=await another(stage, tmp_path), clock=stage.clock)
+        other = Stage(hooks=self, store=await open_another(stage, tmp_path), clock=stage.clock)
 
         try:
             for _ in range(3):
@@ -123,13 +123,13 @@ class WaitingTests(StoreHooks):
     """`wait`."""
 
     async def test_a_wait_ends_at_its_time(self, stage: Stage) -> None:
-        await quiet(stage)
+        await drain_wakeups(stage)
 
-        await passing(stage, stage.store.wait(MOMENT))
+        await run_with_clock(stage, stage.store.wait(MOMENT))
 
     async def test_a_commit_ends_the_wait(self, stage: Stage) -> None:
-        wakes(stage)
-        await quiet(stage)
+        skip_unless_wakes(stage)
+        await drain_wakeups(stage)
         waiting = asyncio.create_task(stage.store.wait(LONG))
         await asyncio.sleep(0)
 
@@ -138,16 +138,16 @@ class WaitingTests(StoreHooks):
         await asyncio.wait_for(waiting, 10)
 
     async def test_a_commit_between_two_waits_ends_the_second_at_once(self, stage: Stage) -> None:
-        wakes(stage)
-        await quiet(stage)
+        skip_unless_wakes(stage)
+        await drain_wakeups(stage)
 
         await stage.put(message("a"))
 
         await asyncio.wait_for(stage.store.wait(LONG), 10)
 
     async def test_a_commit_is_heard_by_one_wait_only(self, stage: Stage) -> None:
-        wakes(stage)
-        await quiet(stage)
+        skip_unless_wakes(stage)
+        await drain_wakeups(stage)
         await stage.put(message("a"))
         await asyncio.wait_for(stage.store.wait(LONG), 10)
         if stage.hooks.looks_twice:
@@ -166,22 +166,22 @@ class WaitingTests(StoreHooks):
 
         await stage.put(message("a"))
         assert await stage.ids() == ["a"]
-        await asyncio.wait_for(passing(stage, stage.store.wait(MOMENT)), 10)
+        await asyncio.wait_for(run_with_clock(stage, stage.store.wait(MOMENT)), 10)
 
 
-def wakes(stage: Stage) -> None:
+def skip_unless_wakes(stage: Stage) -> None:
     """Skip the test if the store has no commit notifications."""
     if not stage.store.features.wakes:
         pytest.skip("features.wakes is False")
 
 
-async def quiet(stage: Stage) -> None:
+async def drain_wakeups(stage: Stage) -> None:
     """Consume the wake-ups of earlier commits."""
     for _ in range(2):
-        await passing(stage, stage.store.wait(MOMENT))
+        await run_with_clock(stage, stage.store.wait(MOMENT))
 
 
-async def passing(stage: Stage, waiting: Coroutine[object, object, None]) -> None:
+async def run_with_clock(stage: Stage, waiting: Coroutine[object, object, None]) -> None:
     """Advance both the test clock and real time until the coroutine finishes."""
     task = asyncio.ensure_future(waiting)
     while not task.done():
@@ -190,7 +190,7 @@ async def passing(stage: Stage, waiting: Coroutine[object, object, None]) -> Non
     await task
 
 
-async def another(stage: Stage, directory: Path) -> Store:
+async def open_another(stage: Stage, directory: Path) -> Store:
     """Open a second store on the same database, as another process would."""
     if not stage.store.features.many_processes:
         pytest.skip("features.many_processes is False")

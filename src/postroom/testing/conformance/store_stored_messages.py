@@ -26,7 +26,7 @@ SHIPPING = inbox_route("shipping")
 WAITS = Retry(delay=60 * SECOND, error="refused")
 EARLY = Retry(delay=60 * SECOND, error="early", blocks=False)
 PARKED = Dead(error="given up", blocks=True)
-BURIED = Dead(error="given up", blocks=False)
+DEAD = Dead(error="given up", blocks=False)
 
 
 async def keep(stage: Stage, *kept: Message, outcome: Retry | Dead | None = None) -> int:
@@ -39,7 +39,7 @@ async def lanes_of(stage: Stage) -> Sequence[Lane]:
     return await stage.lease(routes={SHIPPING: True})
 
 
-class KeepingTests(StoreHooks):
+class StoredMessageTests(StoreHooks):
     """`keep`, and the later processing of stored messages."""
 
     async def test_stored_rows_tell_what_became_of_them(self, stage: Stage) -> None:
@@ -60,7 +60,7 @@ class KeepingTests(StoreHooks):
             Kept("shipping", message("early"), EARLY, attempts=3),
             Kept("shipping", message("in time", expires_at=now + SECOND), WAITS, attempts=1),
             Kept("shipping", message("parked"), PARKED, attempts=9),
-            Kept("shipping", message("buried"), BURIED, attempts=10),
+            Kept("shipping", message("buried"), DEAD, attempts=10),
         ]
 
         assert await stage.run(stage.store.keep(kept)) == 6
@@ -180,7 +180,7 @@ class KeepingTests(StoreHooks):
 
         assert await stage.ids() == ["put"]
 
-    @pytest.mark.parametrize("outcome", [None, WAITS, PARKED, BURIED])
+    @pytest.mark.parametrize("outcome", [None, WAITS, PARKED, DEAD])
     async def test_another_copy_of_what_was_discarded_has_no_effect(
         self, stage: Stage, outcome: Retry | Dead | None
     ) -> None:
@@ -258,7 +258,7 @@ class KeepingTests(StoreHooks):
         assert await stage.mark("shipping", "a") == 0
 
     async def test_replaying_what_ended_processes_lets_it_begin_again(self, stage: Stage) -> None:
-        await keep(stage, message("killer"), outcome=BURIED)
+        await keep(stage, message("killer"), outcome=DEAD)
         start = stage.store.start("shipping", "killer", 0, most=1)
         assert [await stage.run(start) for _ in range(2)] == [1, 0]
 

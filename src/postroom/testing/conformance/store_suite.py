@@ -7,22 +7,22 @@ Example:
 """
 
 from postroom.testing.conformance.store_admin import ChangingTests, FindingTests
-from postroom.testing.conformance.store_inbox import MarkingTests
+from postroom.testing.conformance.store_inbox import InboxTests
 from postroom.testing.conformance.store_leases import LeasingTests
-from postroom.testing.conformance.store_lifecycle import LifeTests, WaitingTests
+from postroom.testing.conformance.store_lifecycle import LifecycleTests, WaitingTests
 from postroom.testing.conformance.store_ordering import OrderTests
 from postroom.testing.conformance.store_reading import ReadingTests
 from postroom.testing.conformance.store_retention import PruningTests
 from postroom.testing.conformance.store_settling import FenceTests, SettlingTests
-from postroom.testing.conformance.store_stored_messages import KeepingTests
+from postroom.testing.conformance.store_stored_messages import StoredMessageTests
 from postroom.testing.conformance.store_sweeping import SweepingTests
 from postroom.testing.conformance.store_writing import WritingTests
 
 
 class StoreSuite(
     WritingTests,
-    MarkingTests,
-    KeepingTests,
+    InboxTests,
+    StoredMessageTests,
     ReadingTests,
     LeasingTests,
     SettlingTests,
@@ -32,7 +32,7 @@ class StoreSuite(
     FindingTests,
     ChangingTests,
     PruningTests,
-    LifeTests,
+    LifecycleTests,
     WaitingTests,
 ):
     """Every test that a store must pass; subclass it once and define its two hooks.

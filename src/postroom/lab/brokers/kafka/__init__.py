@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from pathlib import Path
 
-from postroom.lab.brokers.base import ByName, Kind
+from postroom.lab.brokers.base import BrokerBackend, PrefixBackend
 from postroom.lab.brokers.kafka.shop import KafkaShop
-from postroom.lab.brokers.urls import address
+from postroom.lab.brokers.urls import with_options
 from postroom.lab.servers.kafka import KafkaServer, libraries
 from postroom.lab.servers.postgresql import free_port
 
@@ -28,19 +28,19 @@ class ProxiedServer(KafkaServer):
     def url(self) -> str:
         """The URL, with options for the proxy's port and its target port."""
         ports = {"proxied": str(self.proxied_port), "proxy": str(self._proxy)}
-        return address(super().url, session=_SESSION, **ports)
+        return with_options(super().url, session=_SESSION, **ports)
 
 
-class KafkaKind(ByName):
+class KafkaBackend(PrefixBackend):
     """Isolates each shop with a uniquely named topic and groups."""
 
     def server(self, home: Path | None = None) -> ProxiedServer:
         """Return a server, not started."""
         return ProxiedServer(home)
 
-    def shop(self, address: str) -> KafkaShop:
+    def shop(self, shop_url: str) -> KafkaShop:
         """Return the `ShopBroker` for this URL."""
-        return KafkaShop(address)
+        return KafkaShop(shop_url)
 
 
-KIND: Kind = KafkaKind()
+BACKEND: BrokerBackend = KafkaBackend()

@@ -23,16 +23,16 @@ from confluent_kafka.admin import (
 )
 
 from postroom.lab.brokers.urls import host_and_port
-from postroom.lab.errors import Unusable
+from postroom.lab.errors import Unavailable
 from postroom.lab.servers.kafka import answers
 
 T = TypeVar("T")
-PATIENCE = 10.0
-_AT_ONCE = 1000
+TIMEOUT = 10.0
+_FETCH_SIZE = 1000
 PORT = 9092
 
 
-class Line(NamedTuple):
+class Record(NamedTuple):
     """A record in a topic."""
 
     partition: int
@@ -42,7 +42,7 @@ class Line(NamedTuple):
 
 
 class Reader:
-    """Admin access to one Kafka server. All requests raise Unusable on failure."""
+    """Admin access to one Kafka server. All requests raise Unavailable on failure."""
 
     def __init__(self, url: str) -> None:
         """Prepare the client, which connects on first use."""
@@ -51,22 +51,22 @@ class Reader:
         self._admin: AdminClient | None = None
 
     @contextmanager
-    def asking(self) -> Iterator[AdminClient]:
+    def requesting(self) -> Iterator[AdminClient]:
         """Yield the admin client; fail fast if the server is unreachable."""
         if not answers(self._host, self._port):
-            raise Unusable(f"Kafka: no response on port {self._port}")
+            raise Unavailable(f"Kafka: no response on port {self._port}")
         try:
             self._admin = self._admin or AdminClient(self._config)
             yield self._admin
         except (KafkaException, TimeoutError) as error:
-            raise Unusable(f"Kafka: {str(error) or type(error).__name__}") from error
+            raise Unavailable(f"Kafka: {str(error) or type(error).__name__}") from error
 
     def committed(
         self, groups: Sequence[str], topic: str, partitions: int
     ) -> Sequence[Mapping[int, int]]:
         """Return each group's committed offsets, by partition."""
         asked = [TopicPartition(topic, number) for number in range(partitions)]
-        with self.asking() as admin:
+        with self.requesting() as admin:
             answers = [
                 answer
                 for group in groups
@@ -75,7 +75,7 @@ class Reader:
                 ).values()
             ]
             return [
-                {one.partition: max(one.offset, 0) for one in done(answer).topic_partitions}
+                {one.partition: max(one.offset, 0) for one in result_of(answer).topic_partitions}
                 for answer in answers
             ]
 
@@ -86,20 +86,20 @@ class Reader:
             for name, value in settings.items()
         ]
         resource = ConfigResource(ResourceType.TOPIC, topic, incremental_configs=entries)
-        with self.asking() as admin:
+        with self.requesting() as admin:
             for answer in admin.incremental_alter_configs([resource]).values():
-                done(answer)
+                result_of(answer)
 
-    def tail(self, topic: str, partitions: int) -> "Tail":
+    def tail(self, topic: str, partitions: int) -> "TopicReader":
         """Return a reader that starts at the beginning of a topic."""
-        return Tail(self, self._config, topic, partitions)
+        return TopicReader(self, self._config, topic, partitions)
 
     def close(self) -> None:
         """Disconnect."""
         self._admin = None
 
 
-class Tail:
+class TopicReader:
     """Reads a topic incrementally and keeps the records."""
 
     def __init__(
@@ -108,43 +108,46 @@ class Tail:
         """Prepare the reader, which connects on first use."""
         self._reader = reader
         self._config = {**config, "group.id": "postroom-lab", "enable.auto.commit": "false"}
-        self._places = [
+        self._partitions = [
             TopicPartition(topic, number, OFFSET_BEGINNING) for number in range(partitions)
         ]
         self._consumer: Consumer | None = None
         self._next = dict.fromkeys(range(partitions), 0)
-        self._lines: list[Line] = []
+        self._records: list[Record] = []
 
     def ends(self) -> dict[int, int]:
         """Return the end offset of each partition."""
         latest: Callable[[], OffsetSpec] = OffsetSpec.latest
-        with self._reader.asking() as admin:
-            answers = admin.list_offsets({place: latest() for place in self._places})
-            return {place.partition: done(answer).offset for place, answer in answers.items()}
+        with self._reader.requesting() as admin:
+            answers = admin.list_offsets({partition: latest() for partition in self._partitions})
+            return {
+                partition.partition: result_of(answer).offset
+                for partition, answer in answers.items()
+            }
 
-    def lines(self) -> Sequence[Line]:
+    def records(self) -> Sequence[Record]:
         """Return all records up to the current end offsets."""
         ends = self.ends()
-        with self._reader.asking():
+        with self._reader.requesting():
             if self._consumer is None:
                 self._consumer = Consumer(self._config)
-                self._consumer.assign(self._places)
+                self._consumer.assign(self._partitions)
             while any(self._next[number] < end for number, end in ends.items()):
-                first = self._consumer.poll(PATIENCE)
+                first = self._consumer.poll(TIMEOUT)
                 if first is None:
                     raise TimeoutError("no records were received within the timeout")
-                for message in (first, *self._consumer.consume(_AT_ONCE, 0)):
+                for message in (first, *self._consumer.consume(_FETCH_SIZE, 0)):
                     if message.error() is None:
                         self._take(message)
-        return self._lines
+        return self._records
 
     def close(self) -> None:
         """Disconnect, keeping the records read so far."""
         consumer, self._consumer = self._consumer, None
         if consumer is not None:
-            self._places = [
+            self._partitions = [
                 TopicPartition(one.topic, one.partition, self._next[one.partition])
-                for one in self._places
+                for one in self._partitions
             ]
             with suppress(KafkaException, RuntimeError):
                 consumer.close()
@@ -152,21 +155,21 @@ class Tail:
     def _take(self, message: Any) -> None:
         headers = {name: (value or b"").decode() for name, value in message.headers() or ()}
         key = message.key()
-        line = Line(
+        record = Record(
             message.partition(), message.offset(), None if key is None else key.decode(), headers
         )
-        self._lines.append(line)
-        self._next[line.partition] = line.offset + 1
+        self._records.append(record)
+        self._next[record.partition] = record.offset + 1
 
 
-def done(answer: "Future[T]") -> T:
+def result_of(answer: "Future[T]") -> T:
     """Wait for the server's reply. Raises KafkaException or TimeoutError."""
-    return answer.result(PATIENCE)
+    return answer.result(TIMEOUT)
 
 
-def _config(url: str, place: str) -> dict[str, Any]:
+def _config(url: str, server: str) -> dict[str, Any]:
     parts = urlsplit(url)
-    config: dict[str, Any] = {"bootstrap.servers": place, "log_level": "0"}
+    config: dict[str, Any] = {"bootstrap.servers": server, "log_level": "0"}
     if parts.username:
         config |= {
             "security.protocol": "SASL_PLAINTEXT",

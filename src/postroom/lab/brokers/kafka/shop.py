@@ -15,15 +15,15 @@ from confluent_kafka.admin import (
 
 from postroom.brokers.kafka import KafkaBroker
 from postroom.lab.async_helpers import connected
-from postroom.lab.brokers.base import Grave
-from postroom.lab.brokers.kafka.reader import PORT, Reader, Tail, done
-from postroom.lab.brokers.urls import behind, host_and_port, parted
+from postroom.lab.brokers.base import DeadLetter
+from postroom.lab.brokers.kafka.reader import PORT, Reader, TopicReader, result_of
+from postroom.lab.brokers.urls import host_and_port, split_options, via_proxy
 from postroom.lab.shop import CONSUMERS
 
 _PARTITIONS = 4
-_LIMIT = "400000"
+_SIZE_LIMIT = "400000"
 """The topic's size limit in bytes: above most scenarios' messages, below the outbox's limit."""
-_NOBODY = "nobody"
+_UNUSED_GROUP = "nobody"
 """An unused group, so that the topic is created even without consumers."""
 _SESSION = 6
 """The consumer session timeout in seconds: the minimum of a default server."""
@@ -33,13 +33,13 @@ _CONNECT = timedelta(seconds=3)
 class KafkaShop:
     """The `ShopBroker` for Kafka."""
 
-    tells_hands = True
+    reports_unacked = True
     lease = 4.0
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, shop_url: str) -> None:
         """Use the server and name prefix in this URL."""
-        self.url, options = parted(address)
-        self._address = address
+        self.url, options = split_options(shop_url)
+        self._shop_url = shop_url
         self._prefix = f"{options.get('name', '')}."
         self._session = timedelta(seconds=float(options.get("session", _SESSION)))
         # Clients connect to the advertised port, so a proxy must listen there.
@@ -50,16 +50,16 @@ class KafkaShop:
         self._groups: tuple[str, ...] = ()
         self._reader = Reader(self.url)
         self._orders = self._reader.tail(self.topic, _PARTITIONS)
-        self._dead: dict[str, Tail] = {}
+        self._dead: dict[str, TopicReader] = {}
 
-    def greet(self) -> None:
-        """Raise Unusable if the server is unreachable or denies access."""
-        with self._reader.asking() as admin:
+    def ping(self) -> None:
+        """Raise Unavailable if the server is unreachable or denies access."""
+        with self._reader.requesting() as admin:
             admin.list_topics(timeout=5)
 
-    def through(self, port: int) -> str:
+    def proxied_url(self, port: int) -> str:
         """Return the URL through a proxy on this port, which the server must advertise."""
-        return behind(self._address, port)
+        return via_proxy(self._shop_url, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> KafkaBroker:
         """Return the driver."""
@@ -75,8 +75,8 @@ class KafkaShop:
     async def create(self, groups: Sequence[str]) -> None:
         """Apply the topology with the driver, and set the topic's size limit."""
         async with connected(self.client()) as broker:
-            await broker.apply_topology({group: [self.topic] for group in (*groups, _NOBODY)})
-        self._reader.configure(self.topic, max_message_bytes=_LIMIT)
+            await broker.apply_topology({group: [self.topic] for group in (*groups, _UNUSED_GROUP)})
+        self._reader.configure(self.topic, max_message_bytes=_SIZE_LIMIT)
         self._groups = tuple(groups)
         self._dead = {
             group: self._reader.tail(f"{self._prefix}{group}.dead", 1) for group in groups
@@ -84,7 +84,7 @@ class KafkaShop:
 
     def arrivals(self) -> Sequence[str]:
         """Return the ids of all records in the topic, in order per key."""
-        return [line.headers.get("postroom-id", "") for line in self._orders.lines()]
+        return [record.headers.get("postroom-id", "") for record in self._orders.records()]
 
     def left(self) -> tuple[int, str]:
         """Count the records past each group's committed offsets."""
@@ -97,56 +97,56 @@ class KafkaShop:
 
     def waiting(self) -> Mapping[str, Collection[str]]:
         """Return the ids of the records past each group's committed offsets."""
-        lines = self._orders.lines()
+        records = self._orders.records()
         return {
             group: {
-                line.headers.get("postroom-id", "")
-                for line in lines
-                if line.offset >= position[line.partition]
+                record.headers.get("postroom-id", "")
+                for record in records
+                if record.offset >= position[record.partition]
             }
             for group, position in zip(self._groups, self._committed(), strict=True)
         }
 
-    def graves(self) -> Sequence[Grave]:
+    def dead_letters(self) -> Sequence[DeadLetter]:
         """Return the records of the dead-letter topics."""
         return [
-            Grave(
+            DeadLetter(
                 group=group,
-                message_id=line.headers.get("postroom-id", ""),
-                key=line.key,
-                reason=line.headers.get("postroom-reason", ""),
-                died_at=int(line.headers.get("postroom-died-at", 0)) / 1_000_000,
+                message_id=record.headers.get("postroom-id", ""),
+                key=record.key,
+                reason=record.headers.get("postroom-reason", ""),
+                died_at=int(record.headers.get("postroom-died-at", 0)) / 1_000_000,
             )
             for group, tail in self._dead.items()
-            for line in tail.lines()
+            for record in tail.records()
         ]
 
     def unbind(self) -> None:
         """Deny writes to the topic, and allow everything else."""
-        with self._reader.asking() as admin:
-            rights = [AclBinding(*right) for right in self._rights()]
-            for answer in admin.create_acls(rights).values():
-                done(answer)
+        with self._reader.requesting() as admin:
+            acls = [AclBinding(*acl) for acl in self._acls()]
+            for answer in admin.create_acls(acls).values():
+                result_of(answer)
 
     def bind(self) -> None:
         """Allow writes to the topic again."""
-        with self._reader.asking() as admin:
-            rights = [AclBindingFilter(*right) for right in self._rights()]
-            for answer in admin.delete_acls(rights).values():
-                done(answer)
+        with self._reader.requesting() as admin:
+            acls = [AclBindingFilter(*acl) for acl in self._acls()]
+            for answer in admin.delete_acls(acls).values():
+                result_of(answer)
 
     def remove(self) -> None:
         """Delete the topics and the consumer groups."""
         self.close()
-        with self._reader.asking() as admin:
+        with self._reader.requesting() as admin:
             topics = [name for name in admin.list_topics(timeout=5).topics if self._is_ours(name)]
             for answer in admin.delete_topics(topics).values() if topics else ():
-                done(answer)
-            known = [one.group_id for one in done(admin.list_consumer_groups()).valid]
+                result_of(answer)
+            known = [one.group_id for one in result_of(admin.list_consumer_groups()).valid]
             groups = [f"{self._prefix}{group}" for group in CONSUMERS]
             there = [group for group in groups if group in known]
             for gone in admin.delete_consumer_groups(there).values() if there else ():
-                done(gone)
+                result_of(gone)
         self._orders = self._reader.tail(self.topic, _PARTITIONS)
         self._groups, self._dead = (), {}
 
@@ -156,12 +156,12 @@ class KafkaShop:
             tail.close()
         self._reader.close()
 
-    def _rights(self) -> Sequence[tuple[Any, ...]]:
+    def _acls(self) -> Sequence[tuple[Any, ...]]:
         """Return an ACL that denies writes, and one that allows the rest despite that ACL."""
-        place = (ResourceType.TOPIC, self.topic, ResourcePatternType.LITERAL, "User:*", "*")
+        resource = (ResourceType.TOPIC, self.topic, ResourcePatternType.LITERAL, "User:*", "*")
         return [
-            (*place, AclOperation.WRITE, AclPermissionType.DENY),
-            (*place, AclOperation.ALL, AclPermissionType.ALLOW),
+            (*resource, AclOperation.WRITE, AclPermissionType.DENY),
+            (*resource, AclOperation.ALL, AclPermissionType.ALLOW),
         ]
 
     def _committed(self) -> Sequence[Mapping[int, int]]:

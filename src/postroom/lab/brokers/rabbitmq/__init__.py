@@ -4,9 +4,9 @@ import secrets
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from postroom.lab.brokers.base import Kind, Place
-from postroom.lab.brokers.rabbitmq.shop import DELAYS, NAMES, VHOST, RabbitmqShop, address
-from postroom.lab.brokers.urls import parted
+from postroom.lab.brokers.base import BrokerBackend, UrlFactory
+from postroom.lab.brokers.rabbitmq.shop import DELAYS, NAMES, VHOST, RabbitmqShop, build_url
+from postroom.lab.brokers.urls import split_options
 from postroom.lab.servers.rabbitmq import PID_FILES, RabbitmqServer, any_server, ask, make_vhost
 
 _MANAGEMENT = "15672"
@@ -14,7 +14,7 @@ SETTINGS: Mapping[str, str] = {"max_message_size": "400000"}
 """The server's size limit in bytes: above most scenarios' messages, below the outbox's limit."""
 
 
-class RabbitmqKind:
+class RabbitmqBackend:
     """Isolates each shop with a virtual host, or with unique names if it cannot create one."""
 
     pid_files = PID_FILES
@@ -23,43 +23,45 @@ class RabbitmqKind:
         """Return a server, not started."""
         return any_server(home=home, settings=SETTINGS)
 
-    def place(self, url: str) -> Place:
-        """Return a `Place` that maps each name to a virtual host."""
-        server, management = _parted(url)
+    def url_factory(self, url: str) -> UrlFactory:
+        """Return a `UrlFactory` that maps each name to a virtual host."""
+        server, management = _split_options(url)
 
         def vhost(name: str, shared: bool) -> str:
             own = f"{server.rpartition('/')[0]}/{name}"
-            return address(own, made=VHOST, management=management, shared=shared)
+            return build_url(own, cleanup=VHOST, management=management, shared=shared)
 
         return vhost
 
-    def visit(self, url: str) -> tuple[Place, Sequence[str]]:
+    def attach(self, url: str) -> tuple[UrlFactory, Sequence[str]]:
         """Use new virtual hosts if the user may create them, else unique names in the URL's."""
-        server, management = _parted(url)
-        if _makes_hosts(server, management):
-            return self.place(url), ()
+        server, management = _split_options(url)
+        if _can_create_vhosts(server, management):
+            return self.url_factory(url), ()
 
         def names(name: str, shared: bool) -> str:
-            return address(server, exchange=name, made=NAMES, management=management, shared=shared)
+            return build_url(
+                server, exchange=name, cleanup=NAMES, management=management, shared=shared
+            )
 
         # The virtual host shares its delay queues: remove them only if the lab creates them.
-        delays = address(server, made=DELAYS, management=management)
+        delays = build_url(server, cleanup=DELAYS, management=management)
         return names, () if RabbitmqShop(delays).has_delays() else (delays,)
 
-    def shop(self, address: str) -> RabbitmqShop:
+    def shop(self, shop_url: str) -> RabbitmqShop:
         """Return the `ShopBroker` for this URL."""
-        return RabbitmqShop(address)
+        return RabbitmqShop(shop_url)
 
 
-def _parted(url: str) -> tuple[str, str]:
+def _split_options(url: str) -> tuple[str, str]:
     """Return the URL with its virtual host, and the management plugin's port."""
-    server, options = parted(url)
+    server, options = split_options(url)
     # A URL without a path means the virtual host `/`.
     server = server if "/" in server.partition("://")[2] else f"{server}/"
     return server, options.get("management", _MANAGEMENT)
 
 
-def _makes_hosts(url: str, management: str) -> bool:
+def _can_create_vhosts(url: str, management: str) -> bool:
     """Test whether this user may create a virtual host."""
     server = f"{url}?management={management}"
     name = f"postroom-lab-{secrets.token_hex(4)}"
@@ -71,4 +73,4 @@ def _makes_hosts(url: str, management: str) -> bool:
     return True
 
 
-KIND: Kind = RabbitmqKind()
+BACKEND: BrokerBackend = RabbitmqBackend()

@@ -15,21 +15,21 @@ from pamqp.base import Frame
 from pamqp.body import ContentBody
 from pamqp.header import ContentHeader, ProtocolHeader
 
-from postroom.lab.errors import Unusable
+from postroom.lab.errors import Unavailable
 
 F = TypeVar("F", bound=Frame)
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 """The reply timeout in seconds."""
 _CHUNK = 65_536
 _CHANNEL = 1
 
 
-class Missing(Unusable):
+class NotFound(Unavailable):
     """There is no such queue or exchange."""
 
 
 @dataclass(slots=True)
-class Content:
+class Delivered:
     """A delivered message."""
 
     queue: str
@@ -38,7 +38,7 @@ class Content:
     body: bytes = b""
 
 
-class Wire:
+class AmqpClient:
     """One connection with one channel. Connects on first use, and reconnects after a failure."""
 
     def __init__(self, url: str) -> None:
@@ -52,9 +52,9 @@ class Wire:
         self._socket: socket.socket | None = None
         self._unread = b""
         self._method: commands.Basic.Deliver | None = None
-        self._content: Content | None = None
+        self._content: Delivered | None = None
         self._size = 0
-        self._delivered: list[Content] = []
+        self._delivered: list[Delivered] = []
 
     @property
     def connected(self) -> bool:
@@ -62,11 +62,11 @@ class Wire:
         return self._socket is not None
 
     def connect(self) -> None:
-        """Connect, unless already connected. Raises Unusable."""
+        """Connect, unless already connected. Raises Unavailable."""
         if self._socket is not None:
             return
         with self._translated():
-            self._socket = socket.create_connection((self.host, self.port), timeout=_PATIENCE)
+            self._socket = socket.create_connection((self.host, self.port), timeout=_TIMEOUT)
             self._socket.sendall(ProtocolHeader(0, 9, 1).marshal())
             self._await(commands.Connection.Start)
             start = commands.Connection.StartOk(mechanism="PLAIN", response=self._login)
@@ -79,12 +79,12 @@ class Wire:
             self._answer([commands.Channel.Open()], commands.Channel.OpenOk)
 
     def call(self, method: Frame, answer: type[F]) -> F:
-        """Send a method and return its reply. Raises Missing or Unusable."""
+        """Send a method and return its reply. Raises Missing or Unavailable."""
         self.connect()
         with self._translated():
             return self._answer([method], answer)
 
-    def take(self) -> list[Content]:
+    def take(self) -> list[Delivered]:
         """Return the messages delivered since the last call."""
         taken, self._delivered = self._delivered, []
         return taken
@@ -102,7 +102,7 @@ class Wire:
         self._send(methods, channel)
         found = self._await(answer)
         if not isinstance(found, answer):  # only narrows the type
-            raise Unusable("RabbitMQ: unexpected reply")
+            raise Unavailable("RabbitMQ: unexpected reply")
         return found
 
     def _send(self, methods: Sequence[Frame], channel: int = _CHANNEL) -> None:
@@ -110,30 +110,30 @@ class Wire:
             self._socket.sendall(b"".join(codec.marshal(each, channel) for each in methods))
 
     def _await(self, *answers: type[Frame]) -> Frame:
-        until = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT
         found: deque[Frame] = deque()
         while not found:
-            for frame in self._read(until):
+            for frame in self._read(deadline):
                 match frame:
                     case commands.Channel.Close():
                         self._send([commands.Channel.CloseOk(), commands.Channel.Open()])
                         self._await(commands.Channel.OpenOk)
-                        raise Missing(frame.reply_text)
+                        raise NotFound(frame.reply_text)
                     case commands.Connection.Close():
                         raise OSError(frame.reply_text)
                     case _ if isinstance(frame, answers):
                         found.append(frame)
         return found[0]
 
-    def _read(self, until: float) -> list[Frame]:
+    def _read(self, deadline: float) -> list[Frame]:
         """Block until data arrives, collect deliveries, and return the other method frames."""
         if self._socket is None:
             raise OSError("not connected")
-        self._socket.settimeout(max(until - time.monotonic(), 0.001))
-        fresh = self._socket.recv(_CHUNK)
-        if not fresh:
+        self._socket.settimeout(max(deadline - time.monotonic(), 0.001))
+        new = self._socket.recv(_CHUNK)
+        if not new:
             raise OSError("the server has closed the connection")
-        self._unread += fresh
+        self._unread += new
         found: list[Frame] = []
         while True:
             try:
@@ -146,12 +146,12 @@ class Wire:
             elif isinstance(frame, Frame):
                 found.append(frame)
             elif isinstance(frame, ContentHeader | ContentBody):
-                self._part(frame)
+                self._add_content(frame)
 
-    def _part(self, frame: ContentHeader | ContentBody) -> None:
+    def _add_content(self, frame: ContentHeader | ContentBody) -> None:
         if isinstance(frame, ContentHeader) and self._method is not None:
             queue = getattr(self._method, "consumer_tag", "")
-            self._content = Content(queue, frame.properties)
+            self._content = Delivered(queue, frame.properties)
             self._size = frame.body_size
         elif isinstance(frame, ContentBody) and self._content is not None:
             self._content.body += frame.value
@@ -165,4 +165,4 @@ class Wire:
             yield
         except OSError as error:
             self.close()
-            raise Unusable(f"RabbitMQ: {str(error) or type(error).__name__}") from error
+            raise Unavailable(f"RabbitMQ: {str(error) or type(error).__name__}") from error

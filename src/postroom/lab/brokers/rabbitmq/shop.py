@@ -14,10 +14,17 @@ from pamqp.base import Frame
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.lab.async_helpers import connected
 from postroom.lab.brokers import urls
-from postroom.lab.brokers.base import LEASE, Grave
-from postroom.lab.brokers.rabbitmq.amqp import Content, Missing, Wire
-from postroom.lab.brokers.rabbitmq.reader import MOST, Ears, consume, empty, ids, ready
-from postroom.lab.errors import Unusable
+from postroom.lab.brokers.base import LEASE, DeadLetter
+from postroom.lab.brokers.rabbitmq.amqp import AmqpClient, Delivered, NotFound
+from postroom.lab.brokers.rabbitmq.reader import (
+    MAX_PREFETCH,
+    AuditReader,
+    consume,
+    ids,
+    ready,
+    receive_all,
+)
+from postroom.lab.errors import Unavailable
 from postroom.lab.servers.rabbitmq import make_vhost, remove_vhost
 from postroom.lab.shop import CONSUMERS, TOPIC
 
@@ -29,19 +36,19 @@ _HEARTBEAT = timedelta(seconds=1)
 _CONNECT = timedelta(seconds=2)
 
 
-def address(
+def build_url(
     url: str,
     *,
     exchange: str = "postroom",
-    made: str = VHOST,
+    cleanup: str = VHOST,
     management: str,
     shared: bool = False,
 ) -> str:
     """Return a shop's RabbitMQ URL, with the options that its processes need."""
-    return urls.address(
+    return urls.with_options(
         url,
         exchange=exchange,
-        made=made,
+        cleanup=cleanup,
         management=management,
         shared="1" if shared else "",
     )
@@ -51,35 +58,35 @@ class RabbitmqShop:
     """The `ShopBroker` for RabbitMQ."""
 
     topic = TOPIC
-    tells_hands = False
+    reports_unacked = False
     lease = LEASE
     proxy_port = 0
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, shop_url: str) -> None:
         """Use the server, virtual host and exchange in this URL."""
-        self.url, options = urls.parted(address)
-        self._address = address
+        self.url, options = urls.split_options(shop_url)
+        self._shop_url = shop_url
         self._exchange = options["exchange"]
-        self._made = options["made"]
+        self._cleanup = options["cleanup"]
         self._management = options["management"]
         self._shared = bool(options.get("shared"))
         self._groups: tuple[str, ...] = ()
-        self._hands = Wire(self.url)
-        self._ears = Ears(self.url, self._audit)
+        self._amqp = AmqpClient(self.url)
+        self._reader = AuditReader(self.url, self._audit)
 
     @property
     def host(self) -> str:
         """The broker's host."""
-        return self._hands.host
+        return self._amqp.host
 
     @property
     def port(self) -> int:
         """The broker's port."""
-        return self._hands.port
+        return self._amqp.port
 
-    def through(self, port: int) -> str:
+    def proxied_url(self, port: int) -> str:
         """Return the URL through a proxy on this port."""
-        return urls.behind(self._address, port)
+        return urls.via_proxy(self._shop_url, port)
 
     def client(self, *, max_message_bytes: int = 262_144) -> RabbitmqBroker:
         """Return the driver."""
@@ -94,20 +101,20 @@ class RabbitmqShop:
 
     async def create(self, groups: Sequence[str]) -> None:
         """Apply the topology with the driver, and add the audit queue."""
-        if self._made == VHOST:
+        if self._cleanup == VHOST:
             make_vhost(self._server, self._vhost)
         async with connected(self.client()) as broker:
             await broker.apply_topology({group: [TOPIC] for group in groups})
         self._groups = tuple(groups)
-        self._ears.dead = {self._dead(group): group for group in groups}
-        self._do(
+        self._reader.dead = {self._dead(group): group for group in groups}
+        self._call(
             commands.Queue.Declare(queue=self._audit, durable=True),
             commands.Queue.Bind(queue=self._audit, exchange=self._exchange, routing_key=TOPIC),
         )
 
     def arrivals(self) -> Sequence[str]:
         """Return the ids in the audit queue."""
-        return self._ears.heard().arrivals
+        return self._reader.read().arrivals
 
     def left(self) -> tuple[int, str]:
         """Count the ready messages."""
@@ -116,74 +123,76 @@ class RabbitmqShop:
 
     def waiting(self) -> Mapping[str, Collection[str]]:
         """Return the ready and delayed ids by group; delayed ones count for every group."""
-        look = Wire(self.url)
+        amqp = AmqpClient(self.url)
         try:
-            look.call(commands.Basic.Qos(prefetch_count=MOST), commands.Basic.QosOk)
-            found = {group: ids(self._all(look, self._queue(group))) for group in self._groups}
+            amqp.call(commands.Basic.Qos(prefetch_count=MAX_PREFETCH), commands.Basic.QosOk)
+            found = {group: ids(self._all(amqp, self._queue(group))) for group in self._groups}
             delayed: set[str] = set()
             if self._groups:
                 for level in range(_LEVELS):
-                    delayed |= ids(self._all(look, f"{_DELAY}{level:02}"))
+                    delayed |= ids(self._all(amqp, f"{_DELAY}{level:02}"))
         finally:
-            look.close()
+            amqp.close()
         return {group: ready | delayed for group, ready in found.items()}
 
-    def graves(self) -> Sequence[Grave]:
+    def dead_letters(self) -> Sequence[DeadLetter]:
         """Return the dead letters of all groups."""
-        return self._ears.heard().graves
+        return self._reader.read().dead_letters
 
     def unbind(self) -> None:
         """Route all queues through one fanout exchange, then unbind that exchange."""
         queues = [self._audit, *map(self._queue, self._groups)]
-        self._do(
-            commands.Exchange.Declare(exchange=self._way, exchange_type="fanout", durable=True),
-            *(commands.Queue.Bind(queue=queue, exchange=self._way) for queue in queues),
+        self._call(
+            commands.Exchange.Declare(exchange=self._fanout, exchange_type="fanout", durable=True),
+            *(commands.Queue.Bind(queue=queue, exchange=self._fanout) for queue in queues),
         )
         self.bind()
-        self._do(
+        self._call(
             *(
                 commands.Queue.Unbind(queue=queue, exchange=self._exchange, routing_key=TOPIC)
                 for queue in queues
             ),
             commands.Exchange.Unbind(
-                destination=self._way, source=self._exchange, routing_key=TOPIC
+                destination=self._fanout, source=self._exchange, routing_key=TOPIC
             ),
         )
 
     def bind(self) -> None:
         """Bind the fanout exchange, which restores routing to all queues at once."""
-        self._do(
-            commands.Exchange.Bind(destination=self._way, source=self._exchange, routing_key=TOPIC)
+        self._call(
+            commands.Exchange.Bind(
+                destination=self._fanout, source=self._exchange, routing_key=TOPIC
+            )
         )
 
     def remove(self) -> None:
         """Delete what the lab created on the server."""
         self.close()
-        match self._made:
+        match self._cleanup:
             case "vhost":
                 try:
                     remove_vhost(self._server, self._vhost)
                 except OSError as error:
-                    raise Unusable(f"RabbitMQ: {error}") from error
+                    raise Unavailable(f"RabbitMQ: {error}") from error
             case "names":
                 queues = [name for group in CONSUMERS for name in self._queues(group)]
-                self._delete([self._audit, *queues], [self._exchange, self._way])
+                self._delete([self._audit, *queues], [self._exchange, self._fanout])
             case _:
-                levels = [f"{_DELAY}{level:02}" for level in range(_LEVELS)]
-                self._delete(levels, [*levels, f"{_DELAY}end"])
+                samples = [f"{_DELAY}{level:02}" for level in range(_LEVELS)]
+                self._delete(samples, [*samples, f"{_DELAY}end"])
 
     def has_delays(self) -> bool:
         """Return whether the delay queues exist."""
         try:
             self._count(f"{_DELAY}00")
-        except Missing:
+        except NotFound:
             return False
         return True
 
     def close(self) -> None:
         """Disconnect."""
-        self._ears.close()
-        self._hands.close()
+        self._reader.close()
+        self._amqp.close()
 
     @property
     def _server(self) -> str:
@@ -198,8 +207,8 @@ class RabbitmqShop:
         return f"{self._exchange}.lab-arrivals"
 
     @property
-    def _way(self) -> str:
-        return f"{self._exchange}.lab-way"
+    def _fanout(self) -> str:
+        return f"{self._exchange}.lab-fanout"
 
     def _queue(self, group: str) -> str:
         return f"{self._exchange}.{group}"
@@ -212,26 +221,26 @@ class RabbitmqShop:
 
     def _count(self, queue: str) -> int:
         """Count the ready messages in a queue."""
-        return ready(self._hands, queue)
+        return ready(self._amqp, queue)
 
-    def _do(self, *methods: Frame) -> None:
+    def _call(self, *methods: Frame) -> None:
         """Call AMQP methods, waiting for the `Ok` of each."""
         for method in methods:
             kind = type(method)
             owner = commands.Queue if kind.__qualname__.startswith("Queue") else commands.Exchange
-            self._hands.call(method, getattr(owner, f"{kind.__name__}Ok"))
+            self._amqp.call(method, getattr(owner, f"{kind.__name__}Ok"))
 
     def _delete(self, queues: Sequence[str], exchanges: Sequence[str]) -> None:
-        self._do(
+        self._call(
             *(commands.Queue.Delete(queue=queue) for queue in queues),
             *(commands.Exchange.Delete(exchange=exchange) for exchange in exchanges),
         )
         self.close()
 
-    def _all(self, look: Wire, queue: str) -> list[Content]:
-        """Return the ready messages, which are requeued when `look` is closed."""
-        if not ready(look, queue):
+    def _all(self, amqp: AmqpClient, queue: str) -> list[Delivered]:
+        """Return the ready messages, which are requeued when `amqp` is closed."""
+        if not ready(amqp, queue):
             return []
-        consume(look, queue)
-        empty(look, queue)
-        return look.take()
+        consume(amqp, queue)
+        receive_all(amqp, queue)
+        return amqp.take()
