@@ -2,8 +2,11 @@
 
 import signal
 import sqlite3
+import subprocess
+import sys
 import threading
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -13,6 +16,7 @@ from postroom.lab import harness, runner
 from postroom.lab.faults.kill_points import KillPoint, Trigger
 from postroom.lab.processes import _is_stopped
 from postroom.lab.scenario import Scenario
+from postroom.lab.servers import rabbitmq
 from tests.crash.running import wait_until
 from tests.processes import processes
 
@@ -63,3 +67,16 @@ async def test_a_stuck_backlog_fails_the_scenario_even_if_it_drains_later(tmp_pa
     (result,) = report.scenarios
     assert result.checks == [("timed out waiting until: the backlog drains (1 left)", False)]
     assert not report.passed
+
+
+def test_a_frozen_rabbitmq_server_is_shut_down_without_being_killed(monkeypatch):
+    monkeypatch.setattr(rabbitmq, "_TIMEOUT", 10)
+    server = rabbitmq.RabbitmqServer(Path("unused"))
+    command = [sys.executable, "-c", "import signal; signal.pause()"]
+    with subprocess.Popen(command, start_new_session=True) as stand_in:
+        server._process = stand_in
+        server.signal(signal.SIGSTOP)
+
+        server.stop()
+
+    assert stand_in.returncode == -signal.SIGTERM

@@ -119,6 +119,8 @@ class RabbitmqServer:
         if process is None:
             return
         os.killpg(process.pid, how)
+        if how is not signal.SIGKILL:
+            os.killpg(process.pid, signal.SIGCONT)  # a frozen process cannot handle the signal
         try:
             process.wait(_TIMEOUT)
         except subprocess.TimeoutExpired:
