@@ -7,6 +7,8 @@ import pytest
 from typer.testing import CliRunner
 
 from postroom.cli.main import app
+from postroom.lab import runner
+from postroom.lab.report import Report
 from postroom.lab.scenarios import SCENARIOS
 from postroom.lab.servers.postgresql import free_port
 from tests.crash.running import command
@@ -74,3 +76,25 @@ def test_a_database_where_nobody_answers_ends_with_three() -> None:
     assert done.returncode == 3
     assert "cannot be used" in done.stderr
     assert "secret" not in done.stdout + done.stderr
+
+
+@pytest.mark.parametrize(
+    ("arguments", "announced"),
+    [
+        ([], True),
+        (["--only", "poison", "--only", "storm"], True),
+        (["--only", "naive"], True),
+        (["--only", "poison"], False),
+        (["--plant", "no-fence"], False),
+    ],
+)
+def test_the_header_announces_a_storm_only_if_one_runs(arguments, announced, monkeypatch):
+    async def run_nothing(plan, *_, **__):
+        return Report(seed=plan.seed)
+
+    monkeypatch.setattr(runner, "run", run_nothing)
+
+    done = CliRunner().invoke(app, ["lab", "--seed", "7", *arguments])
+
+    assert done.stderr.startswith("failure lab, seed 7")
+    assert ("storm of 15 s" in done.stderr) == announced

@@ -56,7 +56,9 @@ class _Display:
         self._live: Live | None = None
         self._done = 0
         self._failed = 0
-        text = f"failure lab, seed {plan.seed}, storm of {plan.seconds:g} s"
+        text = f"failure lab, seed {plan.seed}"
+        if any(map(plan.includes, runner.STORMS)):
+            text += f", storm of {plan.seconds:g} s"
         if plan.plant:
             text += f", planted bug: {plan.plant} ({PLANTS[plan.plant]})"
         self._console.print(Text(text, style="bold"), soft_wrap=True)
