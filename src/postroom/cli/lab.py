@@ -60,8 +60,7 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
         typer.Option(
             "--store",
             metavar="STORE",
-            help="sqlite; postgresql, to start a temporary server; or a URL such as "
-            "postgresql://user@host/database.",
+            help="sqlite; postgresql, to start a temporary server; or a PostgreSQL URL.",
         ),
     ] = "sqlite",
     broker: Annotated[
@@ -69,8 +68,8 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
         typer.Option(
             "--broker",
             metavar="BROKER",
-            help="embedded; rabbitmq, kafka, nats or redis, to start a temporary server; or a URL "
-            "such as amqp://user:password@host/vhost.",
+            help="embedded; rabbitmq, kafka, nats or redis, to start a temporary server; "
+            "or a broker URL.",
         ),
     ] = "embedded",
     messages: Annotated[
@@ -101,8 +100,9 @@ def lab_command(  # noqa: PLR0913 - each is an option of the command
 ) -> None:
     """Run a sample shop, kill, freeze and disconnect its processes, and check the results.
 
-    Five counts must be zero: lost, duplicate effects, out of order, stuck and ghosts
-    (messages without a committed order). Exits with 0 if every scenario passes, else with 1.
+    Five counts must be zero: lost, duplicate effects, out of order, stuck, and
+    ghosts (messages without a committed order).
+    Exits with 0 if every scenario passes, else with 1.
     The naive baseline runs without Postroom and does not affect the exit code.
 
     With --plant, a known bug is injected, and the run must exit with 1.
