@@ -2,17 +2,21 @@
 
 import signal
 import sqlite3
+import subprocess
+import sys
 import threading
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from postroom import _forks
 from postroom.connections import sqlite3_transactions
-from postroom.lab import runner, stage
-from postroom.lab.kill import Point, Trap
+from postroom.lab import harness, runner
+from postroom.lab.faults.kill_points import KillPoint, Trigger
 from postroom.lab.processes import _is_stopped
 from postroom.lab.scenario import Scenario
+from postroom.lab.servers import rabbitmq
 from tests.crash.running import wait_until
 from tests.processes import processes
 
@@ -30,7 +34,7 @@ def freeze_beside_a_writer(path):
 
     threading.Thread(target=write).start()
     locked.wait()
-    Trap(Point(event="here", signal=signal.SIGSTOP)).reach("here")
+    Trigger(KillPoint(event="here", signal=signal.SIGSTOP)).reach("here")
 
 
 def test_a_trap_does_not_freeze_another_thread_with_the_write_lock(tmp_path):
@@ -50,12 +54,12 @@ def test_a_trap_does_not_freeze_another_thread_with_the_write_lock(tmp_path):
 
 async def test_a_stuck_backlog_fails_the_scenario_even_if_it_drains_later(tmp_path, monkeypatch):
     async def without_a_relay(shop):
-        shop.place(0)
+        shop.place_order(0)
         with monkeypatch.context() as patch:
-            patch.setattr(stage, "PATIENCE", 0)
-            await shop.still()
+            patch.setattr(harness, "STALL_TIMEOUT", 0)
+            await shop.drain()
 
-    scenario = Scenario(name="stuck", summary="", play=without_a_relay)
+    scenario = Scenario(name="stuck", summary="", run=without_a_relay)
     monkeypatch.setattr(runner, "SCENARIOS", [scenario])
 
     report = await runner.run(runner.Plan(seed=1, only=["stuck"]), tmp_path, print, keep=True)
@@ -63,3 +67,16 @@ async def test_a_stuck_backlog_fails_the_scenario_even_if_it_drains_later(tmp_pa
     (result,) = report.scenarios
     assert result.checks == [("timed out waiting until: the backlog drains (1 left)", False)]
     assert not report.passed
+
+
+def test_a_frozen_rabbitmq_server_is_shut_down_without_being_killed(monkeypatch):
+    monkeypatch.setattr(rabbitmq, "_TIMEOUT", 10)
+    server = rabbitmq.RabbitmqServer(Path("unused"))
+    command = [sys.executable, "-c", "import signal; signal.pause()"]
+    with subprocess.Popen(command, start_new_session=True) as stand_in:
+        server._process = stand_in
+        server.signal(signal.SIGSTOP)
+
+        server.stop()
+
+    assert stand_in.returncode == -signal.SIGTERM

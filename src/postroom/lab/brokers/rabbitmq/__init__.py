@@ -1,6 +1,76 @@
-"""RabbitMQ as the shop's broker."""
+"""RabbitMQ as the shop's broker: provide servers, and isolate shops on them."""
 
-from postroom.lab.broker import Kind
-from postroom.lab.brokers.rabbitmq.kind import RabbitmqKind
+import secrets
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 
-KIND: Kind = RabbitmqKind()
+from postroom.lab.brokers.base import BrokerBackend, UrlFactory
+from postroom.lab.brokers.rabbitmq.shop import DELAYS, NAMES, VHOST, RabbitmqShop, build_url
+from postroom.lab.brokers.urls import split_options
+from postroom.lab.servers.rabbitmq import PID_FILES, RabbitmqServer, any_server, ask, make_vhost
+
+_MANAGEMENT = "15672"
+SETTINGS: Mapping[str, str] = {"max_message_size": "400000"}
+"""The server's size limit in bytes: above most scenarios' messages, below the outbox's limit."""
+
+
+class RabbitmqBackend:
+    """Isolates each shop with a virtual host, or with unique names if it cannot create one."""
+
+    pid_files = PID_FILES
+
+    def server(self, home: Path | None = None) -> RabbitmqServer:
+        """Return a server, not started."""
+        return any_server(home=home, settings=SETTINGS)
+
+    def url_factory(self, url: str) -> UrlFactory:
+        """Return a `UrlFactory` that maps each name to a virtual host."""
+        server, management = _split_options(url)
+
+        def vhost(name: str, shared: bool) -> str:
+            own = f"{server.rpartition('/')[0]}/{name}"
+            return build_url(own, cleanup=VHOST, management=management, shared=shared)
+
+        return vhost
+
+    def attach(self, url: str) -> tuple[UrlFactory, Sequence[str]]:
+        """Use new virtual hosts if the user may create them, else unique names in the URL's."""
+        server, management = _split_options(url)
+        if _can_create_vhosts(server, management):
+            return self.url_factory(url), ()
+
+        def names(name: str, shared: bool) -> str:
+            return build_url(
+                server, exchange=name, cleanup=NAMES, management=management, shared=shared
+            )
+
+        # The virtual host shares its delay queues: remove them only if the lab creates them.
+        delays = build_url(server, cleanup=DELAYS, management=management)
+        return names, () if RabbitmqShop(delays).has_delays() else (delays,)
+
+    def shop(self, shop_url: str) -> RabbitmqShop:
+        """Return the `ShopBroker` for this URL."""
+        return RabbitmqShop(shop_url)
+
+
+def _split_options(url: str) -> tuple[str, str]:
+    """Return the URL with its virtual host, and the management plugin's port."""
+    server, options = split_options(url)
+    # A URL without a path means the virtual host `/`.
+    server = server if "/" in server.partition("://")[2] else f"{server}/"
+    return server, options.get("management", _MANAGEMENT)
+
+
+def _can_create_vhosts(url: str, management: str) -> bool:
+    """Test whether this user may create a virtual host."""
+    server = f"{url}?management={management}"
+    name = f"postroom-lab-{secrets.token_hex(4)}"
+    try:
+        make_vhost(server, name)
+        ask(server, "DELETE", f"/vhosts/{name}")
+    except (OSError, ValueError):
+        return False
+    return True
+
+
+BACKEND: BrokerBackend = RabbitmqBackend()

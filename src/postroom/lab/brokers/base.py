@@ -1,0 +1,284 @@
+"""Protocols through which the lab uses, disrupts and inspects any broker."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from pathlib import Path
+from signal import Signals
+from typing import Protocol, runtime_checkable
+
+from postroom.broker import Broker
+from postroom.lab.brokers.urls import split_options, with_options
+from postroom.lab.servers.process import PID_FILE
+
+EMBEDDED = "embedded"
+LEASE = 2.0
+"""The relays' lease in seconds: the shortest that works with most brokers."""
+
+EMBEDDED_FILE = "file"
+TOPOLOGY = "bare"
+PROXY = "wire"
+ROUTING = "routes"
+MANAGED_SERVER = "own server"
+BLOCKING = "alarm"
+SIZE_LIMIT = "limit"
+SKIP_REASONS: Mapping[str, str] = {
+    EMBEDDED_FILE: "needs the embedded broker",
+    TOPOLOGY: "needs a broker whose topology must be created first",
+    PROXY: "needs a broker that can be reached through a TCP proxy",
+    ROUTING: "needs a broker whose routing the lab can remove",
+    MANAGED_SERVER: "needs a broker server started by the lab",
+    BLOCKING: "needs a broker on which the lab can block publishes",
+    SIZE_LIMIT: "needs a broker with a known message size limit",
+}
+"""Broker capabilities that a scenario may need, each with the reason given for a skip."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeadLetter:
+    """A consumer's dead letter."""
+
+    group: str
+    message_id: str
+    key: str | None
+    reason: str
+    died_at: float
+    """Unix time in seconds."""
+
+
+class ShopBroker(Protocol):
+    """The broker of one shop.
+
+    The inspection methods bypass Postroom's driver, and raise `Unavailable`.
+    """
+
+    @property
+    def topic(self) -> str:
+        """The topic that orders are published to."""
+        ...
+
+    @property
+    def reports_unacked(self) -> bool:
+        """Whether `left` includes unacknowledged deliveries."""
+        ...
+
+    @property
+    def lease(self) -> float:
+        """The relays' lease in seconds. Half must suffice for a publish, even under load."""
+        ...
+
+    def client(self, *, max_message_bytes: int = ...) -> Broker:
+        """Return Postroom's driver, not opened. It permanently refuses larger messages."""
+        ...
+
+    async def create(self, groups: Sequence[str]) -> None:
+        """Create the topology for these groups, and start recording arrivals."""
+        ...
+
+    def arrivals(self) -> Sequence[str]:
+        """Return the ids of accepted messages in arrival order, including duplicates."""
+        ...
+
+    def left(self) -> tuple[int, str]:
+        """Return the number of deliveries left, and a string that changes on each attempt."""
+        ...
+
+    def waiting(self) -> Mapping[str, Collection[str]]:
+        """Return the remaining ids by group. Complete only while no consumer runs."""
+        ...
+
+    def dead_letters(self) -> Sequence[DeadLetter]:
+        """Return all dead letters."""
+        ...
+
+    def remove(self) -> None:
+        """Remove what the shop created on the server; `create` may be called again."""
+        ...
+
+    def close(self) -> None:
+        """Disconnect; the object remains usable."""
+        ...
+
+
+@runtime_checkable
+class Proxyable(Protocol):
+    """A broker that is reached over TCP (capability PROXY)."""
+
+    @property
+    def port(self) -> int:
+        """The broker's port."""
+        ...
+
+    @property
+    def host(self) -> str:
+        """The broker's host."""
+        ...
+
+    @property
+    def proxy_port(self) -> int:
+        """The port on which a proxy must listen; 0 for any."""
+        ...
+
+    def proxied_url(self, port: int) -> str:
+        """Return the shop's broker URL through a proxy on this loopback port."""
+        ...
+
+
+@runtime_checkable
+class Unbindable(Protocol):
+    """A broker that refuses unroutable messages (capability ROUTING)."""
+
+    def unbind(self) -> None:
+        """Make every new message unroutable; queued messages are kept."""
+        ...
+
+    def bind(self) -> None:
+        """Restore routing, atomically for all groups."""
+        ...
+
+
+class BrokerServer(Protocol):
+    """A broker server started by the lab (capability MANAGED_SERVER)."""
+
+    def start(self) -> None:
+        """Start the server and wait until it accepts connections."""
+        ...
+
+    def stop(self) -> None:
+        """Shut the server down cleanly."""
+        ...
+
+    def kill(self) -> None:
+        """Kill all of the server's processes with SIGKILL."""
+        ...
+
+    def signal(self, number: Signals) -> None:
+        """Send the server a signal; SIGSTOP freezes it."""
+        ...
+
+    def flush(self) -> None:
+        """Persist recently created topology. Does not flush messages."""
+        ...
+
+
+@runtime_checkable
+class Blockable(Protocol):
+    """A broker or server that can be made to block publishes (capability BLOCKING)."""
+
+    def block_publishes(self) -> None:
+        """Block publishers, but not consumers."""
+        ...
+
+    def unblock_publishes(self) -> None:
+        """Accept publishes again."""
+        ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BrokerLocation:
+    """The location of one shop's broker."""
+
+    url: str = ""
+    """The `broker_url` for `Environment`; empty for the embedded broker."""
+    server: BrokerServer | None = None
+    """Its server, if the lab started it."""
+
+
+class BrokerProvider(Protocol):
+    """Provides a broker to each shop of a run."""
+
+    @property
+    def name(self) -> str:
+        """The name of the broker, for the report."""
+        ...
+
+    def provide(
+        self, root: Path, *, dedicated: bool, shared: bool
+    ) -> AbstractAsyncContextManager[BrokerLocation]:
+        """Provide a broker for one shop.
+
+        `dedicated` requests a dedicated server, if the lab starts the servers. `shared` lets
+        several processes of a consumer receive at once.
+        """
+        ...
+
+
+UrlFactory = Callable[[str, bool], str]
+"""Maps a name to the URL of an isolated namespace on a server.
+
+The second argument is whether several processes of a consumer receive at once.
+"""
+
+
+class Server(BrokerServer, Protocol):
+    """A broker server that the lab owns."""
+
+    @property
+    def url(self) -> str:
+        """The server's URL, with the options that `BrokerBackend.url_factory` needs."""
+        ...
+
+    def remove(self) -> None:
+        """Stop the server and delete its files."""
+        ...
+
+
+class BrokerBackend(Protocol):
+    """The operations specific to one kind of broker server."""
+
+    @property
+    def pid_files(self) -> Sequence[str]:
+        """The server's PID files, relative to its folder."""
+        ...
+
+    def server(self, home: Path | None = None) -> Server:
+        """Return a server, not started. Raises ServerMissing if none is installed."""
+        ...
+
+    def url_factory(self, url: str) -> UrlFactory:
+        """Return a `UrlFactory` for a server that the lab started. Creates nothing yet."""
+        ...
+
+    def attach(self, url: str) -> tuple[UrlFactory, Sequence[str]]:
+        """Return a `UrlFactory` for a user's server, and the URLs of resources that shops share.
+
+        The caller removes the shared resources after the shops. Raises Unavailable if the server is
+        unreachable or denies access.
+        """
+        ...
+
+    def shop(self, url: str) -> ShopBroker:
+        """Return the `ShopBroker` for a URL from a `UrlFactory`."""
+        ...
+
+
+class PingableBroker(ShopBroker, Protocol):
+    """A `ShopBroker` with a connection check."""
+
+    def ping(self) -> None:
+        """Raise Unavailable if the server is unreachable or denies access."""
+        ...
+
+
+class PrefixBackend(ABC):
+    """The shared part of `BrokerBackend` for brokers on which a name prefix isolates a shop."""
+
+    pid_files = (PID_FILE,)
+
+    @abstractmethod
+    def shop(self, url: str) -> PingableBroker:
+        """Return the `ShopBroker` for this URL."""
+
+    def url_factory(self, url: str) -> UrlFactory:
+        """Return a `UrlFactory` that adds the name to the URL and keeps the server's options."""
+        server, options = split_options(url)
+        return lambda name, shared: with_options(
+            server, name=name, shared="1" if shared else "", **options
+        )
+
+    def attach(self, url: str) -> tuple[UrlFactory, Sequence[str]]:
+        """Check access to a user's server, and return a `UrlFactory` for it."""
+        make_url = self.url_factory(split_options(url)[0])
+        self.shop(make_url("postroom-lab", False)).ping()  # noqa: FBT003 - `UrlFactory` is positional
+        return make_url, ()

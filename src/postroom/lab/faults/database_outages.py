@@ -1,0 +1,117 @@
+"""Inject faults into the PostgreSQL server."""
+
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+
+from postroom.lab.async_helpers import run_shielded
+from postroom.lab.environment import run_sql
+from postroom.lab.errors import WaitTimeout
+from postroom.lab.harness import Harness
+from postroom.lab.servers.postgresql import PostgresqlServer
+
+_TRACK = "server"
+_TIMEOUT = 20.0
+_POLL_INTERVAL = 0.05
+_SYNCHRONOUS = "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'"
+_TERMINATE_SESSIONS = """
+SELECT pg_terminate_backend(pid), wrote FROM (
+    SELECT pid, backend_xid IS NOT NULL AS wrote FROM pg_stat_activity AS session
+    WHERE datname = current_database() AND pid <> pg_backend_pid() AND xact_start IS NOT NULL
+        AND backend_type = 'client backend' AND EXISTS (
+            SELECT 1 FROM pg_locks AS held
+            JOIN pg_class AS used ON used.oid = held.relation
+            JOIN pg_namespace AS space ON space.oid = used.relnamespace
+            WHERE held.pid = session.pid AND starts_with(space.nspname, ?)
+        )
+    ORDER BY random() LIMIT ?
+) AS unlucky
+"""
+"""Terminates random sessions whose open transaction has touched the shop's tables."""
+
+
+def server(harness: Harness) -> PostgresqlServer:
+    """Return the server, which the lab has started."""
+    if harness.deployment.server is None:
+        raise LookupError("the lab did not start this server")
+    return harness.deployment.server
+
+
+async def crash(harness: Harness, which: PostgresqlServer | None = None) -> None:
+    """Kill all processes of a server (by default the shop's) with SIGKILL."""
+    await run_shielded((which or server(harness)).kill)
+    harness.server_kills += 1
+    harness.timeline.instant(_TRACK, "killed")
+    harness.timeline.begin(_TRACK, "fault", "down")
+
+
+async def shut_down(harness: Harness) -> None:
+    """Stop the server with a fast shutdown, which does not wait for clients."""
+    await run_shielded(server(harness).stop)
+    harness.timeline.begin(_TRACK, "fault", "down")
+
+
+async def start(harness: Harness) -> None:
+    """Restart the server and wait until it accepts connections."""
+    await run_shielded(server(harness).start)
+    harness.timeline.end(_TRACK, "fault")
+
+
+async def follow(standby: PostgresqlServer, primary: PostgresqlServer) -> None:
+    """Start `standby` as a synchronous replica of `primary`."""
+    await run_shielded(lambda: standby.follow(primary))
+    await run_shielded(lambda: _require_synchronous(primary.url))
+
+
+async def promote(harness: Harness, standby: PostgresqlServer) -> None:
+    """Promote the standby and wait until it accepts writes."""
+
+    def promoted() -> None:
+        run_sql(standby.url, "SELECT pg_promote()")
+
+    await run_shielded(promoted)
+    harness.timeline.end(_TRACK, "fault")
+
+
+@asynccontextmanager
+async def down(harness: Harness, how: Callable[[Harness], Awaitable[None]]) -> AsyncIterator[None]:
+    """Stop the server with `crash` or `shut_down`, and restart it after the block."""
+    await how(harness)
+    try:
+        yield
+    finally:
+        await start(harness)
+
+
+def _require_synchronous(url: str) -> None:
+    run_sql(url, "ALTER SYSTEM SET synchronous_standby_names = '*'")
+    run_sql(url, "SELECT pg_reload_conf()")
+    deadline = time.monotonic() + _TIMEOUT
+    while not run_sql(url, _SYNCHRONOUS)[0][0]:
+        if time.monotonic() > deadline:
+            raise WaitTimeout("the standby replicates synchronously")
+        time.sleep(_POLL_INTERVAL)
+
+
+def terminate_sessions(harness: Harness, limit: int) -> tuple[int, int]:
+    """Terminate up to `limit` of the shop's sessions in the middle of a transaction.
+
+    Returns how many were terminated, and how many of those had already written.
+    """
+    rows = harness.env.shop.read(_TERMINATE_SESSIONS, harness.env.schema, limit)
+    ended = [wrote for done, wrote in rows if done]
+    return len(ended), sum(ended)
+
+
+@asynccontextmanager
+async def read_only(harness: Harness) -> AsyncIterator[None]:
+    """Make the server refuse writes during the block, in existing sessions too."""
+    harness.env.shop.read("ALTER SYSTEM SET default_transaction_read_only = on")
+    harness.env.shop.read("SELECT pg_reload_conf()")
+    harness.timeline.begin(_TRACK, "fault", "read-only")
+    try:
+        yield
+    finally:
+        harness.env.shop.read("ALTER SYSTEM RESET default_transaction_read_only")
+        harness.env.shop.read("SELECT pg_reload_conf()")
+        harness.timeline.end(_TRACK, "fault")

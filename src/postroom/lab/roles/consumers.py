@@ -1,0 +1,77 @@
+"""The shipping and billing consumers: write one effect per order, in the inbox transaction."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from datetime import timedelta
+from typing import Any
+
+from postroom.consumer import AsyncContext, Consumer, Context
+from postroom.lab import shop
+from postroom.lab.databases.base import HandlerClient
+from postroom.lab.faults import planted_bugs
+from postroom.lab.faults.kill_points import Trigger
+from postroom.lab.journal import Journal
+from postroom.lab.roles.config import ProcessConfig
+from postroom.lab.roles.lifecycle import PROBE, make_broker, open_store, stop_on_sigterm
+from postroom.retry import Backoff, RetryPolicy
+
+
+def run(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    """Consume until SIGTERM."""
+    asyncio.run(_run(config, journal, trigger))
+
+
+async def _run(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    stop = stop_on_sigterm()
+    store = planted_bugs.inbox(config)
+    if not await open_store(store, stop):
+        return
+    broker = make_broker(config)
+    await broker.open()
+    async with config.env.effects(config.consumer).handler_client() as access:
+        consumer = Consumer(
+            config.consumer,
+            begin=access.begin,
+            store=store,
+            mode=config.mode,
+            routes=shop.routes(config.env.broker.topic),
+            retry=_retries(config),
+            starts=config.starts,
+            probe=PROBE,
+            lease=timedelta(seconds=config.lease),
+            observers=(journal.observe, trigger.observe),
+        )
+        consumer.on(shop.OrderPlaced)(_handler(config, access))
+        journal.write("ready", client=access.client)
+        try:
+            await consumer.run(broker, stop)
+        finally:
+            await broker.close()
+            await store.close()
+
+
+def _handler(config: ProcessConfig, access: HandlerClient) -> Callable[[Any, Any], Any]:
+    async def handle_async(order: shop.OrderPlaced, context: AsyncContext[Any]) -> None:
+        await access.write(context.connection, shop.effect(order, context.message.id))
+        _check_readable(order, context.attempt or 1)
+        if config.pause:
+            await asyncio.sleep(config.pause)
+
+    def handle(order: shop.OrderPlaced, context: Context[Any]) -> None:
+        access.write(context.connection, shop.effect(order, context.message.id))
+        _check_readable(order, context.attempt or 1)
+        if config.pause:
+            time.sleep(config.pause)
+
+    return handle_async if access.is_async else handle
+
+
+def _check_readable(order: shop.OrderPlaced, attempt: int) -> None:
+    if not shop.readable(order, attempt):
+        raise ValueError("the order is unreadable")
+
+
+def _retries(config: ProcessConfig) -> RetryPolicy:
+    backoff = Backoff(initial=timedelta(milliseconds=200), maximum=timedelta(seconds=1), jitter=0.2)
+    return RetryPolicy(max_attempts=config.attempts, backoff=backoff)

@@ -1,0 +1,136 @@
+"""Entry points of the lab's child processes, one per role."""
+
+import asyncio
+import signal
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from datetime import timedelta
+
+from postroom.broker import Broker
+from postroom.lab.async_helpers import connected
+from postroom.lab.errors import Unavailable
+from postroom.lab.faults import planted_bugs
+from postroom.lab.faults.faulty_broker import FaultyBroker
+from postroom.lab.faults.kill_points import WRITE_LOCKED, Trigger, TriggeringSqliteStore
+from postroom.lab.journal import Journal
+from postroom.lab.roles import autocommit, consumers
+from postroom.lab.roles.config import ProcessConfig
+from postroom.lab.roles.lifecycle import PROBE, make_broker, open_store, stop_on_sigterm
+from postroom.lab.roles.naive import naive_consumer, naive_orders
+from postroom.lab.roles.orders import OrderService
+from postroom.relay import Relay, RelayOptions
+from postroom.retry import Backoff, RetryPolicy
+from postroom.route import Route, Routes
+from postroom.store import Store
+
+
+def _orders(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    OrderService(config, journal, trigger).run()
+
+
+def _autocommit(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    del trigger
+    autocommit.run(config, journal)
+
+
+def _relay(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    asyncio.run(_run_relay(config, journal, trigger))
+
+
+async def _run_relay(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    stop = stop_on_sigterm()
+    store = _relay_store(config, trigger)
+    broker = make_broker(config)
+    if not await open_store(store, stop):
+        return
+    await broker.open()
+    relay = Relay(
+        store,
+        planted_bugs.relay_broker(config, FaultyBroker(broker, config.env.faults)),
+        routes=Routes([Route(retry=_retries(config), on_dead=config.on_dead)]),
+        options=_relay_options(config),
+        observers=(journal.observe, trigger.observe),
+    )
+    journal.write("ready")
+    try:
+        await relay.run(stop)
+    finally:
+        await broker.close()
+        await store.close()
+
+
+def _relay_store(config: ProcessConfig, trigger: Trigger) -> Store:
+    if config.point is not None and config.point.event == WRITE_LOCKED:
+        return TriggeringSqliteStore(config.env.file("shop"), trigger)
+    return planted_bugs.relay_store(config)
+
+
+def _locker(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    """Hold a database's write lock until SIGTERM."""
+    del trigger
+    stopping: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, _frame: stopping.append(number))
+    try:
+        with config.env.database(config.database).locked():
+            journal.write("ready")
+            while not stopping:
+                time.sleep(0.02)
+    except Unavailable as error:
+        journal.write("refused", error=str(error))
+
+
+def _naive_orders(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    del trigger
+    asyncio.run(_with_broker(config, journal, naive_orders))
+
+
+def _naive_consumer(config: ProcessConfig, journal: Journal, trigger: Trigger) -> None:
+    del trigger
+    asyncio.run(_with_broker(config, journal, naive_consumer))
+
+
+async def _with_broker(
+    config: ProcessConfig,
+    journal: Journal,
+    work: Callable[[ProcessConfig, Journal, Broker], Awaitable[None]],
+) -> None:
+    async with connected(make_broker(config)) as broker:
+        await work(config, journal, broker)
+
+
+def _retries(config: ProcessConfig) -> RetryPolicy:
+    return RetryPolicy(
+        max_attempts=config.attempts,
+        backoff=Backoff(initial=timedelta(milliseconds=100), maximum=timedelta(seconds=1)),
+    )
+
+
+def _relay_options(config: ProcessConfig) -> RelayOptions:
+    return RelayOptions(
+        lease=planted_bugs.assumed_lease(config),
+        renewal=timedelta(seconds=0.5),
+        publish_timeout=timedelta(seconds=config.publish_timeout),
+        batch=100,
+        poll=timedelta(seconds=0.2),
+        sweep=timedelta(seconds=0.5),
+        probe=PROBE,
+    )
+
+
+ROLES: Mapping[str, Callable[[ProcessConfig, Journal, Trigger], None]] = {
+    "orders": _orders,
+    "autocommit": _autocommit,
+    "relay": _relay,
+    "consumer": consumers.run,
+    "locker": _locker,
+    "naive-orders": _naive_orders,
+    "naive-consumer": _naive_consumer,
+}
+
+
+def run_role(text: str) -> None:
+    """Run the role that a JSON-encoded `ProcessConfig` describes, until it finishes."""
+    config = ProcessConfig.from_json(text)
+    journal = Journal(config.env.journals / f"{config.name}.jsonl")
+    journal.write("started", role=config.role)
+    ROLES[config.role](config, journal, Trigger(config.point))
