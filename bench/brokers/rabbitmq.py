@@ -12,10 +12,10 @@ from pamqp import body, commands, frame, header
 
 from bench.brokers.course import GROUP, TOPIC, WINDOW, Course, Stretch, serving
 from postroom.brokers.rabbitmq import RabbitmqBroker
-from postroom.brokers.rabbitmq.address import parse
 from postroom.brokers.rabbitmq.channel import Arrived, Channel, Closed
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
-from postroom.brokers.rabbitmq.packing import Packer
+from postroom.brokers.rabbitmq.publisher import Packer
+from postroom.brokers.rabbitmq.url import parse
 from postroom.lab.servers.rabbitmq import any_server
 from postroom.message import Message
 

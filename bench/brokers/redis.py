@@ -12,8 +12,8 @@ import redis.asyncio as client
 
 from bench.brokers.course import TOPIC, Course, Stretch, serving
 from postroom.brokers.redis import RedisBroker, mapping
-from postroom.brokers.redis.names import Names
-from postroom.brokers.redis.wire import bulk
+from postroom.brokers.redis.protocol import bulk
+from postroom.brokers.redis.topology import Names
 from postroom.lab.servers.redis import any_server
 
 

@@ -75,7 +75,7 @@ _RABBITMQ = _Driver(
     module="postroom.brokers.rabbitmq",
     name="RabbitmqBroker",
     server=True,
-    normalizer="postroom.brokers.rabbitmq.address",
+    normalizer="postroom.brokers.rabbitmq.url",
     extra="rabbitmq",
     options={
         "exchange": str,

@@ -12,7 +12,7 @@ from typing import Any
 from unittest.mock import patch
 
 from postroom.brokers.kafka import KafkaBroker
-from postroom.brokers.kafka.sender import Sender
+from postroom.brokers.kafka.producer import Sender
 from postroom.message import Message
 
 

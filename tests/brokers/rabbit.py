@@ -14,11 +14,11 @@ from pamqp.base import Frame
 
 from postroom.broker import Delivery
 from postroom.brokers.rabbitmq import RabbitmqBroker, frames
-from postroom.brokers.rabbitmq.address import parse
 from postroom.brokers.rabbitmq.channel import Arrived, Channel, GetOk
-from postroom.brokers.rabbitmq.confirms import Confirms, Outgoing
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
+from postroom.brokers.rabbitmq.publisher import Confirms, Outgoing
 from postroom.brokers.rabbitmq.topology import QueueType
+from postroom.brokers.rabbitmq.url import parse
 from postroom.errors import BrokerError
 from postroom.message import Message
 from tests.rabbitmq import Ground

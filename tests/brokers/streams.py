@@ -16,7 +16,7 @@ import pytest
 
 from postroom.broker import Delivery
 from postroom.brokers.redis import RedisBroker
-from postroom.brokers.redis.wire import command
+from postroom.brokers.redis.protocol import command
 from postroom.errors import BrokerError, BrokerUnavailable
 from postroom.lab.servers.redis import RedisServer
 from postroom.message import Message

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from postroom.brokers.sqlite import delivering, publishing
-from postroom.brokers.sqlite.delivering import Consumer
+from postroom.brokers.sqlite import deliveries, publisher
+from postroom.brokers.sqlite.deliveries import Consumer
 from postroom.brokers.sqlite.file import BrokerFile
 from postroom.message import Message
 
@@ -37,32 +37,32 @@ def effort(path: Path, fill: Callable[[sqlite3.Connection], None]) -> int:
         return 0
 
     with file.transaction(durable=False, deadline=0) as connection:
-        delivering.join(connection, BILLING, 0)
+        deliveries.join(connection, BILLING, 0)
         fill(connection)
         connection.set_progress_handler(step, 1)
-        publishing.publish(connection, messages(1, lambda _: "mine"), 2)
-        assert delivering.look(connection, BILLING, 2).more
-        [handed] = delivering.take(connection, BILLING, 1, 2).handed
-        delivering.ack(connection, BILLING, handed)
+        publisher.publish(connection, messages(1, lambda _: "mine"), 2)
+        assert deliveries.look(connection, BILLING, 2).more
+        [handed] = deliveries.take(connection, BILLING, 1, 2).handed
+        deliveries.ack(connection, BILLING, handed)
         connection.set_progress_handler(None, 0)
     file.close()
     return steps
 
 
 def backlog(connection: sqlite3.Connection, count: int) -> None:
-    publishing.publish(connection, messages(count, str), 1)
+    publisher.publish(connection, messages(count, str), 1)
 
 
 def one_blocked_key(connection: sqlite3.Connection, count: int) -> None:
-    publishing.publish(connection, messages(count, lambda _: "hot"), 1)
-    [handed] = delivering.take(connection, BILLING, 1, 1).handed
-    delivering.retry(connection, BILLING, handed, free_at=HOUR, reason="not yet")
+    publisher.publish(connection, messages(count, lambda _: "hot"), 1)
+    [handed] = deliveries.take(connection, BILLING, 1, 1).handed
+    deliveries.retry(connection, BILLING, handed, free_at=HOUR, reason="not yet")
 
 
 def delayed_keys(connection: sqlite3.Connection, count: int) -> None:
-    publishing.publish(connection, messages(count, str), 1)
-    for handed in delivering.take(connection, BILLING, count, 1).handed:
-        delivering.retry(connection, BILLING, handed, free_at=HOUR, reason="not yet")
+    publisher.publish(connection, messages(count, str), 1)
+    for handed in deliveries.take(connection, BILLING, count, 1).handed:
+        deliveries.retry(connection, BILLING, handed, free_at=HOUR, reason="not yet")
 
 
 @pytest.mark.parametrize("fill", [backlog, one_blocked_key, delayed_keys])
@@ -79,12 +79,12 @@ def test_a_new_group_of_a_long_key_is_set_up_in_one_pass(tmp_path: Path) -> None
     """Finding the first message of each key must not compare all with all."""
     file = BrokerFile(tmp_path / "broker.db")
     with file.transaction(durable=False, deadline=0) as connection:
-        publishing.publish(connection, messages(5000, lambda _: "hot"), 1)
+        publisher.publish(connection, messages(5000, lambda _: "hot"), 1)
         budget = 5000 * 200
         connection.set_progress_handler(lambda: 1, budget)  # interrupts when it is spent
-        delivering.join(connection, BILLING, 2)
+        deliveries.join(connection, BILLING, 2)
         connection.set_progress_handler(None, 0)
-        [handed] = delivering.take(connection, BILLING, 9, 2).handed
+        [handed] = deliveries.take(connection, BILLING, 9, 2).handed
     file.close()
 
     assert handed.message.id == "0"

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from postroom.broker import Broker
-from postroom.brokers.sqlite import EmbeddedBroker, publishing
+from postroom.brokers.sqlite import EmbeddedBroker, publisher
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -288,14 +288,14 @@ class Gate:
         """Stand in the way of every publish."""
         self.reached = threading.Event()
         self.opened = threading.Event()
-        real = publishing.publish
+        real = publisher.publish
 
         def publish(*args: Any, **kwargs: Any) -> None:
             self.reached.set()
             assert self.opened.wait(10)
             real(*args, **kwargs)
 
-        monkeypatch.setattr(publishing, "publish", publish)
+        monkeypatch.setattr(publisher, "publish", publish)
 
 
 async def test_a_publish_that_is_late_has_an_unknown_outcome(

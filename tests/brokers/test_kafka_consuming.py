@@ -11,7 +11,7 @@ import pytest
 from confluent_kafka import Consumer, TopicPartition
 
 from postroom.broker import Delivery
-from postroom.brokers.kafka import KafkaBroker, listening
+from postroom.brokers.kafka import KafkaBroker, poller
 from postroom.errors import BrokerUnavailable, DeliveryLost
 from tests.brokers.log import (
     Client,
@@ -380,7 +380,7 @@ async def test_an_assignment_that_kafka_does_not_answer_for_is_told(
 ) -> None:
     """The client would swallow what its callback raises, and the consumer would seem to live."""
     with monkeypatch.context() as patch:
-        patch.setattr(listening, "_COMMIT_PATIENCE", 1e-6)
+        patch.setattr(poller, "_COMMIT_PATIENCE", 1e-6)
         with pytest.raises(BrokerUnavailable):
             async with broker.subscribe([topic], group="billing", prefetch=20) as box:
                 await _next(box)

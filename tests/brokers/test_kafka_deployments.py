@@ -169,7 +169,7 @@ async def test_a_producer_that_cannot_be_created_is_an_outage(
         raise KafkaException(KafkaError(KafkaError._FAIL, cause))
 
     if "linger" not in option:
-        monkeypatch.setattr("postroom.brokers.kafka.sender.Producer", fail)
+        monkeypatch.setattr("postroom.brokers.kafka.producer.Producer", fail)
     topic = make_topic(log.servers, f"{log.prefix}orders")
     await (broker := kafka_client(f"{log.url}?{option}")).open()
 

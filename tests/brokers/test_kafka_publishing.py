@@ -11,7 +11,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
 from postroom.brokers.kafka import KafkaBroker
-from postroom.brokers.kafka.sender import Sender
+from postroom.brokers.kafka.producer import Sender
 from postroom.errors import (
     BrokerUnavailable,
     NotAttempted,
@@ -133,7 +133,7 @@ def full_batches(monkeypatch):
     outcome of the first may be unknown.
     """
     monkeypatch.setattr(
-        "postroom.brokers.kafka.sender.Producer",
+        "postroom.brokers.kafka.producer.Producer",
         lambda config: Producer({**config, "linger.ms": config["delivery.timeout.ms"] // 2}),
     )
 

@@ -10,7 +10,7 @@ import pytest
 from nats.js.errors import NotFoundError
 
 from postroom.brokers.nats import NatsBroker
-from postroom.brokers.nats.wire import Arrived
+from postroom.brokers.nats.transport import Arrived
 from postroom.errors import (
     BrokerUnavailable,
     NotAttempted,

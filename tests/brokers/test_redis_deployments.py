@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from postroom.brokers.redis import link
+from postroom.brokers.redis import client as redis_client
 from postroom.errors import BrokerUnavailable, RefusedForGood
 from postroom.lab.servers.proxy import Proxy
 from postroom.testing.conformance.broker_stage import drain
@@ -87,7 +87,7 @@ async def test_a_message_over_the_query_buffer_limit_is_refused_for_good(client,
 
 @pytest.mark.parametrize("right", ["+info", "-info"])
 async def test_an_old_server_is_refused_with_both_versions(client, serve, monkeypatch, right):
-    monkeypatch.setattr(link, "_MINIMUM", (99, 1), raising=False)
+    monkeypatch.setattr(redis_client, "_MINIMUM", (99, 1), raising=False)
     server = serve()
     await ask(server.url, "ACL", "SETUSER", "default", right)
     broker = await opened(client, server.url)

@@ -4,7 +4,7 @@ import asyncio
 import signal
 from datetime import timedelta
 
-from postroom.brokers.redis.member import Member
+from postroom.brokers.redis.consumer import Member
 from postroom.errors import DeliveryLost
 from postroom.testing.conformance.broker_stage import drain
 from tests.brokers.streams import (

@@ -6,10 +6,10 @@ from contextlib import suppress
 from pamqp import commands, frame
 
 from postroom.brokers.rabbitmq import frames, mapping
-from postroom.brokers.rabbitmq.address import parse
 from postroom.brokers.rabbitmq.channel import Arrived, Channel
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.dead_letters import Held
+from postroom.brokers.rabbitmq.url import parse
 
 
 def sized(kind: bytes, data: bytes) -> bytes:

@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from postroom.brokers.rabbitmq.address import normalized, parse
+from postroom.brokers.rabbitmq.url import normalized, parse
 
 SEEDS = [
     b"amqp://ann:p%40w@a:1,[::1]:2/%2F",

@@ -2,9 +2,9 @@
 
 from contextlib import suppress
 
-from postroom.brokers.kafka import address as kafka
-from postroom.brokers.nats import address as nats
-from postroom.brokers.redis import address as redis
+from postroom.brokers.kafka import url as kafka
+from postroom.brokers.nats import url as nats
+from postroom.brokers.redis import url as redis
 
 SEEDS = [
     b"kafka://ann:p%40w@a:1,[::1]:2/?linger.ms=5&acks=all",

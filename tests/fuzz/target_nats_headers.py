@@ -1,6 +1,6 @@
 """Any NATS header block gives a message that survives a copy, and any text survives a header."""
 
-from postroom.brokers.nats.books import joined
+from postroom.brokers.nats.failures import joined
 from postroom.brokers.nats.headers import VERSION_LINE, quoted, unquoted
 from postroom.brokers.nats.mapping import TOPIC, Read
 

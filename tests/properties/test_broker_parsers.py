@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom.brokers.kafka import address as kafka
-from postroom.brokers.nats import address as nats
+from postroom.brokers.kafka import url as kafka
+from postroom.brokers.nats import url as nats
 from postroom.brokers.nats.headers import quoted
-from postroom.brokers.redis import address as redis
+from postroom.brokers.redis import url as redis
 from tests.fuzz import target_broker_urls, target_nats_headers
 
 TEXT = st.text(min_size=1, max_size=20)

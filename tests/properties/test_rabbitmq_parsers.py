@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from postroom.brokers.rabbitmq import frames
-from postroom.brokers.rabbitmq.address import normalized, parse
+from postroom.brokers.rabbitmq.url import normalized, parse
 from tests.fuzz import target_amqp_tables as tables
 from tests.fuzz import target_amqp_url as urls
 

@@ -10,7 +10,7 @@ from pamqp import body, commands, frame, header
 
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.frames import Malformed, Properties
-from postroom.brokers.rabbitmq.packing import Packer
+from postroom.brokers.rabbitmq.publisher import Packer
 from postroom.errors import RefusedForGood
 from postroom.message import Message
 

@@ -10,14 +10,15 @@ from typing import Any
 
 from postroom._clock import LONGEST_PATIENCE, check_span
 from postroom.broker import APPLY, BrokerFeatures, Delivery, TopologyPart
-from postroom.brokers.kafka import properties, topology
-from postroom.brokers.kafka.address import Security, client_config, parse
+from postroom.brokers.kafka import topology
+from postroom.brokers.kafka.config import checked, merged
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter
 from postroom.brokers.kafka.mapping import Record, dead_letter
 from postroom.brokers.kafka.partition import Partition, Received
-from postroom.brokers.kafka.producing import Deadline, Producing
+from postroom.brokers.kafka.publisher import Deadline, Producing
 from postroom.brokers.kafka.subscription import Subscription
 from postroom.brokers.kafka.topics import Topic, Topics
+from postroom.brokers.kafka.url import Security, client_config, parse
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, SettingsError
 from postroom.message import Message
@@ -72,7 +73,7 @@ class KafkaBroker:
         given = {**address.properties, **(config or {})}
         if compression is not None:
             given["compression.type"] = compression
-        extra = properties.checked(given, session_timeout)
+        extra = checked(given, session_timeout)
         address = replace(
             address,
             username=extra.get("sasl.username", address.username),
@@ -106,7 +107,7 @@ class KafkaBroker:
             if number is not None and number < 1:
                 raise ValueError(f"{what} must be at least 1")
         self.place = address.place
-        self._config = properties.merged(client_config(address, security), extra)
+        self._config = merged(client_config(address, security), extra)
         self._names = topology.Names(group_prefix)
         self._declare = declare
         self._partitions = partitions

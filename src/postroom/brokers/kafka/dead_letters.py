@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from postroom.brokers.kafka.mapping import OFFSET, OURS, PARTITION, TOPIC, Record
-from postroom.brokers.kafka.producing import Deadline, Producing
+from postroom.brokers.kafka.publisher import Deadline, Producing
 from postroom.brokers.kafka.topics import Topics
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
 

@@ -7,8 +7,8 @@ from datetime import timedelta
 from typing import Any, Self
 
 from postroom._clock import LONGEST
-from postroom.brokers.kafka.listening import Hearing, Listener
 from postroom.brokers.kafka.partition import Partition, Received
+from postroom.brokers.kafka.poller import Hearing, Listener
 from postroom.errors import BrokerUnavailable, DeliveryLost, printable
 from postroom.message import Message
 

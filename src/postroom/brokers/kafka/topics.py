@@ -19,7 +19,7 @@ from confluent_kafka.admin import (
 )
 
 from postroom.broker import APPLY
-from postroom.brokers.kafka.wire import Wire, error_of, told
+from postroom.brokers.kafka.errors import Wire, error_of, told
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForNow
 
 T = TypeVar("T")

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from confluent_kafka import KafkaError
 
 from postroom.broker import TopologyPart
+from postroom.brokers.kafka.errors import told
 from postroom.brokers.kafka.mapping import check_topic
 from postroom.brokers.kafka.topics import Topics
-from postroom.brokers.kafka.wire import told
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, SettingsError
 
 _ROOM_FOR_REASON = 65_536

@@ -9,9 +9,9 @@ from itertools import count
 
 from postroom._clock import Clock, SystemClock
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
+from postroom.brokers.mapping import too_large
 from postroom.brokers.memory.group import Group, Pending
 from postroom.brokers.memory.subscription import Subscription
-from postroom.brokers.sizes import too_large
 from postroom.errors import BrokerError, BrokerUnavailable, NotAttempted
 from postroom.message import Message
 

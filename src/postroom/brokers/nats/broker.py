@@ -6,17 +6,16 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
 
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
-from postroom.brokers.nats import checks, keeping, topology
-from postroom.brokers.nats.address import parse
-from postroom.brokers.nats.api import Api, taken
+from postroom.brokers.mapping import too_large
+from postroom.brokers.nats import admin, diagnostics, topology
+from postroom.brokers.nats.client import Link, PublishingLink
 from postroom.brokers.nats.connection import Options
-from postroom.brokers.nats.link import Link, PublishingLink
+from postroom.brokers.nats.jetstream import Api, taken
 from postroom.brokers.nats.mapping import Packed, packed
-from postroom.brokers.nats.publishing import Outgoing
-from postroom.brokers.nats.refusals import Unrouted
+from postroom.brokers.nats.publisher import Outgoing, Unrouted
 from postroom.brokers.nats.subscription import Subscription
 from postroom.brokers.nats.topology import Making, Names, check_stream_name
-from postroom.brokers.sizes import too_large
+from postroom.brokers.nats.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, RefusedForNow
@@ -106,7 +105,7 @@ class NatsBroker:
         self._out: PublishingLink | None = None
         self._in: Link | None = None
         self._subscriptions: set[Subscription] = set()
-        self._keeping = keeping.Keeping(self._names, lambda: self._consuming().api())
+        self._keeping = admin.Keeping(self._names, lambda: self._consuming().api())
 
     def __repr__(self) -> str:
         """Return the servers and the stream, without credentials."""
@@ -217,11 +216,11 @@ class NatsBroker:
     ) -> Sequence[Problem]:
         """Report topics that an existing group lacks; `repair` adds them and removes none."""
         api = await self._consuming().api()
-        return await checks.check_subscription(api, self._names, group, topics, repair=repair)
+        return await diagnostics.check_subscription(api, self._names, group, topics, repair=repair)
 
     async def diagnose(self) -> Sequence[Problem]:
         """Report streams that are nearly full."""
-        return await checks.check_space(await self._consuming().api(), self._names)
+        return await diagnostics.check_space(await self._consuming().api(), self._names)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the streams and consumers that these groups and their topics need."""
@@ -257,13 +256,13 @@ class NatsBroker:
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Republish dead letters to their group with attempts reset; return how many."""
-        return await self._keeping.replay(group, keeping.chosen(positions), limit)
+        return await self._keeping.replay(group, admin.chosen(positions), limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Delete dead letters permanently; return how many."""
-        return await self._keeping.discard(group, keeping.chosen(positions), limit)
+        return await self._keeping.discard(group, admin.chosen(positions), limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Delete a group's consumer and dead letters, or only these topics' filters and letters.

@@ -7,19 +7,21 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from importlib.util import find_spec
+from pathlib import Path
 from typing import Any, Protocol
 from uuid import uuid4
 
 from nats import errors
+from nats.aio.client import RawCredentials
 
 from postroom._clock import LONGEST_PATIENCE, check_span
 from postroom._redact import redacted
-from postroom.brokers.nats.address import Address
-from postroom.brokers.nats.credentials import login_options
+from postroom.brokers.client import check_version
 from postroom.brokers.nats.mapping import Packed, is_subject
-from postroom.brokers.nats.wire import NO_TLS, Arrived, RawClient, Wire
+from postroom.brokers.nats.transport import NO_TLS, Arrived, RawClient, Wire
+from postroom.brokers.nats.url import Address
 from postroom.brokers.tls import Tls
-from postroom.brokers.versions import check_version
 from postroom.errors import BrokerUnavailable, printable
 
 NO_RESPONDERS = 503
@@ -28,6 +30,8 @@ _MINIMUM = (2, 10)
 """Older servers ignore `filter_subjects`, so every group would receive every topic."""
 _ASKED = b"r"
 _HOUR = timedelta(hours=1)
+_JWT = re.compile(r"BEGIN NATS USER JWT-+\s+([\w.=-]+)", re.ASCII)
+_SEED = re.compile(r"(?<!\S)SU[A-Z2-7]{56}(?!\S)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -346,3 +350,27 @@ def _told(error: BaseException | None) -> str:
     if isinstance(error, errors.SecureConnWantedError):  # raised from nats-py 2.17 on
         return NO_TLS
     return redacted(printable(str(error).removeprefix("nats: ") or type(error).__name__))
+
+
+def login_options(path: str) -> dict[str, Any]:
+    """Return the file as arguments of nats-py's `connect`. Raises ValueError without secrets.
+
+    nats-py does not get the path, because it loops forever on a file without a JWT.
+    """
+    if find_spec("nkeys") is None:
+        raise ValueError(
+            "creds needs the package nkeys: install the extra `nats-creds` of postroom"
+        )
+    try:
+        text = Path(path).expanduser().read_text("utf-8-sig", "replace")
+    except (OSError, RuntimeError) as error:
+        # Not the path: it may be the file's content, given by mistake.
+        cause = getattr(error, "strerror", None) or "no such home directory"
+        raise ValueError(f"the creds file cannot be read: {cause}") from None
+    jwt, seed = _JWT.search(text), _SEED.search(text)
+    if seed is None:
+        raise ValueError(f"the creds file {path} has no user NKey seed (a line starting with SU)")
+    if jwt is None:
+        return {"nkeys_seed_str": seed[0]}
+    normalized = f"BEGIN NATS USER JWT\n{jwt[1]}\nBEGIN USER NKEY SEED\n{seed[0]}\n"
+    return {"user_credentials": RawCredentials(normalized)}

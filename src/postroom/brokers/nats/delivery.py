@@ -8,7 +8,7 @@ from typing import NamedTuple, Protocol
 
 from postroom._clock import LONGEST, SystemClock
 from postroom.brokers.nats.mapping import Read
-from postroom.brokers.nats.wire import Arrived
+from postroom.brokers.nats.transport import Arrived
 from postroom.errors import DeliveryLost, printable
 from postroom.message import Message
 

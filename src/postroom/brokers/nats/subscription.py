@@ -7,15 +7,15 @@ from typing import Any, Self
 from uuid import uuid4
 
 from postroom.broker import APPLY
-from postroom.brokers.nats.api import Api
-from postroom.brokers.nats.books import Ledger
+from postroom.brokers.nats.client import Link
 from postroom.brokers.nats.connection import NobodyAnswers
 from postroom.brokers.nats.delivery import IN_PROGRESS, NAK, NatsDelivery, place_of
-from postroom.brokers.nats.link import Link
+from postroom.brokers.nats.failures import Ledger
+from postroom.brokers.nats.jetstream import Api
 from postroom.brokers.nats.mapping import Packed
-from postroom.brokers.nats.pulling import Pulls
+from postroom.brokers.nats.pull_requests import Pulls
 from postroom.brokers.nats.topology import Names, check_consumer
-from postroom.brokers.nats.wire import Arrived
+from postroom.brokers.nats.transport import Arrived
 from postroom.errors import BrokerUnavailable, DeliveryLost, TopologyMissing
 
 _PATIENCE = 5.0

@@ -14,21 +14,18 @@ from postroom.broker import (
     QueueStatus,
     TopologyPart,
 )
-from postroom.brokers.rabbitmq import keeping
-from postroom.brokers.rabbitmq.address import parse
-from postroom.brokers.rabbitmq.bindings import Bindings
-from postroom.brokers.rabbitmq.confirms import Outgoing
-from postroom.brokers.rabbitmq.connection import Connection
-from postroom.brokers.rabbitmq.link import (
+from postroom.brokers.rabbitmq import admin
+from postroom.brokers.rabbitmq.bindings import Bindings, Management
+from postroom.brokers.rabbitmq.client import (
     Link,
     Options,
     PublishingLink,
     apply,
     consume,
 )
-from postroom.brokers.rabbitmq.management import Management
+from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.mapping import Copy
-from postroom.brokers.rabbitmq.packing import Packer, packed_copy
+from postroom.brokers.rabbitmq.publisher import Outgoing, Packer, packed_copy
 from postroom.brokers.rabbitmq.subscription import Copies, OversizedError, Subscription
 from postroom.brokers.rabbitmq.topology import (
     OLDEST_SERVER,
@@ -37,6 +34,7 @@ from postroom.brokers.rabbitmq.topology import (
     declarations,
     delay_route,
 )
+from postroom.brokers.rabbitmq.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
@@ -124,7 +122,7 @@ class RabbitmqBroker:
         self._in: Link | None = None
         self._subscriptions: dict[Subscription, str] = {}
         self._packer = Packer(exchange, max_message_bytes)
-        self._keeping = keeping.Keeping(
+        self._keeping = admin.Keeping(
             self._names,
             connect=lambda: self._consuming().connection(),
             copy=self._copy,

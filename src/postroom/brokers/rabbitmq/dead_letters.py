@@ -19,11 +19,10 @@ from postroom._tasks import to_its_end
 from postroom.broker import DeadLetter
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.channel import Arrived, Channel, ChannelLost, GetOk
-from postroom.brokers.rabbitmq.confirms import Confirms, Outgoing
+from postroom.brokers.rabbitmq.client import MISSING, PublishingLink
 from postroom.brokers.rabbitmq.frames import Properties
-from postroom.brokers.rabbitmq.link import MISSING, PublishingLink
 from postroom.brokers.rabbitmq.mapping import Copy
-from postroom.brokers.rabbitmq.packing import packed_copy
+from postroom.brokers.rabbitmq.publisher import Confirms, Outgoing, packed_copy
 from postroom.brokers.rabbitmq.topology import Names
 from postroom.errors import BrokerUnavailable, OutcomeUnknown, RefusedForGood
 from postroom.message import Message

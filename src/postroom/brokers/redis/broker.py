@@ -14,14 +14,13 @@ from typing import Literal
 from postroom._clock import LONGEST_PATIENCE, check_span
 from postroom.broker import APPLY, BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.redis import topology
-from postroom.brokers.redis.address import parse
-from postroom.brokers.redis.keeping import Keeping
-from postroom.brokers.redis.link import Link, Options
-from postroom.brokers.redis.member import GroupGone, Member
-from postroom.brokers.redis.names import Names
-from postroom.brokers.redis.roster import Roster
-from postroom.brokers.redis.sending import Publishing, Sending
+from postroom.brokers.redis.admin import Keeping
+from postroom.brokers.redis.client import Link, Options
+from postroom.brokers.redis.consumer import GroupGone, Member, Roster
+from postroom.brokers.redis.publisher import Publishing, Sending
 from postroom.brokers.redis.subscription import Subscription
+from postroom.brokers.redis.topology import Names
+from postroom.brokers.redis.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable

@@ -6,7 +6,7 @@ from typing import Any, Protocol, Self
 
 from postroom._clock import LONGEST as LONGEST_SPAN
 from postroom.brokers.redis import mapping
-from postroom.brokers.redis.member import Entry, GroupGone, Trimmed
+from postroom.brokers.redis.consumer import Entry, GroupGone, Trimmed
 from postroom.errors import DeliveryLost, printable
 from postroom.message import Message
 

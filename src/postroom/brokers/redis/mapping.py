@@ -5,7 +5,7 @@ from datetime import datetime
 from functools import lru_cache
 
 from postroom._clock import nearest_moment, to_micros
-from postroom.brokers.redis.wire import bulk
+from postroom.brokers.redis.protocol import bulk
 from postroom.cloudevents import SPECVERSION, Binding
 from postroom.codecs import received
 from postroom.errors import RefusedForGood

@@ -5,7 +5,7 @@ from functools import cached_property
 from hashlib import sha1
 from importlib.resources import files
 
-from postroom.brokers.redis.wire import command
+from postroom.brokers.redis.protocol import command
 
 
 class Script:
@@ -33,12 +33,12 @@ class Script:
 
 
 ACK = Script("ack")
-BURY = Script("bury")
+BURY = Script("dead_letter")
 DELAY = Script("delay")
-GIVE_BACK = Script("give_back")
-HOLD = Script("hold")
-LEAD = Script("lead")
+GIVE_BACK = Script("requeue")
+HOLD = Script("heartbeat")
+LEAD = Script("lease")
 REPLAY = Script("replay")
 RESTORE = Script("restore")
-TAKE = Script("take")
-TIDY = Script("tidy")
+TAKE = Script("claim")
+TIDY = Script("delete_idle_consumers")

@@ -7,10 +7,9 @@ from typing import Any, Self
 
 from postroom._clock import SystemClock
 from postroom.brokers.redis import mapping
-from postroom.brokers.redis.acks import Acks
+from postroom.brokers.redis.client import Link
+from postroom.brokers.redis.consumer import Acks, Entry, GroupGone, Member
 from postroom.brokers.redis.delivery import RedisDelivery
-from postroom.brokers.redis.link import Link
-from postroom.brokers.redis.member import Entry, GroupGone, Member
 from postroom.errors import BrokerUnavailable
 
 _BLOCK = 1.0

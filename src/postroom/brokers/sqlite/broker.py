@@ -15,14 +15,14 @@ from uuid import uuid4
 
 from postroom._clock import LONGEST_PATIENCE, Clock, SystemClock, check_span, to_micros
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
-from postroom.brokers.sqlite import delivering, inspecting, publishing
-from postroom.brokers.sqlite.delivering import Consumer
+from postroom.brokers.sqlite import admin, deliveries, publisher
+from postroom.brokers.sqlite.deliveries import Consumer
 from postroom.brokers.sqlite.file import SCHEMA_VERSION, check_library
-from postroom.brokers.sqlite.lives import Lives
-from postroom.brokers.sqlite.publishing import Horizon
-from postroom.brokers.sqlite.rows import refusal
+from postroom.brokers.sqlite.heartbeats import Lives
+from postroom.brokers.sqlite.mapping import refusal
+from postroom.brokers.sqlite.publisher import Horizon
 from postroom.brokers.sqlite.subscription import Subscription
-from postroom.brokers.sqlite.watch import Watch
+from postroom.brokers.sqlite.watcher import Watch
 from postroom.brokers.sqlite.worker import Work, Worker
 from postroom.errors import BrokerError, BrokerUnavailable, NotAttempted, OutcomeUnknown
 from postroom.message import Message
@@ -175,7 +175,7 @@ class EmbeddedBroker:
         """Return the status of topics without a group, then that of each group by topic."""
         if await self._is_unused():
             return ()
-        return await self._read(partial(inspecting.queues, now=self._now()))
+        return await self._read(partial(admin.queues, now=self._now()))
 
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
@@ -183,7 +183,7 @@ class EmbeddedBroker:
         """Return the dead letters, oldest first."""
         if await self._is_unused():
             return ()
-        return await self._read(partial(inspecting.dead_letters, group=group, limit=limit))
+        return await self._read(partial(admin.dead_letters, group=group, limit=limit))
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
@@ -191,7 +191,7 @@ class EmbeddedBroker:
         """Append dead letters to their group's queue with zero attempts; return how many."""
         now = self._now()
         return await self._change(
-            partial(inspecting.replay_dead, group=group, positions=positions, limit=limit, now=now)
+            partial(admin.replay_dead, group=group, positions=positions, limit=limit, now=now)
         )
 
     async def discard_dead(
@@ -199,12 +199,12 @@ class EmbeddedBroker:
     ) -> int:
         """Delete dead letters permanently; return how many."""
         return await self._change(
-            partial(inspecting.discard_dead, group=group, positions=positions, limit=limit)
+            partial(admin.discard_dead, group=group, positions=positions, limit=limit)
         )
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Unsubscribe a group from all or these topics; return the number of deleted messages."""
-        return await self._change(partial(inspecting.drop_group, group=group, topics=topics))
+        return await self._change(partial(admin.drop_group, group=group, topics=topics))
 
     def _refusals(self, messages: Sequence[Message]) -> list[BrokerError | None]:
         results: list[BrokerError | None] = []
@@ -220,7 +220,7 @@ class EmbeddedBroker:
         return results
 
     async def _publish(self, messages: Sequence[Message], seconds: float) -> BrokerError | None:
-        work = partial(publishing.publish, messages=messages, now=self._now())
+        work = partial(publisher.publish, messages=messages, now=self._now())
         patience = min(seconds * 0.9, self._patience)  # fail before the caller's timeout
         try:
             job = self._working().write(work, patience=patience, durable=True)
@@ -252,7 +252,7 @@ class EmbeddedBroker:
         self, consumer: Consumer, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
         worker = self._working()
-        join = partial(delivering.join, consumer=consumer, now=self._now())
+        join = partial(deliveries.join, consumer=consumer, now=self._now())
         await self._change(join)
         self._prune_if_due()
         subscription = Subscription(
@@ -342,7 +342,7 @@ class EmbeddedBroker:
             claimed_before=to_micros(now - self._retention),
             unclaimed_before=to_micros(now - max(self._retention, self._unclaimed_retention)),
         )
-        work = partial(publishing.prune, low=low, horizon=horizon)
+        work = partial(publisher.prune, low=low, horizon=horizon)
         worker.write(work, patience=self._patience).add_done_callback(self._pruned)
 
     def _pruned(self, job: "Future[int | None]") -> None:

@@ -8,7 +8,7 @@ from importlib.resources import files
 from pathlib import Path
 
 from postroom._forks import Forkable, InheritedTransaction, Place, check, place_of
-from postroom.brokers.versions import check_version
+from postroom.brokers.client import check_version
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
 
 APPLICATION_ID = 0x506F7374

@@ -10,8 +10,8 @@ from sqlite3 import Connection
 from typing import Self
 
 from postroom._clock import LONGEST, Clock, to_micros
-from postroom.brokers.sqlite import delivering
-from postroom.brokers.sqlite.delivering import Consumer, Handed, Taken
+from postroom.brokers.sqlite import deliveries
+from postroom.brokers.sqlite.deliveries import Consumer, Handed, Taken
 from postroom.brokers.sqlite.worker import Worker
 from postroom.errors import BrokerUnavailable, DeliveryLost, OutcomeUnknown
 from postroom.message import Message
@@ -90,7 +90,7 @@ class Subscription:
         """Stop the iteration and requeue the deliveries in flight."""
         self._left = True
         self._changed.set()
-        work = partial(delivering.leave, consumer=self.consumer, unseen=tuple(self._ready))
+        work = partial(deliveries.leave, consumer=self.consumer, unseen=tuple(self._ready))
         return self._worker.write(work, patience=self._patience)
 
     async def settle(
@@ -132,11 +132,11 @@ class Subscription:
         self._looking.add_done_callback(self._looked)
 
     def _nothing_to_take(self, connection: Connection) -> Taken | None:
-        found = delivering.look(connection, self.consumer, self.now())
+        found = deliveries.look(connection, self.consumer, self.now())
         return None if found.more else found
 
     def _take(self, room: int, connection: Connection) -> Taken:
-        return delivering.take(connection, self.consumer, room, self.now())
+        return deliveries.take(connection, self.consumer, room, self.now())
 
     def _looked(self, future: asyncio.Future[Taken]) -> None:
         self._looking = None
@@ -209,21 +209,21 @@ class EmbeddedDelivery:
 
     async def ack(self) -> None:
         """Acknowledge the message."""
-        await self._settle(delivering.ack)
+        await self._settle(deliveries.ack)
 
     async def retry(self, delay: timedelta, reason: str) -> None:
         """Redeliver the message after the delay, and count a failed attempt."""
         free_at = self._subscription.now() + min(delay, LONGEST) // timedelta(microseconds=1)
-        await self._settle(partial(delivering.retry, free_at=free_at, reason=printable(reason)))
+        await self._settle(partial(deliveries.retry, free_at=free_at, reason=printable(reason)))
 
     async def release(self) -> None:
         """Requeue the message immediately, without counting an attempt."""
-        await self._settle(delivering.release)
+        await self._settle(deliveries.release)
 
     async def reject(self, reason: str) -> None:
         """Move the message to its group's dead letters, with the reason."""
         now = self._subscription.now()
-        await self._settle(partial(delivering.reject, reason=printable(reason), now=now))
+        await self._settle(partial(deliveries.reject, reason=printable(reason), now=now))
 
     async def _settle(self, work: Callable[..., None]) -> None:
         consumer = self._subscription.consumer

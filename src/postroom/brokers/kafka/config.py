@@ -1,0 +1,153 @@
+"""Check the librdkafka properties that a user passes through to the clients."""
+
+import logging
+from collections.abc import Callable, Mapping
+from datetime import timedelta
+from functools import partial
+from typing import Any
+
+from confluent_kafka import KafkaException, Producer
+
+from postroom._redact import redacted
+from postroom.brokers.kafka.errors import error_of
+
+_logger = logging.getLogger("postroom.kafka.client")
+_ALIASES = {
+    "auto.commit.enable": "enable.auto.commit",
+    "compression.codec": "compression.type",
+    "max.in.flight": "max.in.flight.requests.per.connection",
+    "message.send.max.retries": "retries",
+    "message.timeout.ms": "delivery.timeout.ms",
+    "metadata.broker.list": "bootstrap.servers",
+    "queue.buffering.max.ms": "linger.ms",
+    "request.required.acks": "acks",
+    "sasl.mechanisms": "sasl.mechanism",
+}
+_ORDER = "the order of a key depends on it"
+_OFFSETS = "an offset may be committed only after its message is done"
+_INTERNAL = "the driver depends on its own value"
+_FIXED: Mapping[str, tuple[str, ...]] = {
+    "acks": ("a message counts as sent only when all in-sync replicas have it", "all", "-1"),
+    "allow.auto.create.topics": ("use the option declare", "false"),
+    "auto.offset.reset": ("a new group would skip messages", "earliest", "smallest", "beginning"),
+    "bootstrap.servers": ("list the servers in the URL",),
+    "default.topic.config": ("pass its properties one by one",),
+    "delivery.report.only.error": (_INTERNAL,),
+    "delivery.timeout.ms": ("nothing may be sent after the relay's publish timeout",),
+    "enable.auto.commit": (_OFFSETS, "false"),
+    "enable.auto.offset.store": (_OFFSETS, "false"),
+    "enable.gapless.guarantee": (_ORDER, "true"),
+    "enable.idempotence": (_ORDER, "true"),
+    "enable.partition.eof": (_INTERNAL, "false"),
+    "error_cb": (_INTERNAL,),
+    "group.id": ("the group is the consumer's name, after the option group_prefix",),
+    "group.protocol": (_INTERNAL, "classic"),
+    "isolation.level": ("aborted messages would be delivered", "read_committed"),
+    "max.poll.interval.ms": ("use the option session_timeout",),
+    "message.max.bytes": ("use the option max_message_bytes",),
+    "offset.store.method": ("the group's other consumers need the offsets", "broker"),
+    "on_commit": (_INTERNAL,),
+    "on_delivery": (_INTERNAL,),
+    "partition.assignment.strategy": (_INTERNAL, "cooperative-sticky"),
+    "queuing.strategy": (_ORDER, "fifo"),
+    "retries": ("the client retries until the publish timeout, and then the route does",),
+    "test.mock.num.brokers": ("messages would not reach the cluster",),
+    "transactional.id": ("the relay does not use Kafka transactions",),
+}
+"""Why each cannot be changed, followed by the values that change nothing."""
+_CHOICES = {
+    "compression.type": ("none", "gzip", "snappy", "lz4", "zstd"),
+    "max.in.flight.requests.per.connection": ("1", "2", "3", "4", "5"),
+    "partitioner": tuple(
+        name + suffix for name in ("murmur2", "consistent", "fnv1a") for suffix in ("_random", "")
+    ),
+    "security.protocol": ("plaintext", "ssl", "sasl_plaintext", "sasl_ssl"),
+}
+_CALLBACKS = frozenset({"oauth_cb", "stats_cb", "throttle_cb"})
+_ENDPOINT, _METHOD = "sasl.oauthbearer.token.endpoint.url", "sasl.oauthbearer.method"
+_TOKEN_SOURCES = ("oauth_cb", _METHOD, "enable.sasl.oauthbearer.unsecure.jwt")
+_SENTINEL = "postroom.end.of.properties"
+
+
+def checked(given: Mapping[str, Any], session_timeout: timedelta) -> dict[str, Any]:
+    """Return the properties to pass on, under one name each. Raises ValueError without values."""
+    session = str(int(session_timeout.total_seconds() * 1000))
+    fixed = {**_FIXED, "session.timeout.ms": ("use the option session_timeout", session)}
+    found: dict[str, Any] = {}
+    for written, value in given.items():
+        name, text = _canonical(written), str(value).lower()
+        if name in fixed:
+            reason, *harmless = fixed[name]
+            if text not in harmless:
+                raise ValueError(f"the Kafka property {written} cannot be changed: {reason}")
+        elif name in _CHOICES:
+            if text not in _CHOICES[name]:
+                raise ValueError(f"{written} must be one of {', '.join(_CHOICES[name])}")
+            found[name] = text
+        else:
+            _check_known(name, value)
+            found[name] = text.upper() if name == "sasl.mechanism" else value
+    return found
+
+
+def merged(ours: Mapping[str, Any], extra: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the client configuration. Raises ValueError for conflicting security settings."""
+    config = {**ours, **extra}
+    needed, protocol = ours["security.protocol"], config["security.protocol"]
+    if not set(needed.split("_")) <= {"plaintext", *protocol.split("_")}:
+        raise ValueError(f"security.protocol is {protocol}, but the other options need {needed}")
+    if "sasl.mechanism" in config and not protocol.startswith("sasl"):
+        raise ValueError("sasl.mechanism needs credentials, or a security.protocol with SASL")
+    if not protocol.endswith("ssl") and any(name.startswith("ssl.") for name in extra):
+        raise ValueError("ssl.* properties need the option tls=true")
+    if _ENDPOINT in config:
+        config.setdefault(_METHOD, "oidc")
+    if config.get("sasl.mechanism") == "OAUTHBEARER" and config.keys().isdisjoint(_TOKEN_SOURCES):
+        raise ValueError(f"OAUTHBEARER needs {_ENDPOINT}, or an oauth_cb in `config`")
+    if "oauth_cb" in config:
+        config["oauth_cb"] = partial(_token, config["oauth_cb"])
+    if "debug" in config:
+        config["log_level"] = 7
+    return config
+
+
+def _token(callback: Callable[[str], object], setting: str) -> object:
+    try:
+        return callback(setting)
+    except Exception as error:
+        # The client discards the exception.
+        _logger.warning("oauth_cb failed: %s", redacted(repr(error)))
+        raise
+
+
+def _canonical(name: str) -> str:
+    # librdkafka also takes each per-topic property with the prefix `topic.`.
+    if not name.startswith(("topic.metadata.", "topic.blacklist")):
+        name = name.rpartition("topic.")[2] if name.startswith("topic.") else name
+    return _ALIASES.get(name, name)
+
+
+def _check_known(name: str, value: object) -> None:
+    if name in _CALLBACKS:
+        if not callable(value):
+            raise ValueError(f"{name} must be a function, passed in `config`")
+        return
+    if name.startswith(("sasl.jaas.", "ssl.truststore.")):
+        raise ValueError(
+            f"{name[:60]} is for Java clients: put the user and password into the URL, "
+            "and give certificates as a PEM file in cacertfile"
+        )
+    if name == "batch.size" and not str(value).isdecimal():
+        raise ValueError("batch.size must be a number of bytes")
+    unknown = ValueError(f"unknown option or librdkafka property {name[:60]!r}")
+    if not name.isprintable() or name in {_SENTINEL, "logger"}:
+        raise unknown
+    try:
+        # Properties are checked in order, and the last one fails before a client is created.
+        Producer({name: str(value), _SENTINEL: ""})
+    except (KafkaException, TypeError, ValueError) as error:
+        said = error_of(error).str()
+        if "No such configuration property" not in said:
+            raise ValueError(f"librdkafka does not support {name[:60]} with this value") from None
+        if _SENTINEL not in said:
+            raise unknown from None

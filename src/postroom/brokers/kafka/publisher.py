@@ -1,0 +1,380 @@
+"""Publish a batch: validate it, send it from a thread and return one result per message."""
+
+import asyncio
+import math
+import threading
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from itertools import groupby
+from typing import Any, NamedTuple, Self
+
+from confluent_kafka import KafkaError
+
+from postroom.brokers.kafka import codes
+from postroom.brokers.kafka.errors import judged, refuses, told
+from postroom.brokers.kafka.mapping import Record, record_of
+from postroom.brokers.kafka.producer import UNSENT, Report, Sender
+from postroom.brokers.kafka.topics import Topic, Topics
+from postroom.brokers.mapping import too_large
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    NotAttempted,
+    OutcomeUnknown,
+    RefusedForGood,
+)
+from postroom.message import Message
+
+_THREADS = 16
+_UNLIMITED = 2**31
+_COMPRESSIBLE = 64 * 2**20
+"""Larger records are not tried: Kafka closes the connection on a request over 100 MiB."""
+_TOO_LARGE = frozenset({KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE})
+_SENDING, _ANSWERING = 0.9, 0.97
+"""The fractions of the timeout at which sending stops, and at which the call returns."""
+
+
+class Deadline(NamedTuple):
+    """The deadlines of a call, in monotonic seconds."""
+
+    sending: float
+    """Nothing is sent later."""
+    answering: float
+    """The call returns by then, even if librdkafka hangs."""
+    span: float
+    """The whole timeout, in seconds."""
+
+    @classmethod
+    def after(cls, seconds: float) -> Self:
+        """Return the deadlines of a call that starts now with this timeout."""
+        now = time.monotonic()
+        return cls(now + _SENDING * seconds, now + _ANSWERING * seconds, seconds)
+
+
+class _Bounds(NamedTuple):
+    until: float
+    lifetime: int
+    batch_bytes: int
+
+
+class _Item(NamedTuple):
+    place: int
+    key: str | None
+    record: Record
+    oversized: bool = False
+    """Whether it fits its topic only if it compresses well."""
+
+
+class Producing:
+    """Publishes records, with a producer per call so that a stalled topic blocks no other call."""
+
+    def __init__(self, config: Mapping[str, Any], topics: Topics, *, limit: int | None) -> None:
+        """Refuse payloads over `limit` bytes, and records over their topic's limit."""
+        self._config = config
+        self._topics = topics
+        self._limit = limit
+        self._compressed = config.get("compression.type", "none") != "none"
+        self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="postroom-kafka")
+        self._idle: list[Sender] = []
+        self._lock = threading.Lock()
+        self._making_spare = False
+        self._stopped = threading.Event()
+        self._doubtful = False
+        """Whether the last call had an unknown outcome, so that the next one probes first."""
+
+    async def close(self) -> None:
+        """Disconnect; messages in flight get OutcomeUnknown."""
+        self._stopped.set()
+        await asyncio.to_thread(self._end)
+
+    async def publish(
+        self, messages: Sequence[Message], deadline: Deadline
+    ) -> list[BrokerError | None]:
+        """Publish the messages, and return one result for each by the deadline."""
+        records = [self._record(message) for message in messages]
+        keys = [message.key for message in messages]
+        return await self.send(records, keys, deadline)
+
+    async def send(
+        self,
+        records: Sequence[Record | RefusedForGood],
+        keys: Sequence[str | None],
+        deadline: Deadline,
+    ) -> list[BrokerError | None]:
+        """Send records that are already encoded; `keys` are their ordering keys."""
+        names = {one.topic for one in records if isinstance(one, Record)}
+        try:
+            if self._doubtful:
+                await self._topics.ping(deadline.sending - time.monotonic())
+            topics = await self._topics.look(names, deadline.sending - time.monotonic())
+        except BrokerUnavailable as error:
+            return [error] * len(records)
+        limits = {
+            name: topic.limit or _UNLIMITED
+            for name, topic in topics.items()
+            if isinstance(topic, Topic)
+        }
+        answers = _Answers(len(records))
+        todo = []
+        for place, (record, key) in enumerate(zip(records, keys, strict=True)):
+            if key in answers.blocked:
+                answers.behind(place)
+            elif isinstance(record, Record) and (
+                record.bound <= limits.get(record.topic, -1) or not _trouble(record, topics)
+            ):
+                todo.append(_Item(place, key, record))
+            elif (
+                self._compressed
+                and isinstance(record, Record)
+                and record.topic in limits
+                and record.size <= _COMPRESSIBLE
+            ):
+                # The limit applies to the compressed size, which only the broker learns.
+                todo.append(_Item(place, key, record, oversized=True))
+            else:
+                answers.put(place, key, _trouble(record, topics))
+        # Messages that precede a refused one of their key are still sent.
+        answers.blocked.clear()
+        if not todo:
+            return answers.found
+        found = await self._answered(todo, answers, deadline, min(limits.values()))
+        for item in todo:
+            if isinstance(found[item.place], OutcomeUnknown):
+                # The topic may have been deleted, and librdkafka would wait for it to reappear.
+                self._topics.forget(item.record.topic)
+        return found
+
+    async def _answered(
+        self, todo: Sequence[_Item], answers: "_Answers", deadline: Deadline, batch_bytes: int
+    ) -> list[BrokerError | None]:
+        """Send in a thread; return the results when it finishes or the deadline passes."""
+        lifetime = max(math.ceil(deadline.span), 1)
+        bounds = _Bounds(deadline.sending, lifetime, batch_bytes)
+        judged_before = answers.found.copy()
+        loop = asyncio.get_running_loop()
+        sending = loop.run_in_executor(self._threads, self._deliver, todo, answers, bounds)
+        left = max(deadline.answering - time.monotonic(), 0)
+        if (await asyncio.wait((sending,), timeout=left))[0]:
+            sending.result()
+            return answers.found
+        # No thread was free, or librdkafka hangs. A job that starts this late sends nothing.
+        sending.cancel()
+        self._doubtful = True
+        for item in todo:
+            judged_before[item.place] = _late()
+        return judged_before
+
+    def _record(self, message: Message) -> Record | RefusedForGood:
+        size = len(message.payload)
+        if self._limit is not None and size > self._limit:
+            return too_large(size, self._limit)
+        try:
+            return record_of(message)
+        except RefusedForGood as error:
+            return error
+
+    # These run in the call's worker thread
+
+    def _deliver(self, todo: Sequence[_Item], answers: "_Answers", bounds: _Bounds) -> None:
+        for oversized, items in groupby(todo, key=lambda item: item.oversized):
+            if oversized:
+                # In a batch, a refusal would leave the outcome of other records unknown.
+                self._one_by_one([(item, UNSENT) for item in items], answers, bounds)
+            else:
+                self._in_batches(list(items), answers, bounds)
+        self._doubtful = answers.unknown
+
+    def _in_batches(self, todo: Sequence[_Item], answers: "_Answers", bounds: _Bounds) -> None:
+        for part in _parts(todo):
+            items = part
+            if answers.blocked:
+                items = [item for item in part if item.key not in answers.blocked]
+                for item in part:
+                    if item.key in answers.blocked:
+                        answers.behind(item.place)
+            reports = self._reports(items, bounds, careful=False)
+            if not any(reports):
+                continue
+            left: list[tuple[_Item, Report]] = []
+            refused = any(_refusal(one) for one in reports)
+            for item, report in zip(items, reports, strict=True):
+                if refused and (report is UNSENT or _refusal(report)):
+                    # Kafka refuses a whole batch, possibly because of another message.
+                    left.append((item, report))
+                else:
+                    answers.put(item.place, item.key, _answer(report))
+            self._one_by_one(left, answers, bounds)
+
+    def _one_by_one(
+        self, left: list[tuple[_Item, Report]], answers: "_Answers", bounds: _Bounds
+    ) -> None:
+        """Send each record in its own batch, one per key at a time, to get individual results."""
+        while left:
+            wave: list[_Item] = []
+            later: list[tuple[_Item, Report]] = []
+            seen = set()
+            for item, report in left:
+                if item.key in answers.blocked:
+                    answers.behind(item.place)
+                elif item.key in seen:
+                    later.append((item, report))
+                else:
+                    wave.append(item)
+                    seen |= {item.key} - {None}
+            if time.monotonic() >= bounds.until:
+                for item, report in left:
+                    refusal = isinstance(report, KafkaError) and item.key not in answers.blocked
+                    answers.put(
+                        item.place,
+                        item.key,
+                        _answer(report) if refusal else NotAttempted("there was no time left"),
+                    )
+                return
+            reports = self._reports(wave, bounds, careful=True)
+            for item, report in zip(wave, reports, strict=True):
+                self._forget_what_changed(item, report)
+                answers.put(item.place, item.key, _answer(report, alone=True))
+            left = later
+
+    def _forget_what_changed(self, item: _Item, report: Report) -> None:
+        if _refusal(report):
+            self._topics.forget(item.record.topic)
+
+    def _reports(self, items: Sequence[_Item], bounds: _Bounds, *, careful: bool) -> list[Report]:
+        if not items or time.monotonic() >= bounds.until:
+            return [UNSENT] * len(items)
+        try:
+            sender = self._take(bounds, careful=careful)
+        except BrokerUnavailable as error:
+            return [error] * len(items)
+        try:
+            records = [item.record for item in items]
+            return sender.send(records, until=bounds.until, stopped=self._stopped.is_set)
+        finally:
+            self._give_back(sender)
+
+    def _take(self, bounds: _Bounds, *, careful: bool) -> Sender:
+        _, lifetime, batch_bytes = bounds
+        with self._lock:
+            for number, sender in enumerate(self._idle):
+                if (
+                    sender.careful == careful
+                    and sender.batch_bytes <= batch_bytes
+                    and lifetime <= sender.lifetime <= 2 * lifetime
+                ):
+                    return self._idle.pop(number)
+            short = not (careful or self._making_spare)
+            self._making_spare = self._making_spare or short
+        if short:
+            with suppress(RuntimeError):  # closing
+                self._threads.submit(self._make_spare, bounds)
+        return Sender(self._config, batch_bytes=batch_bytes, lifetime=lifetime, careful=careful)
+
+    def _make_spare(self, bounds: _Bounds) -> None:
+        """Create a spare producer in the background.
+
+        A new producer needs up to a second before it can send. Without a spare, the first
+        concurrent publish would incur that delay, possibly long after startup.
+        """
+        _, lifetime, batch_bytes = bounds
+        try:
+            with suppress(BrokerUnavailable):  # reported by the next call that needs a producer
+                self._give_back(
+                    Sender(self._config, batch_bytes=batch_bytes, lifetime=lifetime, careful=False)
+                )
+        finally:
+            self._making_spare = False
+
+    def _give_back(self, sender: Sender) -> None:
+        with self._lock:
+            if not sender.spent and not self._stopped.is_set():
+                self._idle.append(sender)
+                return
+        # Destroying a producer joins its threads, which must not delay the results.
+        with suppress(RuntimeError):  # closing: `close` waits for this thread anyway
+            self._threads.submit(sender.destroy)
+
+    def _end(self) -> None:
+        self._threads.shutdown(wait=True)
+        with self._lock:
+            self._idle.clear()
+
+
+class _Answers:
+    """The result of each message, and the keys that a failure has blocked."""
+
+    def __init__(self, count: int) -> None:
+        self.found: list[BrokerError | None] = [None] * count
+        self.blocked: set[str | None] = set()
+        self.unknown = False
+
+    def put(self, place: int, key: str | None, answer: BrokerError | None) -> None:
+        self.found[place] = answer
+        if answer is not None and key is not None:
+            self.blocked.add(key)
+        self.unknown = self.unknown or isinstance(answer, OutcomeUnknown)
+
+    def behind(self, place: int) -> None:
+        self.found[place] = NotAttempted("an earlier message of its key was not confirmed")
+
+
+def _trouble(
+    record: Record | RefusedForGood, topics: Mapping[str, Topic | BrokerError]
+) -> BrokerError | None:
+    if isinstance(record, RefusedForGood):
+        return record
+    topic = topics[record.topic]
+    if isinstance(topic, BrokerError):
+        return topic
+    if topic.limit is not None and (size := record.size) > topic.limit:
+        return RefusedForGood(
+            f"it takes {size} bytes on the wire, and the topic {topic.name} takes "
+            f"{topic.limit} (max.message.bytes)"
+        )
+    return None
+
+
+def _parts(todo: Sequence[_Item]) -> Iterator[list[_Item]]:
+    """Split so that no key spans two topics in a part: a refusal stops only its own partition."""
+    if len({item.record.topic for item in todo}) == 1:
+        yield list(todo)
+        return
+    part: list[_Item] = []
+    seen: dict[str, str] = {}
+    for item in todo:
+        if item.key is not None and seen.setdefault(item.key, item.record.topic) != (
+            item.record.topic
+        ):
+            yield part
+            part, seen = [], {item.key: item.record.topic}
+        part.append(item)
+    yield part
+
+
+def _refusal(report: Report) -> bool:
+    return isinstance(report, KafkaError) and refuses(report)
+
+
+def _answer(report: Report, *, alone: bool = False) -> BrokerError | None:
+    if report is None or isinstance(report, BrokerUnavailable):
+        return report
+    if report is UNSENT or report.code() in _NO_ANSWER:
+        return _late()
+    if alone and report.code() in _TOO_LARGE:
+        return RefusedForGood(told(report))
+    return judged(report)
+
+
+def _late() -> OutcomeUnknown:
+    return OutcomeUnknown("Kafka has not confirmed it in time", timed_out=True)
+
+
+_NO_ANSWER = frozenset(
+    {
+        codes.PURGE_INFLIGHT,
+        codes.PURGE_QUEUE,
+        codes.MSG_TIMED_OUT,
+    }
+)

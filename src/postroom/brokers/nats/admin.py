@@ -1,0 +1,203 @@
+"""Report the groups' queue status, and list, replay and discard dead letters."""
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
+from postroom.brokers.nats import mapping
+from postroom.brokers.nats.failures import joined
+from postroom.brokers.nats.headers import Lines, quoted
+from postroom.brokers.nats.jetstream import Api, Stored
+from postroom.brokers.nats.mapping import Read, around, to_subject
+from postroom.brokers.nats.topology import Names, filters
+from postroom.errors import RefusedForGood
+
+_log = logging.getLogger(__name__)
+
+_ALL = 2**31
+
+
+class _UnreplayableError(Exception):
+    """One dead letter cannot be replayed; the others can."""
+
+
+class Letter(NamedTuple):
+    """A dead letter as stored in its stream."""
+
+    stored: Stored
+    read: Read
+
+    def told(self) -> DeadLetter:
+        """Convert it to a `DeadLetter`."""
+        reason = self.read.text(mapping.REASON) or "unknown"
+        if (left_out := self.read.number(mapping.LEFT_OUT)) is not None:
+            at = self.read.number(mapping.SEQUENCE)
+            reason += f" (its payload of {left_out} bytes lies in the stream at {at})"
+        return DeadLetter(
+            group=self.read.text(mapping.GROUP) or "",
+            position=self.stored.sequence,
+            message=self.read.message,
+            reason=reason,
+            attempts=self.read.number(mapping.ATTEMPTS) or 0,
+            died_at=self.read.moment(mapping.DIED_AT) or self.stored.at,
+        )
+
+
+Wanted = Callable[[Letter], bool]
+
+
+class Keeping:
+    """Administers the groups and dead letters of one stream."""
+
+    def __init__(self, names: Names, reach: Callable[[], Awaitable[Api]]) -> None:
+        """Get API clients from `reach`, which raises BrokerUnavailable."""
+        self._names = names
+        self._reach = reach
+
+    async def queues(self) -> list[QueueStatus]:
+        """Return the queue status of each group, with all its topics counted together."""
+        api = await self._reach()
+        dead = await self._dead(api)
+        found = []
+        for info in await api.consumers(self._names.stream):
+            name = str(info["name"])
+            group = self._names.group(name)
+            if self._names.again(group) not in filters(info["config"]):
+                continue  # not a Postroom consumer
+            status = QueueStatus(
+                group=group,
+                topic=ALL_TOPICS,
+                ready=int(info["num_pending"]),
+                out=int(info["num_ack_pending"]),
+                delayed=0,  # what waits for a retry counts as out
+                dead=dead.get(self._names.letters(group), 0),
+                oldest_at=await self._oldest(api, info),
+            )
+            found.append(status)
+        return found
+
+    async def _oldest(self, api: Api, info: Mapping[str, Any]) -> datetime | None:
+        """Return when the consumer's oldest unacknowledged message was stored."""
+        if not info["num_pending"] and not info["num_ack_pending"]:
+            return None
+        after = int(info["ack_floor"]["stream_seq"]) + 1
+        firsts = [
+            await api.message(self._names.stream, {"seq": after, "next_by_subj": subject})
+            for subject in filters(info["config"])
+        ]
+        return min((first.at for first in firsts if first is not None), default=None)
+
+    async def letters(self, group: str | None, limit: int) -> list[DeadLetter]:
+        """Return dead letters, the oldest first."""
+        found: list[DeadLetter] = []
+        async for letter in self._each(await self._reach(), group):
+            if len(found) >= limit:
+                break
+            found.append(letter.told())
+        return found
+
+    async def replay(self, group: str, wanted: Wanted, limit: int) -> int:
+        """Republish dead letters to their group, skipping unreplayable ones; return how many."""
+        api = await self._reach()
+        subject, done = self._names.again(group), 0
+        async for letter in self._each(api, group):
+            if done >= limit:
+                break
+            if not wanted(letter):
+                continue
+            try:
+                await self._put_back(api, letter, subject)
+            except _UnreplayableError as error:
+                _log.warning(
+                    "message %r of %s stays dead: %s", letter.read.message.id, group, error
+                )
+            else:
+                await api.delete_message(self._names.dead, letter.stored.sequence)
+                done += 1
+        return done
+
+    async def discard(self, group: str, wanted: Wanted, limit: int = _ALL) -> int:
+        """Delete dead letters."""
+        api, done = await self._reach(), 0
+        async for letter in self._each(api, group):
+            if done >= limit:
+                break
+            if wanted(letter):
+                done += await api.delete_message(self._names.dead, letter.stored.sequence)
+        return done
+
+    async def drop(self, group: str, topics: Sequence[str] | None) -> int:
+        """Delete a group, or only its filters and dead letters for these topics."""
+        api = await self._reach()
+        name = self._names.consumer(group)
+        info = await api.consumer(self._names.stream, name)
+        if topics is not None:
+            if info is not None:
+                await self._narrow(api, info["config"], frozenset(topics))
+            return await self.discard(group, chosen(None, topics))
+        waiting = 0 if info is None else int(info["num_pending"]) + int(info["num_ack_pending"])
+        await api.delete_consumer(self._names.stream, name)
+        await api.purge(self._names.tries, f"{self._names.tries}.{name}.>")
+        return waiting + await api.purge(self._names.dead, self._names.letters(group))
+
+    async def _narrow(self, api: Api, config: dict[str, Any], without: frozenset[str]) -> None:
+        left = [each for each in filters(config) if each not in without]
+        kept = {name: value for name, value in config.items() if name != "filter_subject"}
+        await api.make_consumer(self._names.stream, {**kept, "filter_subjects": left})
+
+    async def _put_back(self, api: Api, letter: Letter, subject: str) -> None:
+        read, payload = letter.read, letter.stored.data
+        name = f"dead letter {letter.stored.sequence}"
+        if read.number(mapping.LEFT_OUT) is not None:
+            name += " has no payload of its own, and its original"
+            original = await api.message(self._names.stream, {"seq": read.number(mapping.SEQUENCE)})
+            # A recreated stream reuses sequence numbers.
+            if original is None or original.at > letter.stored.at:
+                raise _UnreplayableError(f"{name} is no longer in the stream: discard the letter")
+            read, payload = Read(original.subject, original.headers, original.data), original.data
+        # Lets the server deduplicate a repeated replay after a lost PubAck.
+        native = f"{self._names.dead}.{letter.stored.sequence}.{letter.stored.at.timestamp()}"
+        extra: Lines = [
+            (mapping.NATIVE_ID, native.encode()),
+            (mapping.TOPIC, quoted(read.message.topic)),
+        ]
+        lines = joined([*read.kept(), *extra])
+        limit = api.connection.max_payload
+        try:
+            packed = around(to_subject(subject), subject, lines, payload, limit=limit)
+        except RefusedForGood as error:
+            raise _UnreplayableError(
+                f"{name} is too large to replay: {error.reason}; raise the server's max_payload, "
+                "or discard the letter"
+            ) from error
+        await api.store(packed, self._names.stream)
+
+    async def _each(self, api: Api, group: str | None) -> AsyncIterator[Letter]:
+        subject, at = self._names.letters(group), 1
+        while True:
+            question = {"seq": at, "next_by_subj": subject}
+            stored = await api.message(self._names.dead, question)
+            if stored is None:
+                return
+            yield Letter(stored, Read(stored.subject, stored.headers, stored.data))
+            at = stored.sequence + 1
+
+    async def _dead(self, api: Api) -> dict[str, int]:
+        info = await api.stream(self._names.dead, subjects=self._names.letters(None))
+        if info is None:
+            return {}
+        return {
+            str(name): int(count) for name, count in (info["state"].get("subjects") or {}).items()
+        }
+
+
+def chosen(positions: Sequence[int] | None, topics: Sequence[str] | None = None) -> Wanted:
+    """Return a filter for letters by position and topic; None matches all."""
+    numbers = None if positions is None else frozenset(positions)
+    names = None if topics is None else frozenset(topics)
+    return lambda letter: (
+        (numbers is None or letter.stored.sequence in numbers)
+        and (names is None or letter.read.message.topic in names)
+    )

@@ -1,0 +1,302 @@
+"""Publish batches with PubAcks, per-key order and one deadline per call."""
+
+import asyncio
+import json
+from collections import deque
+from collections.abc import Sequence
+
+from postroom.brokers.nats.connection import NO_RESPONDERS, Closed, Connection
+from postroom.brokers.nats.mapping import Packed
+from postroom.brokers.nats.transport import Arrived
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    NotAttempted,
+    OutcomeUnknown,
+    RefusedForGood,
+    RefusedForNow,
+    printable,
+)
+
+_END = -1
+_BEGIN_UNTIL = 0.8
+"""The fraction of a call's time after which a key's next message is no longer written.
+
+A slow server then causes NotAttempted instead of OutcomeUnknown.
+"""
+_UNREAD = object()
+
+Outgoing = tuple[Packed | BrokerError, str | None]
+"""An encoded message or its refusal, and its key."""
+_WRONG_STREAM = 10060
+_ZERO = ord("0")
+_FOR_GOOD = {
+    10054: "it is larger than the stream allows (max_msg_size)",
+    10097: "its headers are larger than JetStream takes",
+}
+_AWAY = frozenset({10008, 10023, 10028, 10039, 10047, 10076})
+"""JetStream is unavailable, disabled, or out of resources or storage: no message causes these."""
+
+
+class Unrouted(RefusedForNow):
+    """A publish got *no responders*: no stream has the subject, or the stream has no leader."""
+
+    def __init__(self, subject: str) -> None:
+        """Keep the subject, so that the cause can be found by querying the stream."""
+        super().__init__(f"no stream takes messages of topic {subject!r} (no responders)")
+        self.subject = subject
+
+
+class Answers:
+    """Parses the replies to messages published to one stream."""
+
+    def __init__(self, stream: str) -> None:
+        """Accept only PubAcks from `stream`."""
+        self._stream = stream
+        self._positive = b'{"stream":"%b","seq":' % stream.encode()
+        self._digit = len(self._positive)
+
+    def read(self, arrived: Arrived, subject: str) -> BrokerError | None:
+        """Return None if the stream stored the message, else the error."""
+        data = arrived.data
+        # Fast path for the usual form of a PubAck; anything else is parsed as JSON.
+        if (
+            data.startswith(self._positive)
+            and len(data) > self._digit
+            and data[self._digit] > _ZERO
+        ):
+            return None
+        if arrived.status == NO_RESPONDERS:
+            return Unrouted(subject)
+        try:
+            said = json.loads(data)
+        except ValueError:
+            said = None
+        if not isinstance(said, dict):
+            return OutcomeUnknown("what answered is no JetStream: it is not a PubAck")
+        error = said.get("error")
+        if isinstance(error, dict):
+            return self._refusal(error)
+        sequence = said.get("seq")
+        if said.get("stream") == self._stream and isinstance(sequence, int) and sequence > 0:
+            return None
+        return OutcomeUnknown(f"another stream answered: {printable(str(said.get('stream')))}")
+
+    def _refusal(self, error: dict[str, object]) -> BrokerError:
+        code, number = error.get("code"), error.get("err_code")
+        words = printable(f"{error.get('description')} ({code}, {number})")
+        if number in _FOR_GOOD and isinstance(number, int):
+            return RefusedForGood(f"{_FOR_GOOD[number]}: {words}")
+        if number in _AWAY:
+            return BrokerUnavailable(f"JetStream takes nothing now: {words}")
+        if number == _WRONG_STREAM:
+            return RefusedForNow(
+                f"another stream than {self._stream!r} takes messages of its topic: {words}"
+            )
+        return RefusedForNow(f"the stream refused it: {words}")
+
+
+class _Call:
+    """The messages of one call, and the result of each.
+
+    A key's next message is written only after the previous one is confirmed, because a full stream
+    may refuse one message and accept the next a moment later.
+    """
+
+    __slots__ = (
+        *("_after", "done", "first", "flying", "latest", "messages", "missing", "results", "todo"),
+    )
+
+    def __init__(
+        self, first: int, outgoing: Sequence[Outgoing], done: "asyncio.Future[None]", latest: float
+    ) -> None:
+        self.first = first
+        self.done = done
+        self.latest = latest
+        self.messages: list[Packed | None] = []
+        self.results: list[BrokerError | object | None] = [_UNREAD] * len(outgoing)
+        self.missing = len(outgoing)
+        self.flying: set[int] = set()
+        self.todo: deque[int] = deque()
+        self._after = [_END] * len(outgoing)
+        last: dict[str, int] = {}
+        stopped: set[str] = set()
+        for position, (message, key) in enumerate(outgoing):
+            if isinstance(message, BrokerError):
+                self.messages.append(None)
+                self._settle(position, message)
+                stopped |= set() if key is None else {key}
+                continue
+            self.messages.append(message)
+            if key is not None and key in stopped:
+                self._settle(position, _behind())
+            elif key is not None and key in last:
+                self._after[last[key]] = position
+                last[key] = position
+            else:
+                self.todo.append(position)
+                if key is not None:
+                    last[key] = position
+        self._finish()
+
+    def answered(self, position: int, result: BrokerError | None, *, late: bool) -> None:
+        """Record a result, and queue the key's next message unless this one failed or is `late`."""
+        self.flying.discard(position)
+        self._settle(position, result)
+        after = self._after[position]
+        if result is None and after != _END and not late:
+            self.todo.append(after)
+        else:
+            while after != _END:
+                self._settle(after, _behind() if result is not None else _too_late())
+                after = self._after[after]
+        self._finish()
+
+    def outcome(self, position: int, unanswered: BrokerError, unsent: BrokerError) -> BrokerError:
+        """Return the error for a message that has no result."""
+        if position in self.flying:
+            return unanswered
+        return unsent if position in self.todo else _behind()
+
+    def all(self, unanswered: BrokerError, unsent: BrokerError) -> list[BrokerError | None]:
+        """Return one result for each message."""
+        return [
+            result
+            if result is None or isinstance(result, BrokerError)
+            else self.outcome(position, unanswered, unsent)
+            for position, result in enumerate(self.results)
+        ]
+
+    def _settle(self, position: int, result: BrokerError | None) -> None:
+        if self.results[position] is _UNREAD:
+            self.results[position] = result
+            self.missing -= 1
+
+    def _finish(self) -> None:
+        if not self.missing and not self.done.done():
+            self.done.set_result(None)
+
+
+class Publishing:
+    """Publishes over one connection, and allows concurrent `publish` calls."""
+
+    def __init__(self, connection: Connection, answers: Answers, *, window: int) -> None:
+        """Allow at most `window` unconfirmed messages."""
+        self.connection = connection
+        self._answers = answers
+        self._window = window
+        self._calls: list[_Call] = []
+        self._numbered = 0
+        self._in_flight = 0
+        self._pumping = False
+        self._loop = asyncio.get_running_loop()
+        connection.listener = self
+
+    async def publish(
+        self, outgoing: Sequence[Outgoing], *, until: float
+    ) -> list[BrokerError | None]:
+        """Write the messages and wait for their PubAcks until the event loop time `until`.
+
+        Returns one result per message. Server errors are returned, never raised.
+        """
+        began = self._loop.time()
+        latest = began + (until - began) * _BEGIN_UNTIL
+        call = _Call(self._numbered, outgoing, self._loop.create_future(), latest)
+        self._numbered += len(outgoing)
+        self._calls.append(call)
+        timed_out = False
+        try:
+            self._pump()
+            async with asyncio.timeout_at(until):
+                await call.done
+        except TimeoutError:
+            timed_out = True
+            # On an unresponsive connection, resends would only queue up.
+            if self.connection.heard_at <= began:
+                self.connection.abort("the server did not answer in time", silent=True)
+        finally:
+            self._calls.remove(call)
+            self._in_flight -= len(call.flying)
+            if call.flying:
+                self._later()
+        return call.all(self._unanswered(timed_out=timed_out), self._unsent(timed_out=timed_out))
+
+    # Connection callbacks
+
+    def answered(self, number: int, arrived: Arrived) -> None:
+        """Record a message's result, and write the messages that waited for it."""
+        for call in self._calls:
+            position = number - call.first
+            if 0 <= position < len(call.messages) and position in call.flying:
+                message = call.messages[position]
+                subject = message.subject if message is not None else ""
+                self._in_flight -= 1
+                late = self._loop.time() > call.latest
+                call.answered(position, self._answers.read(arrived, subject), late=late)
+                self._later()
+                return
+
+    def denied(self, subject: str) -> None:
+        """Refuse the oldest in-flight message of a subject that lacks publish permission.
+
+        The server sends one error per message, in publish order.
+        """
+        for call in self._calls:
+            for position in sorted(call.flying):
+                message = call.messages[position]
+                if message is not None and message.subject.lower() == subject:
+                    self._in_flight -= 1
+                    refusal = f"no permission to publish to {message.subject!r}"
+                    call.answered(position, RefusedForNow(refusal), late=False)
+                    self._later()
+                    return
+
+    def ended(self) -> None:
+        """Wake all pending calls."""
+        for call in self._calls:
+            if not call.done.done():
+                call.done.set_result(None)
+
+    def _later(self) -> None:
+        """Schedule a single write for all replies that arrived together."""
+        if not self._pumping:
+            self._pumping = True
+            self._loop.call_soon(self._pump)
+
+    def _pump(self) -> None:
+        self._pumping = False
+        if self.connection.ended is not None:
+            return self.ended()
+        parts = []
+        for call in self._calls:
+            while call.todo and self._in_flight < self._window:
+                position = call.todo.popleft()
+                message = call.messages[position]
+                if message is None:
+                    continue
+                call.flying.add(position)
+                self._in_flight += 1
+                number = b"%d" % (call.first + position)
+                parts.append(message.sent(self.connection.inbox + number))
+        if parts:
+            self.connection.write(b"".join(parts))
+        return None
+
+    def _unanswered(self, *, timed_out: bool) -> OutcomeUnknown:
+        if timed_out:
+            return OutcomeUnknown("JetStream did not confirm it in time", timed_out=True)
+        how = self.connection.ended or Closed(reason="the call was ended")
+        return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.silent)
+
+    def _unsent(self, *, timed_out: bool) -> BrokerUnavailable:
+        if not timed_out and self.connection.ended is not None:
+            return BrokerUnavailable(self.connection.ended.reason)
+        return BrokerUnavailable("JetStream confirms too slowly: no room for more in flight")
+
+
+def _behind() -> NotAttempted:
+    return NotAttempted("an earlier message of its key was not confirmed")
+
+
+def _too_late() -> NotAttempted:
+    return NotAttempted("the one before it in its key was confirmed too late to begin another")

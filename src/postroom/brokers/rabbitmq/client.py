@@ -1,0 +1,238 @@
+"""Manage the publishing and consuming connections, and declare and inspect topology."""
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any
+
+from pamqp import commands
+
+from postroom.broker import APPLY
+from postroom.brokers.client import OnDemand
+from postroom.brokers.rabbitmq import frames
+from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed
+from postroom.brokers.rabbitmq.connection import Connection, open_connection
+from postroom.brokers.rabbitmq.publisher import Confirms
+from postroom.brokers.rabbitmq.topology import DELIVERY_LIMIT, Declaration, without_delivery_limit
+from postroom.brokers.rabbitmq.url import Address
+from postroom.brokers.tls import Tls
+from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
+
+MISSING, REFUSED, DIFFERENT = 404, 403, 406
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """Connection options."""
+
+    address: Address
+    tls: Tls | None
+    heartbeat: timedelta
+    connect_timeout: timedelta
+    external: bool
+    server_name: str | None
+    """The name to send in the TLS handshake and to verify, if it is not the host's."""
+    oldest: tuple[int, int]
+    """The oldest supported server version."""
+
+    @property
+    def failover_seconds(self) -> float:
+        """How long it may take to try every node."""
+        return self.connect_timeout.total_seconds() * (1 + len(self.address.others))
+
+
+class Link(OnDemand[Connection]):
+    """A connection to RabbitMQ that is opened on demand."""
+
+    def __init__(self, options: Options, name: str) -> None:
+        """Connect with these options; `name` is the connection name shown by RabbitMQ."""
+        nodes = deque(options.address.nodes)
+        super().__init__(lambda: _any_node(nodes, options, name), patience=options.connect_timeout)
+
+
+async def _any_node(nodes: deque[Address], options: Options, name: str) -> Connection:
+    """Connect to the first node that accepts the connection."""
+    errors = []
+    for node in tuple(nodes):
+        # Rotate first: after a lost connection or a cancelled attempt, start with the next node.
+        nodes.rotate(-1)
+        try:
+            return await _connected(node, options, name)
+        except BrokerUnavailable as error:
+            errors.append(error)
+    raise BrokerUnavailable("; ".join(map(str, errors))) from errors[-1]
+
+
+async def _connected(node: Address, options: Options, name: str) -> Connection:
+    patience = options.connect_timeout.total_seconds()
+    try:
+        async with asyncio.timeout(patience):
+            return await open_connection(
+                node,
+                tls=options.tls,
+                heartbeat=round(options.heartbeat.total_seconds()),
+                external=options.external,
+                name=name,
+                server_name=options.server_name,
+                oldest=options.oldest,
+            )
+    except TimeoutError as error:
+        raise BrokerUnavailable(f"{node.place} did not answer within {patience:g} s") from error
+
+
+class PublishingLink(Link):
+    """A connection used only for publishing, so that blocking it does not stall consumers."""
+
+    def __init__(self, options: Options, name: str, *, exchange: str, window: int) -> None:
+        """Publish to `exchange`, with at most `window` unconfirmed messages per channel."""
+        super().__init__(options, name)
+        self._exchange = exchange
+        self._window = window
+        self._opening = asyncio.Lock()
+        self._confirms: dict[bool, Confirms] = {}
+
+    async def confirms(self, *, copies: bool) -> Confirms:
+        """Return the confirm channel for messages, or the one for copies.
+
+        They are separate so that a message that closes its channel cannot fail a retry. Raises
+        BrokerUnavailable.
+        """
+        connection = await self.connection()
+        if connection.blocked is not None:
+            raise _blocked(connection.blocked)
+        async with self._opening:
+            found = self._confirms.get(copies)
+            if found is None or not found.usable or found.connection is not connection:
+                if not copies:
+                    await self._check(connection, self._exchange)
+                found = Confirms(connection, window=self._window)
+                await found.open()
+                self._confirms[copies] = found
+            return found
+
+    async def probe(self, exchange: str | None = None) -> None:
+        """Check that the exchange accepts messages. Raises BrokerUnavailable."""
+        connection = await self.connection()
+        if connection.blocked is not None:
+            raise _blocked(connection.blocked)
+        await self._check(connection, self._exchange if exchange is None else exchange)
+
+    async def _check(self, connection: Connection, exchange: str) -> None:
+        """Publish an empty message in a transaction, and roll it back.
+
+        This is the only way in AMQP to check, without side effects, that the exchange exists, that
+        the user may write to it, and that the broker is not blocking publishers.
+        """
+        channel = await connection.channel()
+        blocked = asyncio.ensure_future(connection.unblocking.wait())
+        try:
+            replies = [channel.begin(commands.Tx.Select())]
+            channel.write(
+                frames.publish_method(channel.number, exchange, "", mandatory=False)
+                + frames.content_frames(channel.number, b"", 0, b"", connection.frame_max)
+            )
+            replies.append(channel.begin(commands.Tx.Rollback()))
+            waits: list[asyncio.Future[Any]] = [replies[-1], blocked]
+            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            if connection.blocked is not None:
+                raise _blocked(connection.blocked)
+            await replies[-1]
+        except ChannelLost as lost:
+            raise _explained(lost.closed, f"the exchange {exchange or 'amq.default'!r}") from lost
+        finally:
+            blocked.cancel()
+            channel.drop()
+
+
+async def apply(connection: Connection, wanted: Sequence[Declaration]) -> None:
+    """Create what is missing. Raises SettingsError if an object exists with different settings."""
+    pending = list(wanted)
+    while not await _made(connection, pending):
+        pass
+
+
+async def _made(connection: Connection, wanted: list[Declaration]) -> bool:
+    """Send the declarations, and return False if they must be repeated.
+
+    That happens if another process deleted the gate, or if a queue from RabbitMQ 3 lacks the
+    delivery limit. In the second case, its declaration in `wanted` is replaced by one without it.
+    """
+    passing = [each.method for each in wanted if each.passing]
+    channel = await connection.channel()
+    try:
+        calls = [(each, channel.begin(each.method)) for each in wanted]
+        for each, call in calls:
+            try:
+                await call
+            except ChannelLost as lost:
+                if each.passing and lost.closed.code == MISSING:
+                    return False
+                if (
+                    lost.closed.code == DIFFERENT
+                    and DELIVERY_LIMIT in lost.closed.reason
+                    and (older := without_delivery_limit(each))
+                ):
+                    wanted[wanted.index(each)] = older
+                    return False
+                raise _not_declared(each, lost.closed) from lost
+        for method in passing:
+            if isinstance(method, commands.Exchange.Declare):
+                await channel.begin(commands.Exchange.Delete(exchange=method.exchange))
+    finally:
+        await channel.close()
+    return True
+
+
+def _not_declared(what: Declaration, closed: Closed) -> BrokerUnavailable | SettingsError:
+    name = f"{what.part.kind} {what.part.name!r}"
+    if closed.code == DIFFERENT:
+        return SettingsError(
+            f"{name} is there, but made differently: {closed.reason}; delete it or change the "
+            "settings"
+        )
+    return BrokerUnavailable(f"{name} cannot be made: {closed.reason}")
+
+
+async def passive(connection: Connection, *queues: str) -> list[commands.Queue.DeclareOk]:
+    """Return the counts of these queues in order, stopping at the first that does not exist."""
+    channel = await connection.channel()
+    found: list[commands.Queue.DeclareOk] = []
+    calls = [channel.begin(commands.Queue.Declare(queue=each, passive=True)) for each in queues]
+    try:
+        for call in calls:
+            answer = await call
+            if isinstance(answer, commands.Queue.DeclareOk):
+                found.append(answer)
+    except ChannelLost as lost:
+        if lost.closed.code != MISSING:
+            raise _explained(lost.closed, f"the queue {queues[len(found)]!r}") from lost
+    finally:
+        await channel.close()
+    return found
+
+
+async def consume(channel: Channel, queue: str, prefetch: int) -> None:
+    """Set the prefetch limit and start consuming. Raises BrokerUnavailable."""
+    try:
+        await channel.call(
+            commands.Basic.Qos(prefetch_count=min(prefetch, 65_535)), commands.Basic.QosOk
+        )
+        await channel.call(commands.Basic.Consume(queue=queue), commands.Basic.ConsumeOk)
+    except ChannelLost as lost:
+        raise _explained(lost.closed, f"the queue {queue!r}") from lost
+
+
+def _explained(closed: Closed, what: str) -> BrokerUnavailable:
+    match closed.code:
+        case 404:
+            return TopologyMissing(f"{what} does not exist ({closed.reason}); {APPLY}")
+        case 403:
+            return BrokerUnavailable(f"no permission for {what}: {closed.reason}")
+        case _:
+            return BrokerUnavailable(closed.reason)
+
+
+def _blocked(reason: str) -> BrokerUnavailable:
+    return BrokerUnavailable(f"the broker takes no messages now: {reason}")

@@ -1,0 +1,334 @@
+"""Encode batches and publish them with confirms, an in-flight limit and one deadline per call."""
+
+import asyncio
+import time
+from collections import deque
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pamqp import commands
+
+from postroom.broker import APPLY
+from postroom.brokers.mapping import too_large
+from postroom.brokers.rabbitmq import frames, mapping
+from postroom.brokers.rabbitmq.channel import Arrived, Channel, Closed
+from postroom.brokers.rabbitmq.connection import Connection
+from postroom.brokers.rabbitmq.mapping import Copy
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    OutcomeUnknown,
+    RefusedForGood,
+    RefusedForNow,
+)
+from postroom.message import Message
+
+_UNREAD = object()
+_TOPICS = 10_000
+
+
+class Outgoing(NamedTuple):  # built per message, in a third of a dataclass's time
+    """An encoded message, with the id and routing key that identify it if it is returned."""
+
+    data: bytes
+    id: str
+    routing_key: str
+    body_size: int = 0
+
+
+class _Flight:
+    """Messages sent in one write, and the result of each."""
+
+    __slots__ = ("_index", "done", "first", "low", "missing", "outgoing", "results", "returned")
+
+    def __init__(
+        self, first: int, outgoing: Sequence[Outgoing], done: "asyncio.Future[None]"
+    ) -> None:
+        self.first = first
+        self.outgoing = outgoing
+        self.done = done
+        self.missing = len(outgoing)
+        self.results: list[BrokerError | object | None] = [_UNREAD] * len(outgoing)
+        self.low = 0
+        self.returned: dict[int, BrokerError] = {}
+        self._index: dict[tuple[str, str], deque[int]] | None = None
+
+    def settle(self, position: int, *, positive: bool) -> None:
+        if self.results[position] is _UNREAD:
+            self.missing -= 1
+            if positive:
+                self.results[position] = self.returned.get(position) if self.returned else None
+            else:
+                self.results[position] = RefusedForNow(
+                    "the broker refused it (negative confirm: its queue is full or has failed)"
+                )
+
+    def settle_up_to(self, position: int, *, positive: bool) -> None:
+        end = min(position + 1, len(self.outgoing))
+        unread = self.results[self.low : end].count(_UNREAD)
+        if positive and not self.returned and unread == end - self.low:
+            self.results[self.low : end] = [None] * unread
+            self.missing -= unread
+        else:
+            for each in range(self.low, end):
+                self.settle(each, positive=positive)
+        self.low = max(self.low, end)
+
+    def give_back(self, content: Arrived) -> bool:
+        """Record a returned message; return whether it belongs to this batch."""
+        try:
+            message_id = frames.read_header(content.header)[1].text(frames.MESSAGE_ID) or ""
+        except frames.Malformed:
+            return False
+        name = message_id, frames.readable(content.routing_key)
+        if self._index is None:
+            self._index = {}
+            for position, each in enumerate(self.outgoing):
+                key = each.id, each.routing_key
+                self._index.setdefault(key, deque()).append(position)
+        waiting = self._index.get(name)
+        while waiting:
+            position = waiting.popleft()
+            if self.results[position] is _UNREAD:
+                self.returned[position] = RefusedForNow(
+                    f"no queue takes messages of topic {name[1]!r} "
+                    f"({content.code} {content.text}); {APPLY}. If no subscriber is needed, "
+                    "set allow_no_subscribers on the route",
+                    no_subscribers=True,
+                )
+                return True
+        return False
+
+
+class Confirms:
+    """A channel in confirm mode that allows concurrent `publish` calls."""
+
+    def __init__(self, connection: Connection, *, window: int) -> None:
+        """Allow at most `window` unconfirmed messages."""
+        self.connection = connection
+        self._window = window
+        self._flights: deque[_Flight] = deque()
+        self._published = 0
+        self._in_flight = 0
+        self._room = asyncio.Event()
+        self._turn = asyncio.Lock()
+        self._ended: Closed | None = None
+        self._channel: Channel | None = None
+        self._calls = 0
+        self._retired = False
+
+    async def open(self) -> None:
+        """Open the channel. Raises BrokerUnavailable."""
+        channel = await self.connection.channel(self)
+        await channel.call(commands.Confirm.Select(), commands.Confirm.SelectOk)
+        self._channel = channel
+
+    @property
+    def usable(self) -> bool:
+        """Whether messages can be published on it."""
+        return self._ended is None and self._channel is not None and not self._retired
+
+    @property
+    def number(self) -> int:
+        """The channel number, for encoding frames."""
+        if self._channel is None:
+            raise BrokerUnavailable("the channel is not open")
+        return self._channel.number
+
+    async def publish(
+        self, outgoing: Sequence[Outgoing], *, until: float
+    ) -> list[BrokerError | None]:
+        """Write the messages and wait for their confirms until the event loop time `until`.
+
+        Returns one result per message. Broker errors are returned, never raised.
+        """
+        flights: list[_Flight] = []
+        timed_out = False
+        began = self._now()
+        self._calls += 1
+        try:
+            async with asyncio.timeout_at(until):
+                await self._write(outgoing, flights)
+                for flight in flights:
+                    await asyncio.shield(flight.done)
+        except TimeoutError:
+            timed_out = True
+            self._give_up(began)
+        finally:
+            for flight in flights:
+                flight.done.cancel()
+            self._calls -= 1
+            if self._retired and not self._calls and self._channel is not None:
+                self._channel.drop()
+        written = sum(len(flight.outgoing) for flight in flights)
+        results = [
+            self._result(result, sent, timed_out=timed_out)
+            for flight in flights
+            for result, sent in zip(flight.results, flight.outgoing, strict=True)
+        ]
+        unsent = self._why_unsent()
+        return results + [unsent] * (len(outgoing) - written)
+
+    # Channel callbacks
+
+    def acknowledged(self, tag: int, *, multiple: bool, positive: bool) -> None:
+        """Record the confirm of one message, or with `multiple` of all up to `tag`."""
+        before = self._in_flight
+        for flight in self._flights:
+            position = tag - flight.first
+            if position < 0:
+                break
+            missing = flight.missing
+            if multiple:
+                flight.settle_up_to(position, positive=positive)
+            elif position < len(flight.outgoing):
+                flight.settle(position, positive=positive)
+            self._in_flight -= missing - flight.missing
+            if not flight.missing and not flight.done.done():
+                flight.done.set_result(None)
+        while self._flights and not self._flights[0].missing:
+            self._flights.popleft()
+        if self._in_flight < before:
+            self._room.set()
+
+    def arrived(self, content: Arrived) -> None:
+        """Record an unroutable message; its confirm follows."""
+        any(flight.give_back(content) for flight in self._flights)
+
+    def cancelled(self) -> None:
+        """Do nothing: this channel has no consumer."""
+
+    def closed(self, how: Closed) -> None:
+        """Wake all pending calls."""
+        self._ended = how
+        self._room.set()
+        for flight in self._flights:
+            if not flight.done.done():
+                flight.done.set_result(None)
+
+    async def _write(self, outgoing: Sequence[Outgoing], flights: list[_Flight]) -> None:
+        async with self._turn:  # keeps the writes of two calls from interleaving
+            at = 0
+            while at < len(outgoing) and self._ended is None:
+                if self.connection.blocked is not None:
+                    return
+                room = self._window - self._in_flight
+                if room <= 0:
+                    self._room.clear()
+                    await self._room.wait()
+                    continue
+                part = outgoing[at : at + room]
+                flight = _Flight(
+                    self._published + 1, part, asyncio.get_running_loop().create_future()
+                )
+                flights.append(flight)
+                self._flights.append(flight)
+                self._published += len(part)
+                self._in_flight += len(part)
+                at += len(part)
+                self.connection.write(b"".join([each.data for each in part]))
+
+    def _give_up(self, began: float) -> None:
+        """Retire the channel after a timeout, and abort the connection if nothing was received.
+
+        Messages may stay unconfirmed forever, as on a queue that lost its quorum, and must not
+        occupy the window. On an unresponsive connection, resends would only queue up. A blocked
+        connection is kept, because `connection.unblocked` will arrive on it.
+        """
+        if self.connection.blocked is not None:
+            return
+        self._retired = True
+        if self.connection.heard_at <= began:
+            self.connection.abort("the broker did not answer in time", silent=True)
+
+    def _result(
+        self, result: BrokerError | object | None, sent: Outgoing, *, timed_out: bool
+    ) -> BrokerError | None:
+        if result is None or isinstance(result, BrokerError):
+            return result
+        if timed_out:
+            blocked = self.connection.blocked
+            why = f"; it takes no messages now ({blocked})" if blocked else ""
+            return OutcomeUnknown(f"the broker did not confirm it in time{why}", timed_out=True)
+        how = self._ended or Closed(reason="the call was ended")
+        if (limit := how.size_limit) is not None:
+            if sent.body_size <= limit:
+                return OutcomeUnknown(f"another message closed the channel: {how.reason}")
+            return RefusedForGood(
+                f"its payload of {sent.body_size} bytes exceeds the server's max_message_size of "
+                f"{limit} (406 PRECONDITION_FAILED)"
+            )
+        return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.silent)
+
+    def _why_unsent(self) -> BrokerError:
+        if self._ended is not None:
+            return BrokerUnavailable(self._ended.reason)
+        if self.connection.blocked is not None:
+            return BrokerUnavailable(f"the broker takes no messages: {self.connection.blocked}")
+        return BrokerUnavailable("the broker confirms too slowly: no room for more in flight")
+
+    @staticmethod
+    def _now() -> float:
+        return asyncio.get_running_loop().time()
+
+
+class Packer:
+    """Encodes messages for one exchange, and caches the method frame per channel and topic."""
+
+    def __init__(self, exchange: str, limit: int) -> None:
+        """Refuse payloads over `limit` bytes."""
+        self._exchange = exchange
+        self._limit = limit
+        self._methods: dict[tuple[int, str], bytes] = {}
+
+    def pack(
+        self, messages: Sequence[Message], *, channel: int, most: int
+    ) -> list[Outgoing | RefusedForGood]:
+        """Encode each message as frames of at most `most` bytes, or return its refusal."""
+        stamp = frames.LONGLONG.pack(int(time.time()))
+        return [self._packed(each, channel, stamp, most) for each in messages]
+
+    def _packed(
+        self, message: Message, channel: int, stamp: bytes, most: int
+    ) -> Outgoing | RefusedForGood:
+        payload, topic = message.payload, message.topic
+        if len(payload) > self._limit:
+            return too_large(len(payload), self._limit)
+        try:
+            flags, properties = mapping.properties_of(message, stamp)
+            method = self._methods.get((channel, topic)) or self._method(channel, topic)
+        except RefusedForGood as error:
+            return error
+        try:
+            data = frames.message_frames(method, channel, properties, flags, payload, most)
+        except ValueError:
+            return RefusedForGood(f"its headers do not fit into one frame of {most} bytes")
+        return Outgoing(data, message.id, topic, len(payload))
+
+    def _method(self, channel: int, topic: str) -> bytes:
+        try:
+            found = frames.publish_method(channel, self._exchange, topic, mandatory=True)
+        except UnicodeEncodeError as error:
+            raise RefusedForGood(
+                "its topic is not valid Unicode (an unpaired surrogate)"
+            ) from error
+        except ValueError as error:
+            raise RefusedForGood(f"its topic {error}") from error
+        if len(self._methods) >= _TOPICS:
+            self._methods.clear()
+        self._methods[channel, topic] = found
+        return found
+
+
+def packed_copy(
+    copy: Copy, *, exchange: str, routing_key: str, channel: int, most: int
+) -> Outgoing | None:
+    """Encode a copy as frames, or return None if its properties do not fit into one frame."""
+    method = frames.publish_method(channel, exchange, routing_key, mandatory=True)
+    try:
+        data = frames.message_frames(
+            method, channel, (copy.properties,), copy.flags, copy.body, most
+        )
+    except ValueError:
+        return None
+    return Outgoing(data, copy.id, routing_key, len(copy.body))

@@ -1,0 +1,344 @@
+"""Open a Redis connection on demand, and reopen it after it is lost.
+
+redis-py connects, authenticates and parses replies. Its pools and clients are not used, because
+they resend commands after a lost connection, which would duplicate a message and put it behind its
+successors.
+"""
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Protocol, cast
+
+from redis.asyncio.connection import Connection, SSLConnection
+from redis.exceptions import (
+    AuthenticationError,
+    BusyLoadingError,
+    NoScriptError,
+    RedisError,
+    ResponseError,
+)
+
+from postroom.brokers.client import check_version
+from postroom.brokers.redis.mapping import named, readable
+from postroom.brokers.redis.protocol import Reply, command, is_demoted, told
+from postroom.brokers.redis.scripts import Script
+from postroom.brokers.redis.url import Address
+from postroom.brokers.tls import Tls
+from postroom.errors import BrokerUnavailable
+
+_MINIMUM = (6, 2)
+"""For XADD NOMKSTREAM, XPENDING IDLE and exclusive ranges."""
+_MINIMUM_FSYNC = (7, 2)
+"""For WAITAOF."""
+_VERSION = re.compile(rb"redis_version:(\S+)")
+_LIMITS = ("proto-max-bulk-len", "client-query-buffer-limit")
+_REFUSALS = (AuthenticationError, BusyLoadingError)
+"""Error replies that redis-py raises as connection errors."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """The connection settings."""
+
+    address: Address
+    tls: Tls | None
+    connect_timeout: timedelta
+
+    @property
+    def patience(self) -> float:
+        """The timeout in seconds for connecting, and for a reply."""
+        return self.connect_timeout.total_seconds()
+
+
+class Wire(Protocol):
+    """The part of redis-py's connection interface that the driver uses."""
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether it was connected and not closed locally."""
+        ...
+
+    async def connect(self) -> None:
+        """Connect and authenticate."""
+        ...
+
+    async def send_packed_command(self, command: bytes, *, check_health: bool = ...) -> None:
+        """Write encoded commands."""
+        ...
+
+    async def read_response(self, *, disable_decoding: bool = ...) -> Reply:
+        """Return the next reply; an error reply is raised."""
+        ...
+
+    async def disconnect(self, *, nowait: bool = ...) -> None:
+        """Close the connection."""
+        ...
+
+
+class Broken(Exception):
+    """The connection ended before all replies arrived."""
+
+    def __init__(
+        self, reason: str, replies: list[Reply], *, timed_out: bool = False, refused: bool = False
+    ) -> None:
+        """Keep the replies so far; `refused` means that the server rejected the next command."""
+        super().__init__(reason)
+        self.reason = reason
+        self.replies = replies
+        self.timed_out = timed_out
+        self.refused = refused
+
+
+class Link:
+    """Holds at most one connection; the first caller that needs one opens it."""
+
+    def __init__(self, options: Options, name: str, *, fsync: bool = False) -> None:
+        """Connect with `options`; operators see `name` as the client name."""
+        self._options = options
+        self._name = name
+        self._fsync = fsync
+        self._turn = asyncio.Lock()
+        self._connection: Wire | None = None
+        self._abort: Callable[[], None] = lambda: None
+        self._closed = False
+        self.largest: int | None = None
+        """The server's size limit for one command argument, in bytes, if known."""
+
+    @property
+    def place(self) -> str:
+        """The host, port and database, for error messages."""
+        return self._options.address.place
+
+    async def exchange(self, data: bytes, count: int, *, until: float) -> list[Reply]:
+        """Send commands in one write and return their replies, with errors as values.
+
+        Raises BrokerUnavailable if nothing was sent, and Broken if the failure came later.
+        """
+        async with self._connection_until(until) as connection:
+            return await self._exchange(connection, data, count, until)
+
+    async def ready(self, until: float) -> None:
+        """Ensure that a connection is open. Raises BrokerUnavailable."""
+        async with self._connection_until(until):
+            pass
+
+    @asynccontextmanager
+    async def _connection_until(self, until: float) -> AsyncIterator[Wire]:
+        """Yield the connection for exclusive use. Raises BrokerUnavailable."""
+        late = BrokerUnavailable(f"{self.place} did not answer in time: nothing was sent")
+        try:
+            async with asyncio.timeout_at(until):
+                await self._turn.acquire()
+        except TimeoutError as error:
+            raise late from error
+        try:
+            try:
+                async with asyncio.timeout_at(until):
+                    connection = await self._connected()
+            except TimeoutError as error:
+                raise late from error
+            if asyncio.get_running_loop().time() >= until:
+                raise late
+            yield connection
+        finally:
+            self._turn.release()
+
+    async def run(self, *commands: bytes, timeout: float | None = None) -> list[Reply]:
+        """Send commands and return their replies, with errors as values.
+
+        Raises BrokerUnavailable if a reply is missing.
+        """
+        now = asyncio.get_running_loop().time()
+        until = now + (self._options.patience if timeout is None else timeout)
+        try:
+            return await self.exchange(b"".join(commands), len(commands), until=until)
+        except Broken as broken:
+            raise BrokerUnavailable(f"{self.place}: {broken.reason}") from broken
+
+    async def call(self, *parts: str | bytes | int) -> Reply:
+        """Run one command. Raises BrokerUnavailable, including for an error reply."""
+        [reply] = await self.run(command(*parts))
+        return self.checked(reply)
+
+    async def script(
+        self, script: Script, keys: list[bytes], *arguments: str | bytes | int
+    ) -> Reply:
+        """Run a script; an error reply is returned as a value. Raises BrokerUnavailable."""
+        [reply] = await self.run(script.by_name(keys, arguments))
+        if isinstance(reply, NoScriptError):
+            [reply] = await self.run(script.in_full(keys, arguments))
+        return reply
+
+    def checked(self, reply: Reply) -> Reply:
+        """Return the reply, or raise BrokerUnavailable if it is an error."""
+        if isinstance(reply, RedisError):
+            raise BrokerUnavailable(f"{self.place}: {told(reply)}") from reply
+        return reply
+
+    async def close(self) -> None:
+        """Disconnect."""
+        self._closed = True
+        await self.drop()
+        await asyncio.sleep(0)  # let the event loop close the socket
+
+    async def drop(self) -> None:
+        """Abort the connection; the next command opens a new one."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            await self._abandon(connection)
+
+    async def _abandon(self, connection: Wire) -> None:
+        abort, self._abort = self._abort, lambda: None
+        abort()
+        with suppress(RedisError, OSError):
+            await connection.disconnect(nowait=True)
+
+    async def _exchange(
+        self, connection: Wire, data: bytes, count: int, until: float
+    ) -> list[Reply]:
+        replies: list[Reply] = []
+        try:
+            async with asyncio.timeout_at(until):
+                await connection.send_packed_command(data, check_health=False)
+                for _ in range(count):
+                    replies.append(await _read(connection))  # noqa: PERF401 - kept if it breaks
+        except TimeoutError as error:
+            await self.drop()
+            raise Broken("no answer in time", replies, timed_out=True) from error
+        except _REFUSALS as error:
+            await self.drop()
+            raise Broken(told(error), replies, refused=True) from error
+        except (RedisError, OSError) as error:
+            await self.drop()
+            raise Broken(f"connection lost: {error}", replies) from error
+        except BaseException:
+            await self.drop()
+            raise
+        if any(map(is_demoted, replies)):
+            await self.drop()  # after a failover, a new connection leads to the new primary
+        return replies
+
+    async def _connected(self) -> Wire:
+        if self._closed:
+            raise BrokerUnavailable("the broker was closed")
+        if self._connection is not None and await _is_over(self._connection):
+            await self.drop()
+        if self._connection is None:
+            self._connection = await self._connect()
+        return self._connection
+
+    async def _connect(self) -> Wire:
+        connection = _connection(self._options)
+        try:
+            async with asyncio.timeout(self._options.patience):
+                await connection.connect()
+                self._abort = _abort_of(connection)
+                await self._introduce(connection)
+        except TimeoutError as error:
+            await self._abandon(connection)
+            patience = self._options.patience
+            raise BrokerUnavailable(f"{self.place} did not answer within {patience:g} s") from error
+        except (RedisError, OSError) as error:
+            await self._abandon(connection)
+            why = told(error) if isinstance(error, RedisError) else str(error)
+            raise BrokerUnavailable(f"cannot use {self.place}: {why}") from error
+        except BaseException:
+            await self._abandon(connection)
+            raise
+        return connection
+
+    async def _introduce(self, connection: Wire) -> None:
+        """Set our name, and read the server's limits and version; each may be forbidden."""
+        asked = [
+            command("CLIENT", "SETNAME", self._name),
+            command("INFO", "server"),
+            *(command("CONFIG", "GET", name) for name in _LIMITS),
+        ]
+        await connection.send_packed_command(b"".join(asked), check_health=False)
+        _, info, *limits = [await _read(connection) for _ in asked]
+        sizes = [int(size) for limit in limits if isinstance(limit, list) for size in limit[1:2]]
+        self.largest = min(sizes, default=None)
+        version = await _version(connection, info)
+        check_version(self.place, "Redis", version, _MINIMUM)
+        if self._fsync:
+            check_version(self.place, "Redis", version, _MINIMUM_FSYNC, needed_by="fsync=true")
+
+
+async def _version(connection: Wire, info: Reply) -> str:
+    """Return the version from INFO, else from HELLO, which needs no permission; empty if hidden."""
+    if isinstance(info, bytes) and (match := _VERSION.search(info)):
+        return readable(match[1])
+    await connection.send_packed_command(command("HELLO", 2), check_health=False)
+    hello = await _read(connection)
+    return readable(named(hello).get(b"version", b"")) if isinstance(hello, list) else ""
+
+
+def _connection(options: Options) -> Wire:
+    address = options.address
+    known: dict[str, Any] = {
+        "host": address.host,
+        "port": address.port,
+        "db": address.database,
+        "username": address.username,
+        "password": address.password,
+        "protocol": 2,
+        # Callers apply their own deadlines.
+        "socket_timeout": None,
+        "socket_connect_timeout": options.patience,
+        "socket_keepalive": True,
+    }
+    if options.tls is None:
+        return cast("Wire", Connection(**known))
+    return cast("Wire", SSLConnection(**known, **_protected(options.tls)))
+
+
+async def _read(connection: Wire) -> Reply:
+    try:
+        return await connection.read_response(disable_decoding=True)
+    except ResponseError as error:
+        return error
+
+
+async def _is_over(connection: Wire) -> bool:
+    """Return whether the server has closed the connection or sent unsolicited data."""
+    # `can_read_destructive` is the name before redis-py 8. It consumes the data, which is harmless
+    # because the connection is then dropped.
+    client: Any = connection
+    look = getattr(client, "can_read", None) or client.can_read_destructive
+    for _ in range(2):  # let the event loop poll the socket and deliver the data
+        await asyncio.sleep(0)
+    try:
+        return not connection.is_connected or bool(await look())
+    except (RedisError, OSError):
+        return True
+
+
+def _abort_of(connection: Any) -> Callable[[], None]:
+    """Return a function that aborts the connection, even after redis-py has released it.
+
+    redis-py only closes gracefully: buffered data is still sent, and TLS waits for a reply.
+    """
+    transport = connection._writer.transport  # noqa: SLF001 - it offers no other way
+    socket = transport.get_extra_info("socket")
+
+    def abort() -> None:
+        # Python 3.11 raises when aborting a transport that is already closed.
+        if socket is not None and socket.fileno() >= 0:
+            transport.abort()
+
+    return abort
+
+
+def _protected(tls: Tls) -> dict[str, Any]:
+    """Return the TLS settings as redis-py arguments."""
+    return {
+        "ssl_ca_certs": tls.cacertfile,
+        "ssl_certfile": tls.certfile,
+        "ssl_keyfile": tls.keyfile,
+        "ssl_cert_reqs": "required" if tls.verify else "none",
+        "ssl_check_hostname": tls.verify,
+    }

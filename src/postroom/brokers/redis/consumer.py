@@ -1,0 +1,305 @@
+"""Run the Redis commands of one consumer in a consumer group."""
+
+import asyncio
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+
+from redis.exceptions import ResponseError
+
+from postroom.broker import APPLY
+from postroom.brokers.redis import mapping, scripts
+from postroom.brokers.redis.client import Link
+from postroom.brokers.redis.mapping import Fields
+from postroom.brokers.redis.protocol import GONE, Reply, command, is_demoted, says, told
+from postroom.brokers.redis.scripts import Script
+from postroom.brokers.redis.topology import Names
+from postroom.errors import BrokerUnavailable, TopologyMissing
+
+_UNPACKED = 7000
+"""The most arguments that a Lua script can safely unpack into one command."""
+_Waiting = dict[str, list[tuple[bytes, "asyncio.Future[bool]"]]]
+
+
+class Roster:
+    """The groups of each topic, as last read from the server."""
+
+    def __init__(self) -> None:
+        """Start empty."""
+        self._groups: dict[str, frozenset[bytes]] = {}
+
+    def of(self, topic: str) -> frozenset[bytes]:
+        """Return the last known groups of the topic."""
+        return self._groups.get(topic, frozenset())
+
+    def note(self, topic: str, groups: Collection[bytes]) -> None:
+        """Replace the topic's known groups."""
+        self._groups[topic] = frozenset(groups)
+
+    def forget(self, group: str, topics: Collection[str] | None) -> None:
+        """Remove a dropped group from all or these topics."""
+        for topic, groups in self._groups.items():
+            if topics is None or topic in topics:
+                self._groups[topic] = groups - {group.encode("utf-8", "surrogateescape")}
+
+
+class GroupGone(Exception):
+    """The stream or the group no longer exists."""
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """One stream entry that was delivered to this consumer."""
+
+    topic: str
+    id: bytes
+    fields: Fields
+    attempt: int = 1
+    again: bool = False
+    """Whether it was delivered before."""
+    place: tuple[int, int] = field(init=False, default=(0, 0))
+    """The parsed id, as a sort key across all streams of a server."""
+
+    def __post_init__(self) -> None:
+        """Parse the id into a time in milliseconds and a sequence number."""
+        at, _, number = self.id.partition(b"-")
+        object.__setattr__(self, "place", (int(at), int(number or 0)))
+
+
+@dataclass(frozen=True, slots=True)
+class Taken:
+    """The claimed entries, and when to check again."""
+
+    entries: list[Entry]
+    due_in: float | None
+    """Seconds until the next delay ends."""
+
+
+class Member:
+    """Runs commands as one consumer. Its calls can raise BrokerUnavailable or GroupGone."""
+
+    def __init__(
+        self,
+        link: Link,
+        names: Names,
+        roster: Roster,
+        *,
+        group: str,
+        name: str,
+        lease: float,
+        delete: bool,
+    ) -> None:
+        """Act as consumer `name`; others claim entries that are idle for `lease` seconds."""
+        self.group = group
+        self.name = name
+        self._link = link
+        self._names = names
+        self._roster = roster
+        self._lease = int(lease * 1000)
+        self._delete = "1" if delete else "0"
+
+    async def check(self, topic: str) -> None:
+        """Raise GroupGone if the stream or the group is missing."""
+        [reply] = await self._link.run(command("XPENDING", self._names.stream(topic), self.group))
+        self._checked(reply)
+
+    async def create(self, topic: str, *, stream: bool = True) -> None:
+        """Create the group, at the oldest entry, if missing; with `stream`, the stream too."""
+        made = command(
+            *("XGROUP", "CREATE", self._names.stream(topic), self.group, "0"),
+            *(["MKSTREAM"] if stream else []),
+        )
+        [reply] = await self._link.run(made)
+        if not says(reply, ("BUSYGROUP",)):
+            self._checked(reply)
+
+    async def look_around(self, topic: str) -> None:
+        """Record the topic's current groups in the roster."""
+        [reply] = await self._link.run(command("XINFO", "GROUPS", self._names.stream(topic)))
+        if isinstance(reply, ResponseError):
+            return
+        groups = [mapping.named(one)[b"name"] for one in reply]
+        # If our group is missing, the server may have lost its data: keep the old roster.
+        if self.group in map(mapping.readable, groups):
+            self._roster.note(topic, groups)
+
+    async def restore(self, topic: str) -> None:
+        """Recreate the group, and all other groups that the roster lists for the topic."""
+        stream = self._names.stream(topic)
+        reply = await self._link.script(
+            scripts.RESTORE, [stream], self.group, *self._roster.of(topic)
+        )
+        self._checked(reply)
+
+    async def register(self, topic: str) -> None:
+        """Add the topic to the set that administrative commands read."""
+        await self._link.run(command("SADD", self._names.topics, topic))
+
+    async def lead(self, *, end: bool = False) -> bool:
+        """Acquire, renew or (`end`) release the active-consumer lease; return whether held."""
+        key = self._names.active(self.group)
+        reply = await self._link.script(scripts.LEAD, [key], self.name, 0 if end else self._lease)
+        return bool(self._checked(reply))
+
+    async def take(
+        self, topic: str, limit: int, *, takeover: bool, everything: bool = False
+    ) -> Taken:
+        """Claim entries that are due, were requeued, or (with `takeover`) have a dead owner.
+
+        With `everything`, all other consumers count as dead.
+        """
+        keys = [
+            self._names.stream(topic),
+            self._names.delayed(self.group, topic),
+            self._names.dead(self.group),
+        ]
+        found, due = await self._script(
+            scripts.TAKE,
+            keys,
+            0 if everything else self._lease,
+            limit,
+            topic,
+            "1" if takeover else "0",
+        )
+        entries = [
+            Entry(topic, place, fields, max(int(attempt), 1), again=True)
+            for place, attempt, fields in found
+        ]
+        return Taken(entries, None if due < 0 else due / 1000)
+
+    async def hold(self, topic: str, entries: Sequence[bytes]) -> set[bytes]:
+        """Reset the idle time of these entries; return those that we no longer own."""
+        stream = self._names.stream(topic)
+        return set(await self._script(scripts.HOLD, [stream], *entries))
+
+    async def ack(self, topic: str, entries: Sequence[bytes]) -> list[bool]:
+        """Acknowledge the entries; return for each whether we owned it."""
+        stream = self._names.stream(topic)
+        answers = await self._script(scripts.ACK, [stream], self._delete, *entries)
+        return [answer == 1 for answer in answers]
+
+    async def delay(self, entry: Entry, attempt: int, milliseconds: int) -> bool:
+        """Schedule the entry for a retry; return whether we owned it. Raises Trimmed."""
+        keys = [
+            self._names.stream(entry.topic),
+            self._names.delayed(self.group, entry.topic),
+        ]
+        answer = await self._script(scripts.DELAY, keys, entry.id, attempt, milliseconds)
+        if answer < 0:
+            raise Trimmed
+        return bool(answer)
+
+    async def bury(self, entry: Entry, reason: str, attempts: int) -> bool:
+        """Move the entry to the group's dead letters; return whether we owned it."""
+        stream, dead = self._names.stream(entry.topic), self._names.dead(self.group)
+        fields = mapping.dead_fields(
+            entry.fields,
+            topic=entry.topic,
+            entry=entry.id,
+            reason=reason,
+            attempts=attempts,
+            at=datetime.now(UTC),
+        )
+        if len(fields) > _UNPACKED:
+            await self._link.call("XADD", dead, "*", *fields)
+            return (await self.ack(entry.topic, [entry.id]))[0]
+        return bool(
+            await self._script(scripts.BURY, [stream, dead], self._delete, entry.id, *fields)
+        )
+
+    async def give_back(self, topic: str) -> None:
+        """Requeue all our pending entries, and delete our consumer name."""
+        await self._script(scripts.GIVE_BACK, [self._names.stream(topic)])
+
+    async def tidy(self, topic: str, silent: float) -> None:
+        """Delete consumers that have no pending entries and were idle for `silent` seconds."""
+        stream = self._names.stream(topic)
+        reply = await self._link.script(scripts.TIDY, [stream], self.group, int(silent * 1000))
+        self._checked(reply)
+
+    def read(self, topics: Sequence[str], count: int, block: int) -> bytes:
+        """Return the command that waits for new entries."""
+        streams = [self._names.stream(topic) for topic in topics]
+        return command(
+            *("XREADGROUP", "GROUP", self.group, self.name, "COUNT", count, "BLOCK", block),
+            "STREAMS",
+            *streams,
+            *(b">" for _ in streams),
+        )
+
+    def arrived(self, topics: Sequence[str], reply: Reply) -> list[Entry]:
+        """Return the entries in the reply to `read`, in id order."""
+        by_stream = {self._names.stream(topic): topic for topic in topics}
+        found = [
+            Entry(by_stream[stream], place, fields or ())
+            for stream, entries in self._checked(reply) or ()
+            for place, fields in entries
+        ]
+        found.sort(key=lambda entry: entry.place)
+        return found
+
+    def gone(self, topic: str) -> BrokerUnavailable:
+        """Return the error for a missing group that the driver may not create."""
+        stream = self._names.stream(topic).decode()
+        return TopologyMissing(f"the stream {stream!r} has no group {self.group!r}; {APPLY}")
+
+    async def _script(
+        self, script: Script, keys: list[bytes], *arguments: str | bytes | int
+    ) -> Reply:
+        reply = await self._link.script(script, keys, self.group, self.name, *arguments)
+        return self._checked(reply)
+
+    def _checked(self, reply: Reply) -> Reply:
+        if says(reply, GONE) and not is_demoted(reply):
+            raise GroupGone
+        if isinstance(reply, ResponseError):
+            raise BrokerUnavailable(f"{self._link.place}: {told(reply)}") from reply
+        return reply
+
+
+class Trimmed(Exception):
+    """The entry was trimmed or deleted from the stream; only our copy remains."""
+
+
+class Acks:
+    """Collects acknowledgements while the previous batch is in flight."""
+
+    def __init__(self, member: Member) -> None:
+        """Acknowledge on behalf of `member`."""
+        self._member = member
+        self._waiting: _Waiting = {}
+        self._task: asyncio.Task[None] | None = None
+
+    async def ack(self, topic: str, entry: bytes) -> bool:
+        """Acknowledge an entry; return whether we owned it.
+
+        Raises BrokerUnavailable or GroupGone.
+        """
+        answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._waiting.setdefault(topic, []).append((entry, answer))
+        if self._task is None or self._task.done():
+            self._task = asyncio.ensure_future(self._tell())
+        return await answer
+
+    async def end(self, patience: float) -> None:
+        """Wait up to `patience` seconds for the pending acknowledgements."""
+        if self._task is not None and not self._task.done():
+            await asyncio.wait((self._task,), timeout=patience)
+
+    async def _tell(self) -> None:
+        while self._waiting:
+            waiting, self._waiting = self._waiting, {}
+            for topic, pairs in waiting.items():
+                await self._tell_of(topic, pairs)
+
+    async def _tell_of(self, topic: str, pairs: list[tuple[bytes, "asyncio.Future[bool]"]]) -> None:
+        try:
+            answers = await self._member.ack(topic, [entry for entry, _ in pairs])
+        except (BrokerUnavailable, GroupGone) as error:
+            for _, future in pairs:
+                if not future.done():
+                    future.set_exception(error)
+            return
+        for (_, future), answer in zip(pairs, answers, strict=True):
+            if not future.done():
+                future.set_result(answer)

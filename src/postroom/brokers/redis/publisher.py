@@ -1,0 +1,354 @@
+"""Publish batches as transactions, so that no message overtakes a refused one of its key.
+
+In a plain pipeline every command runs, so after one is refused (out of memory, a role change) the
+next may succeed. With MULTI and EXEC, the server checks its own state once, before it runs any
+command. The remaining errors belong to a stream (missing, or a key of the wrong type) and affect
+all its messages alike. So within a transaction, each message key writes to only one stream.
+"""
+
+import asyncio
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from redis.exceptions import ResponseError
+
+from postroom.broker import APPLY
+from postroom.brokers.mapping import too_large
+from postroom.brokers.redis import mapping
+from postroom.brokers.redis.client import Broken, Link
+from postroom.brokers.redis.protocol import (
+    DISCARD,
+    EXEC,
+    MULTI,
+    QUEUED,
+    Reply,
+    bulk,
+    command,
+    is_about_message,
+    told,
+)
+from postroom.brokers.redis.topology import Names
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    NotAttempted,
+    OutcomeUnknown,
+    RefusedForGood,
+    RefusedForNow,
+)
+from postroom.message import Message
+
+_CONFIRMING = 0.9
+"""The fraction of the remaining time that is allowed for replica and fsync confirmation."""
+_TOPICS = 10_000
+_LARGEST = 512 * 1024 * 1024
+"""Redis's default size limit for one value, in bytes."""
+_PROBING = 1000
+"""The timeout for replica and fsync confirmation in a probe, in milliseconds."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sending:
+    """The publishing options."""
+
+    window: int
+    """Maximum messages per transaction."""
+    limit: int
+    """Maximum payload size in bytes."""
+    create: bool
+    """Whether a publish creates a missing stream."""
+    maxlen: int | None
+    """The approximate length to which streams are trimmed."""
+    replicas: int
+    """How many replicas must have a message."""
+    fsync: bool
+    """Whether a message must be on disk."""
+
+    def check(self) -> None:
+        """Raise ValueError for invalid options."""
+        if not 1 <= self.limit <= _LARGEST:
+            raise ValueError(f"max_message_bytes must be from 1 to {_LARGEST}")
+        if self.window < 1 or (self.maxlen is not None and self.maxlen < 1):
+            raise ValueError("max_in_flight and maxlen must be at least 1")
+        if self.replicas < 0:
+            raise ValueError("replicas must be at least 0")
+
+    @property
+    def confirmed(self) -> bool:
+        """Whether a publish needs replica or fsync confirmation beyond the primary's reply."""
+        return self.fsync or self.replicas > 0
+
+    def confirm(self, milliseconds: int) -> bytes:
+        """Return the WAIT or WAITAOF command that waits for the confirmation."""
+        if self.fsync:
+            return command("WAITAOF", 1, self.replicas, milliseconds)
+        return command("WAIT", self.replicas, milliseconds)
+
+    def missing(self, reply: Reply) -> str:
+        """Describe the missing confirmation; return an empty string if there is none."""
+        if isinstance(reply, ResponseError):
+            return told(reply)
+        disk, replicas = reply if isinstance(reply, list) else (1, reply)
+        if self.fsync and not disk:
+            return "it is not on the primary's disk yet"
+        if replicas < self.replicas:
+            return f"{replicas} of {self.replicas} replicas have it"
+        return ""
+
+
+class Outgoing(NamedTuple):
+    """A message encoded as a command, with its index in the batch."""
+
+    place: int
+    topic: str
+    key: str | None
+    data: bytes
+
+
+class Publishing:
+    """Publishes over one link."""
+
+    def __init__(self, link: Link, names: Names, sending: Sending) -> None:
+        """Publish to the streams given by `names`, with the options in `sending`."""
+        self._link = link
+        self._names = names
+        self._sending = sending
+        self._heads: dict[str, tuple[int, bytes]] = {}
+        self._last = ""
+
+    async def publish(self, messages: Sequence[Message], until: float) -> list[BrokerError | None]:
+        """Send the messages and return one result for each; nothing is sent after `until`."""
+        batch = Batch(len(messages))
+        try:
+            await self._link.ready(until)
+        except BrokerUnavailable as error:
+            batch.fail(error)
+        todo = self._packed(messages, batch)
+        while todo:
+            part, todo = batch.divide(todo, self._sending.window)
+            if not part:
+                break
+            self._last = part[-1].topic
+            todo = [*await self._send(part, batch, until), *todo]
+            todo.sort(key=lambda one: one.place)
+        return batch.answers()
+
+    async def probe(self) -> None:
+        """Raise BrokerUnavailable unless the server would accept a message now.
+
+        Queues a message in a transaction and discards it, which runs the server's usual checks.
+        """
+        count, head = self._head(self._last)
+        entry = b"*%d\r\n%b" % (count + 2, head) + bulk(b"") * 2
+        confirm = self._sending.confirm(_PROBING) if self._sending.confirmed else b""
+        replies = await self._link.run(*(MULTI, entry, DISCARD), *((confirm,) if confirm else ()))
+        for reply in replies[:3]:
+            # Permissions may cover only some streams, and perhaps not this one.
+            if isinstance(reply, ResponseError) and not is_about_message(reply):
+                self._link.checked(reply)
+        if confirm and (missing := self._sending.missing(replies[3])):
+            raise BrokerUnavailable(f"{self._link.place} cannot confirm as asked: {missing}")
+
+    def _packed(self, messages: Sequence[Message], batch: "Batch") -> list[Outgoing]:
+        found = []
+        for place, message in enumerate(messages):
+            if batch.stops(place, message.key):
+                batch.refuse(place, message.key, _BEHIND)
+                continue
+            try:
+                found.append(self._pack(place, message))
+            except RefusedForGood as error:
+                batch.refuse(place, message.key, error)
+        return found
+
+    def _pack(self, place: int, message: Message) -> Outgoing:
+        size = len(message.payload)
+        if size > self._sending.limit:
+            raise too_large(size, self._sending.limit)
+        count, fields = mapping.packed(message, self._link.largest)
+        before, head = self._heads.get(message.topic) or self._head(message.topic)
+        return Outgoing(
+            place, message.topic, message.key, b"*%d\r\n%b%b" % (before + count, head, fields)
+        )
+
+    def _head(self, topic: str) -> tuple[int, bytes]:
+        """Return the XADD arguments before the fields: their number and their encoded bytes."""
+        try:
+            parts: list[bytes] = [b"XADD", self._names.stream(topic)]
+        except UnicodeEncodeError as error:
+            raise RefusedForGood(
+                "its topic is not valid Unicode (an unpaired surrogate)"
+            ) from error
+        if not self._sending.create:
+            parts.append(b"NOMKSTREAM")
+        if self._sending.maxlen is not None:
+            parts += (b"MAXLEN", b"~", b"%d" % self._sending.maxlen)
+        parts.append(b"*")
+        if len(self._heads) >= _TOPICS:
+            self._heads.clear()
+        found = self._heads[topic] = len(parts), b"".join(map(bulk, parts))
+        return found
+
+    async def _send(self, part: list[Outgoing], batch: "Batch", until: float) -> list[Outgoing]:
+        """Send one transaction and record its results; return the messages to send again."""
+        left = until - asyncio.get_running_loop().time()
+        data, count = [MULTI, *(one.data for one in part), EXEC], len(part) + 2
+        if self._sending.confirmed:
+            data.append(self._sending.confirm(max(1, int(left * 1000 * _CONFIRMING))))
+            count += 1
+        try:
+            replies = await self._link.exchange(b"".join(data), count, until=until)
+        except BrokerUnavailable as error:
+            batch.fail(error)
+            return []
+        except Broken as broken:
+            return self._broken(part, broken, batch)
+        return self._judge(part, replies, batch)
+
+    def _broken(self, part: list[Outgoing], broken: Broken, batch: "Batch") -> list[Outgoing]:
+        replies = broken.replies
+        done = len(part) + 2
+        if len(replies) >= done:
+            # The transaction ran; only the replica or fsync confirmation is missing.
+            return self._judge(part, [*replies[:done], ResponseError(broken.reason)], batch)
+        if broken.refused:
+            batch.fail(BrokerUnavailable(f"{self._link.place}: {broken.reason}"))
+            return []
+        for one, reply in zip(part, replies[1:], strict=False):
+            if isinstance(reply, ResponseError) and "Protocol error" in str(reply):
+                # The server stopped reading here, so it never reached EXEC.
+                batch.refuse(one.place, one.key, RefusedForGood(f"the server said: {told(reply)}"))
+                return [other for other in part if other is not one]
+        batch.fail(
+            BrokerUnavailable(f"the connection ended before: {broken.reason}"),
+            unknown=part,
+            why=OutcomeUnknown(f"{self._link.place}: {broken.reason}", timed_out=broken.timed_out),
+        )
+        return []
+
+    def _judge(self, part: list[Outgoing], replies: list[Reply], batch: "Batch") -> list[Outgoing]:
+        last = len(part) + 1
+        queued, executed, confirms = replies[1:last], replies[last], replies[last + 1 :]
+        if isinstance(executed, list):
+            missing = self._sending.missing(confirms[0]) if confirms else ""
+            for one, reply in zip(part, executed, strict=True):
+                self._answer(one, reply, batch, missing)
+            if missing:
+                batch.fail(BrokerUnavailable(f"{self._link.place} did not confirm: {missing}"))
+            return []
+        if isinstance(replies[0], ResponseError):
+            batch.fail(self._unavailable(replies[0]))  # no transaction began
+        return self._discarded(part, queued, executed, batch)
+
+    def _answer(self, one: Outgoing, reply: Reply, batch: "Batch", missing: str) -> None:
+        if isinstance(reply, bytes) and b"-" in reply:
+            batch.sent(one, missing)
+        elif reply is None:
+            stream = self._names.stream(one.topic).decode()
+            batch.refuse(
+                one.place,
+                one.key,
+                RefusedForNow(
+                    f"there is no stream {stream!r}: no group receives its topic; {APPLY}",
+                    no_subscribers=True,
+                ),
+            )
+        else:
+            said = told(reply) if isinstance(reply, ResponseError) else f"{reply!r}"
+            batch.refuse(one.place, one.key, RefusedForNow(f"the server said: {said}"))
+
+    def _discarded(
+        self, part: list[Outgoing], queued: Iterable[Reply], executed: Reply, batch: "Batch"
+    ) -> list[Outgoing]:
+        """Record the results of a transaction that did not run; return the messages to resend."""
+        again: list[Outgoing] = []
+        for one, reply in zip(part, queued, strict=True):
+            if reply == QUEUED:
+                again.append(one)
+            elif isinstance(reply, ResponseError) and is_about_message(reply):
+                batch.refuse(one.place, one.key, RefusedForNow(f"the server said: {told(reply)}"))
+            elif isinstance(reply, bytes):
+                batch.sent(one, "")  # there was no transaction
+            else:
+                batch.fail(self._unavailable(reply))
+                return []
+        if len(again) == len(part):
+            batch.fail(self._unavailable(executed))
+            return []
+        return again
+
+    def _unavailable(self, reply: Reply) -> BrokerUnavailable:
+        said = told(reply) if isinstance(reply, ResponseError) else f"it answered {reply!r}"
+        return BrokerUnavailable(f"{self._link.place}: {said}")
+
+
+_BEHIND = NotAttempted("an earlier message of its key was not sent")
+
+
+class Batch:
+    """The results of one publish call, as far as they are known."""
+
+    def __init__(self, size: int) -> None:
+        """Start a batch of `size` messages with no results."""
+        self._size = size
+        self._answers: dict[int, BrokerError | None] = {}
+        self._stopped: dict[str, int] = {}
+        """For each stopped key, the index of its first refused message."""
+        self._failure: BrokerError | None = None
+
+    def stops(self, place: int, key: str | None) -> bool:
+        """Return whether an earlier message of this key was refused."""
+        return key is not None and self._stopped.get(key, place) < place
+
+    def divide(
+        self, todo: Iterable[Outgoing], window: int
+    ) -> tuple[list[Outgoing], list[Outgoing]]:
+        """Return the messages for one transaction, and the rest; both empty after a failure."""
+        part: list[Outgoing] = []
+        rest: list[Outgoing] = []
+        topics: dict[str, str] = {}
+        waiting: set[str] = set()
+        if self._failure is not None:
+            return [], []
+        for one in todo:
+            if self.stops(one.place, one.key):
+                self.refuse(one.place, one.key, _BEHIND)
+                continue
+            full = len(part) >= window
+            if one.key is not None:
+                first = topics.setdefault(one.key, one.topic)
+                if full or one.key in waiting or first != one.topic:
+                    waiting.add(one.key)
+                    rest.append(one)
+                    continue
+            (rest if full else part).append(one)
+        return part, rest
+
+    def sent(self, one: Outgoing, missing: str) -> None:
+        """Record a stored message; `missing` describes any missing confirmation."""
+        self._answers[one.place] = (
+            OutcomeUnknown(f"it is stored, but {missing}", timed_out=True) if missing else None
+        )
+
+    def refuse(self, place: int, key: str | None, error: BrokerError) -> None:
+        """Record a refused message, and stop its key."""
+        self._answers[place] = _BEHIND if self.stops(place, key) else error
+        if key is not None:
+            self._stopped[key] = min(place, self._stopped.get(key, place))
+
+    def fail(
+        self,
+        error: BrokerError,
+        *,
+        unknown: Iterable[Outgoing] = (),
+        why: BrokerError | None = None,
+    ) -> None:
+        """Set `why` as the result of `unknown`, and `error` for all others without a result."""
+        self._failure = error
+        for one in unknown:
+            self._answers[one.place] = why
+
+    def answers(self) -> list[BrokerError | None]:
+        """Return one result for each message."""
+        return [self._answers.get(place, self._failure) for place in range(self._size)]
