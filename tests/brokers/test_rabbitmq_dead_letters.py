@@ -162,9 +162,8 @@ async def test_a_failed_replay_loses_nothing(broker, rabbit, exchange):
     assert await listed(broker) == ids
 
 
-@pytest.mark.usefixtures("dead")
-async def test_a_cancelled_read_loses_nothing(broker, monkeypatch):
-    ids = await bury(broker, 3)
+async def cancel_a_read(broker, monkeypatch):
+    """List the dead letters, and cancel the call at its first `basic.get`."""
     reading = asyncio.create_task(listed(broker))
     begin = Channel.begin
 
@@ -176,6 +175,13 @@ async def test_a_cancelled_read_loses_nothing(broker, monkeypatch):
     monkeypatch.setattr(Channel, "begin", cancel_at_first_get)
     with pytest.raises(asyncio.CancelledError):
         await reading
+
+
+@pytest.mark.usefixtures("dead")
+async def test_a_cancelled_read_loses_nothing(broker, monkeypatch):
+    ids = await bury(broker, 3)
+
+    await cancel_a_read(broker, monkeypatch)
 
     assert await listed(broker) == ids
 
@@ -230,18 +236,9 @@ async def test_a_cancelled_read_keeps_the_order_of_equally_old_letters(
     dead, broker, rabbit, monkeypatch
 ):
     ids = await bury_within_one_second(rabbit, dead, 5)
-    reading = asyncio.create_task(listed(broker))
-    begin = Channel.begin
-
-    def cancel_at_first_get(channel, method):
-        if isinstance(method, commands.Basic.Get) and not reading.cancelling():
-            reading.cancel()
-        return begin(channel, method)
-
     monkeypatch.setattr("postroom.brokers.rabbitmq.dead_letters._BATCH", 2)
-    monkeypatch.setattr(Channel, "begin", cancel_at_first_get)
-    with pytest.raises(asyncio.CancelledError):
-        await reading
+
+    await cancel_a_read(broker, monkeypatch)
 
     assert await listed(broker) == ids
 

@@ -30,7 +30,7 @@ def test_the_environment_has_the_password_of_a_user_in_the_url(monkeypatch):
     kafka, *others = (open_broker(f"{name}://shop@a") for name in ("kafka", "nats", "redis"))
 
     assert (kafka._config["sasl.username"], kafka._config["sasl.password"]) == ("shop", "s3cr3t")
-    for address in (broker._options.address for broker in others):
+    for address in (broker._options.url for broker in others):
         assert (address.username, address.password) == ("shop", "s3cr3t")
 
 
@@ -38,7 +38,7 @@ def test_the_environment_has_the_password_of_a_user_in_the_url(monkeypatch):
 def test_options_of_redis_py(start):
     options = open_broker(f"{start}ssl_cert_reqs=CERT_NONE&socket_connect_timeout=2")._options
 
-    assert options.address.secure
+    assert options.url.secure
     assert not options.tls.verify
     assert options.connect_timeout == timedelta(seconds=2)
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from postroom.brokers.kafka.url import PASSWORD, USERNAME, Security, client_config, parse
+from postroom.brokers.kafka.config import Security, client_config
+from postroom.brokers.kafka.url import PASSWORD, USERNAME, parse
 from postroom.drivers import open_broker
 from postroom.errors import SettingsError
 

@@ -140,7 +140,7 @@ def test_a_named_user_takes_a_missing_password_from_the_environment(user, passwo
     ],
 )
 def test_a_cluster_is_a_list_of_hosts_or_of_urls(url):
-    nodes = open_broker(url)._options.address.nodes
+    nodes = open_broker(url)._options.url.nodes
 
     assert [node.place for node in nodes] == ["a:5672", "[::1]:2"]
     assert {(node.username, node.password, node.vhost) for node in nodes} == {("ann", "p,w", "v")}

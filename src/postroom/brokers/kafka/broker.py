@@ -11,14 +11,14 @@ from typing import Any
 from postroom._clock import LONGEST_PATIENCE, check_span
 from postroom.broker import APPLY, BrokerFeatures, Delivery, TopologyPart
 from postroom.brokers.kafka import topology
-from postroom.brokers.kafka.config import checked, merged
+from postroom.brokers.kafka.config import Security, checked, client_config, merged
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter
 from postroom.brokers.kafka.mapping import Record, dead_letter
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.publisher import Deadline, Producing
 from postroom.brokers.kafka.subscription import Subscription
 from postroom.brokers.kafka.topics import Topic, Topics
-from postroom.brokers.kafka.url import Security, client_config, parse
+from postroom.brokers.kafka.url import parse
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, SettingsError
 from postroom.message import Message
@@ -69,27 +69,27 @@ class KafkaBroker:
 
         Raises ValueError for an invalid URL or option, or one that would break a guarantee.
         """
-        address = parse(url)
-        given = {**address.properties, **(config or {})}
+        parsed = parse(url)
+        given = {**parsed.properties, **(config or {})}
         if compression is not None:
             given["compression.type"] = compression
         extra = checked(given, session_timeout)
-        address = replace(
-            address,
-            username=extra.get("sasl.username", address.username),
-            password=extra.get("sasl.password", address.password),
+        parsed = replace(
+            parsed,
+            username=extra.get("sasl.username", parsed.username),
+            password=extra.get("sasl.password", parsed.password),
         )
         if extra.get("sasl.mechanism") == "OAUTHBEARER" or "oauth_cb" in extra:
             sasl = sasl or "OAUTHBEARER"
         security = Security(
-            tls=tls or address.secure or extra.get("security.protocol", "").endswith("ssl"),
+            tls=tls or parsed.secure or extra.get("security.protocol", "").endswith("ssl"),
             cacertfile=cacertfile,
             certfile=certfile,
             keyfile=keyfile,
             verify=verify,
             sasl=sasl and sasl.upper(),
         )
-        security.check(address)
+        security.check(parsed)
         check_span(
             "connect_timeout", connect_timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE
         )
@@ -106,8 +106,8 @@ class KafkaBroker:
         ):
             if number is not None and number < 1:
                 raise ValueError(f"{what} must be at least 1")
-        self.place = address.place
-        self._config = merged(client_config(address, security), extra)
+        self.place = parsed.place
+        self._config = merged(client_config(parsed, security), extra)
         self._names = topology.Names(group_prefix)
         self._declare = declare
         self._partitions = partitions

@@ -1,7 +1,8 @@
-"""Check the librdkafka properties that a user passes through to the clients."""
+"""Build the librdkafka configuration, and check the properties that a user passes through."""
 
 import logging
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
 from typing import Any
@@ -10,8 +11,14 @@ from confluent_kafka import KafkaException, Producer
 
 from postroom._redact import redacted
 from postroom.brokers.kafka.errors import error_of
+from postroom.brokers.kafka.url import PASSWORD, USERNAME, KafkaUrl
+from postroom.brokers.tls import Tls
+
+MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
 
 _logger = logging.getLogger("postroom.kafka.client")
+"""Receives librdkafka's own log; silent unless the application configures logging."""
+_logger.addHandler(logging.NullHandler())
 _ALIASES = {
     "auto.commit.enable": "enable.auto.commit",
     "compression.codec": "compression.type",
@@ -151,3 +158,69 @@ def _check_known(name: str, value: object) -> None:
             raise ValueError(f"librdkafka does not support {name[:60]} with this value") from None
         if _SENTINEL not in said:
             raise unknown from None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Security(Tls):
+    """TLS and SASL settings."""
+
+    tls: bool = False
+    sasl: str | None = None
+    """The SASL mechanism."""
+
+    def check(self, url: KafkaUrl) -> None:
+        """Raise ValueError for invalid or incomplete settings."""
+        files = (self.cacertfile, self.certfile, self.keyfile)
+        if not self.tls and (any(files) or not self.verify):
+            raise ValueError("certificates need the option tls=true")
+        self.check_files()
+        if (self.certfile is None) != (self.keyfile is None):
+            raise ValueError("certfile and keyfile go together")
+        if self.sasl is not None and self.sasl not in MECHANISMS:
+            raise ValueError(f"sasl must be one of {', '.join(MECHANISMS)}, not {self.sasl!r}")
+        if self.sasl not in {None, "OAUTHBEARER"} and not (url.username and url.password):
+            raise ValueError(
+                f"sasl needs a name and a password, in the URL or in {USERNAME} and {PASSWORD}"
+            )
+
+
+def client_config(url: KafkaUrl, security: Security) -> dict[str, Any]:
+    """Return the configuration shared by all librdkafka clients."""
+    sasl = security.sasl or ("PLAIN" if url.username else None)
+    protocol = f"{'SASL_' if sasl else ''}{'SSL' if security.tls else 'PLAINTEXT'}"
+    config: dict[str, Any] = {
+        "bootstrap.servers": url.place,
+        "client.id": "postroom",
+        "security.protocol": protocol.lower(),
+        "logger": _logger,
+        "log_level": 4,
+        "allow.auto.create.topics": False,
+        # Reconnect within a second of a broker's restart.
+        "reconnect.backoff.ms": 50,
+        "reconnect.backoff.max.ms": 1000,
+        "socket.timeout.ms": 10_000,
+        "socket.connection.setup.timeout.ms": 5_000,
+        "socket.nagle.disable": True,
+        "socket.keepalive.enable": True,
+    }
+    if sasl == "OAUTHBEARER":
+        config["sasl.mechanism"] = sasl
+        client = {"id": url.username, "secret": url.password}
+        config |= {f"sasl.oauthbearer.client.{name}": text for name, text in client.items() if text}
+    elif sasl:
+        config |= {
+            "sasl.mechanism": sasl,
+            "sasl.username": url.username or "",
+            "sasl.password": url.password or "",
+        }
+    if security.tls:
+        config["enable.ssl.certificate.verification"] = security.verify
+        if not security.verify:
+            config["ssl.endpoint.identification.algorithm"] = "none"
+        files = {
+            "ssl.ca.location": security.cacertfile,
+            "ssl.certificate.location": security.certfile,
+            "ssl.key.location": security.keyfile,
+        }
+        config |= {name: path for name, path in files.items() if path is not None}
+    return config

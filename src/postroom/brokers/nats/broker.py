@@ -73,14 +73,14 @@ class NatsBroker:
 
         Raises ValueError for an invalid URL or option.
         """
-        address = parse(url)
+        parsed = parse(url)
         check_stream_name(stream)
         if max_in_flight < 1 or (max_message_bytes is not None and max_message_bytes < 1):
             raise ValueError("max_in_flight and max_message_bytes must be at least 1")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
-        if not address.secure and (tls != Tls() or tls_first):
+        if not parsed.secure and (tls != Tls() or tls_first):
             raise ValueError("certificates and tls_first need a tls:// address")
-        self.place = address.place
+        self.place = parsed.place
         self._names = Names(stream=stream)
         self._making = Making(
             replicas=replicas,
@@ -91,8 +91,8 @@ class NatsBroker:
             subjects=tuple(subjects),
         )
         self._options = Options(
-            address=address,
-            tls=tls if address.secure else None,
+            url=parsed,
+            tls=tls if parsed.secure else None,
             tls_first=tls_first,
             heartbeat=heartbeat,
             connect_timeout=connect_timeout,

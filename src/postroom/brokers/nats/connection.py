@@ -20,7 +20,7 @@ from postroom._redact import redacted
 from postroom.brokers.client import check_version
 from postroom.brokers.nats.mapping import Packed, is_subject
 from postroom.brokers.nats.transport import NO_TLS, Arrived, RawClient, Wire
-from postroom.brokers.nats.url import Address
+from postroom.brokers.nats.url import NatsUrl
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable, printable
 
@@ -38,7 +38,7 @@ _SEED = re.compile(r"(?<!\S)SU[A-Z2-7]{56}(?!\S)")
 class Options:
     """Connection options."""
 
-    address: Address
+    url: NatsUrl
     tls: Tls | None
     tls_first: bool
     heartbeat: timedelta
@@ -129,7 +129,7 @@ class Connection:
     @property
     def place(self) -> str:
         """Hosts and ports, safe to print."""
-        return self._options.address.place
+        return self._options.url.place
 
     @property
     def inbox(self) -> bytes:
@@ -168,7 +168,7 @@ class Connection:
         self.write(b"SUB %b* 1\r\n" % self._inbox)
 
     async def _connect(self, server: str) -> None:
-        address, tls = self._options.address, self._options.tls
+        url, tls = self._options.url, self._options.tls
         patience = self._options.connect_timeout.total_seconds()
         # Read for each connection, so that a rotated file is picked up.
         login = login_options(self._options.creds) if self._options.creds else {}
@@ -188,9 +188,9 @@ class Connection:
             max_outstanding_pings=1,
             tls=tls.context() if tls is not None else None,
             tls_handshake_first=self._options.tls_first,
-            user=address.username,
-            password=address.password,
-            token=address.token,
+            user=url.username,
+            password=url.password,
+            token=url.token,
             **times,
             **login,
         )
@@ -316,7 +316,7 @@ class Connection:
 
 async def open_connection(options: Options, name: str) -> Connection:
     """Try the servers in random order, sharing the connect timeout. Raises BrokerUnavailable."""
-    servers = random.sample(options.address.servers, len(options.address.servers))
+    servers = random.sample(options.url.servers, len(options.url.servers))
     loop = asyncio.get_running_loop()
     until = loop.time() + options.connect_timeout.total_seconds()
     reasons = []

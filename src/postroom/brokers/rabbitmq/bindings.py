@@ -11,7 +11,6 @@ import json
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import closing
-from dataclasses import replace
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from urllib.parse import quote, urlsplit
@@ -37,8 +36,8 @@ class Management:
     def __init__(self, url: str, options: Options) -> None:
         """Take a base URL, or a port on the first node. Raises ValueError."""
         if url.isdecimal():
-            node = replace(options.address, port=int(url), others=())
-            url = f"{'https' if node.secure else 'http'}://{node.place}"
+            host = options.url.servers[0].rpartition(":")[0]
+            url = f"{'https' if options.url.secure else 'http'}://{host}:{int(url)}"
         self._url = urlsplit(url)
         if self._url.scheme not in {"http", "https"} or not self._url.hostname or "@" in url:
             raise ValueError("management must be a port, or an http(s) URL without a user")
@@ -46,10 +45,10 @@ class Management:
 
     def routing_keys(self, exchange: str, queue: str) -> set[str]:
         """Return the keys that bind the queue to the exchange. Raises BrokerUnavailable."""
-        address = self._options.address
-        parts = ("api", "bindings", address.vhost, "e", exchange, "q", queue)
+        url = self._options.url
+        parts = ("api", "bindings", url.vhost, "e", exchange, "q", queue)
         path = "/".join([self._url.path.rstrip("/"), *(quote(part, safe="") for part in parts)])
-        login = b64encode(f"{address.username}:{address.password}".encode()).decode()
+        login = b64encode(f"{url.username}:{url.password}".encode()).decode()
         api = f"the management API at {self._url.netloc}"
         try:
             with closing(self._connection()) as connection:

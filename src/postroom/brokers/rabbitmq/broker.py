@@ -86,7 +86,7 @@ class RabbitmqBroker:
 
         Raises ValueError for an invalid URL or option.
         """
-        address = parse(url)
+        parsed = parse(url)
         if heartbeat != timedelta(0):
             check_span("heartbeat", heartbeat, least=timedelta(seconds=1), most=timedelta(hours=1))
         check_span(
@@ -99,15 +99,15 @@ class RabbitmqBroker:
         if not exchange:
             raise ValueError("exchange needs a name; the default exchange knows no topics")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
-        if not address.secure and (tls != Tls() or external or server_name_indication):
+        if not parsed.secure and (tls != Tls() or external or server_name_indication):
             raise ValueError("certificates need an amqps:// address")
-        self.place = address.place
+        self.place = parsed.place
         self._names = Names(
             exchange=exchange, queue_type=queue_type, single_active=single_active_consumer
         )
         self._options = Options(
-            address=address,
-            tls=tls if address.secure else None,
+            url=parsed,
+            tls=tls if parsed.secure else None,
             heartbeat=heartbeat,
             connect_timeout=connect_timeout,
             external=external,

@@ -16,7 +16,7 @@ from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
 from postroom.brokers.rabbitmq.publisher import Confirms
 from postroom.brokers.rabbitmq.topology import DELIVERY_LIMIT, Declaration, without_delivery_limit
-from postroom.brokers.rabbitmq.url import Address
+from postroom.brokers.rabbitmq.url import AmqpUrl
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
 
@@ -27,7 +27,7 @@ MISSING, REFUSED, DIFFERENT = 404, 403, 406
 class Options:
     """Connection options."""
 
-    address: Address
+    url: AmqpUrl
     tls: Tls | None
     heartbeat: timedelta
     connect_timeout: timedelta
@@ -40,7 +40,7 @@ class Options:
     @property
     def failover_seconds(self) -> float:
         """How long it may take to try every node."""
-        return self.connect_timeout.total_seconds() * (1 + len(self.address.others))
+        return self.connect_timeout.total_seconds() * len(self.url.servers)
 
 
 class Link(OnDemand[Connection]):
@@ -48,11 +48,11 @@ class Link(OnDemand[Connection]):
 
     def __init__(self, options: Options, name: str) -> None:
         """Connect with these options; `name` is the connection name shown by RabbitMQ."""
-        nodes = deque(options.address.nodes)
+        nodes = deque(options.url.nodes)
         super().__init__(lambda: _any_node(nodes, options, name), patience=options.connect_timeout)
 
 
-async def _any_node(nodes: deque[Address], options: Options, name: str) -> Connection:
+async def _any_node(nodes: deque[AmqpUrl], options: Options, name: str) -> Connection:
     """Connect to the first node that accepts the connection."""
     errors = []
     for node in tuple(nodes):
@@ -65,7 +65,7 @@ async def _any_node(nodes: deque[Address], options: Options, name: str) -> Conne
     raise BrokerUnavailable("; ".join(map(str, errors))) from errors[-1]
 
 
-async def _connected(node: Address, options: Options, name: str) -> Connection:
+async def _connected(node: AmqpUrl, options: Options, name: str) -> Connection:
     patience = options.connect_timeout.total_seconds()
     try:
         async with asyncio.timeout(patience):

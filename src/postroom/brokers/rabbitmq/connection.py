@@ -20,7 +20,7 @@ from postroom.brokers.rabbitmq.channel import (
     closed_by,
     look,
 )
-from postroom.brokers.rabbitmq.url import Address
+from postroom.brokers.rabbitmq.url import AmqpUrl
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable
 
@@ -32,8 +32,8 @@ _NOT_AMQP = (StructError, IndexError, ValueError, RecursionError, exceptions.Unm
 class Connection(asyncio.Protocol):
     """An AMQP connection. `open_connection` returns one that is ready for use."""
 
-    def __init__(self, address: Address, *, heartbeat: int) -> None:
-        """Prepare to connect to `address`; `heartbeat` is in seconds."""
+    def __init__(self, url: AmqpUrl, *, heartbeat: int) -> None:
+        """Prepare to connect to `url`; `heartbeat` is in seconds."""
         self.blocked: str | None = None
         """The reason from `connection.blocked`, or None if the broker accepts messages."""
         self.frame_max = 0
@@ -44,7 +44,7 @@ class Connection(asyncio.Protocol):
         self.done = asyncio.Event()
         self.heard_at = 0.0
         """The event loop time at which data was last received."""
-        self._address = address
+        self._url = url
         self._heartbeat = heartbeat
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
@@ -68,10 +68,10 @@ class Connection(asyncio.Protocol):
         # Other AMQP servers have their own version numbers.
         if product == "RabbitMQ" and (0, 0) < self.version < oldest:
             raise BrokerUnavailable(
-                f"{self._address.place} runs RabbitMQ {version}, but Postroom needs "
+                f"{self._url.place} runs RabbitMQ {version}, but Postroom needs "
                 f"{oldest[0]}.{oldest[1]} or newer for this queue_type: upgrade the server"
             )
-        response = "" if external else f"\0{self._address.username}\0{self._address.password}"
+        response = "" if external else f"\0{self._url.username}\0{self._url.password}"
         tune = await self._zero.call(
             commands.Connection.StartOk(
                 client_properties={
@@ -98,9 +98,7 @@ class Connection(asyncio.Protocol):
                 commands.Connection.TuneOk(self._channel_max, self.frame_max, heartbeat), 0
             )
         )
-        await self._zero.call(
-            commands.Connection.Open(self._address.vhost), commands.Connection.OpenOk
-        )
+        await self._zero.call(commands.Connection.Open(self._url.vhost), commands.Connection.OpenOk)
         self._keep_alive(heartbeat / 2)
 
     async def channel(self, listener: Listener | None = None) -> Channel:
@@ -242,7 +240,7 @@ class Connection(asyncio.Protocol):
 
 
 async def open_connection(
-    address: Address,
+    url: AmqpUrl,
     *,
     tls: Tls | None,
     heartbeat: int,
@@ -253,26 +251,26 @@ async def open_connection(
 ) -> Connection:
     """Connect and log in. The caller sets the timeout. Raises BrokerUnavailable."""
     loop = asyncio.get_running_loop()
-    make: Callable[[], Connection] = lambda: Connection(address, heartbeat=heartbeat)  # noqa: E731
+    make: Callable[[], Connection] = lambda: Connection(url, heartbeat=heartbeat)  # noqa: E731
     try:
         context = tls.context() if tls is not None else None
         _, connection = await loop.create_connection(
-            make, address.host, address.port, ssl=context, server_hostname=server_name
+            make, url.host, url.port, ssl=context, server_hostname=server_name
         )
     except (OSError, ValueError) as error:
-        raise BrokerUnavailable(f"cannot connect to {address.place}: {error}") from error
+        raise BrokerUnavailable(f"cannot connect to {url.place}: {error}") from error
     try:
         await connection.shake_hands(external=external, name=name, oldest=oldest)
     except ChannelLost as lost:
-        _refused(address, lost)
+        _refused(url, lost)
     except BaseException:
         connection.abort("the handshake was given up")
         raise
     return connection
 
 
-def _refused(address: Address, lost: ChannelLost) -> NoReturn:
-    raise BrokerUnavailable(f"{address.place} refused the connection: {lost.reason}") from lost
+def _refused(url: AmqpUrl, lost: ChannelLost) -> NoReturn:
+    raise BrokerUnavailable(f"{url.place} refused the connection: {lost.reason}") from lost
 
 
 def _product_and_version(start: memoryview) -> tuple[str, str]:

@@ -75,8 +75,8 @@ class RedisBroker:
 
         Raises ValueError for an invalid URL or option.
         """
-        address = parse(url)
-        connect_timeout = address.connect_timeout or connect_timeout
+        parsed = parse(url)
+        connect_timeout = parsed.connect_timeout or connect_timeout
         check_span("lease", lease, least=timedelta(seconds=1), most=timedelta(days=1))
         check_span(
             "connect_timeout", connect_timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE
@@ -86,14 +86,14 @@ class RedisBroker:
         if not prefix:
             raise ValueError("prefix must not be empty: keys of other programs are there too")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
-        tls = replace(tls, **address.tls_options)
-        if not address.secure and (address.tls_options or tls != Tls()):
+        tls = replace(tls, **parsed.tls_options)
+        if not parsed.secure and (parsed.tls_options or tls != Tls()):
             raise ValueError("certificates need a rediss:// address")
         tls.check_files()
-        self.place = address.place
+        self.place = parsed.place
         self._names = Names(prefix)
         self._options = Options(
-            address=address, tls=tls if address.secure else None, connect_timeout=connect_timeout
+            url=parsed, tls=tls if parsed.secure else None, connect_timeout=connect_timeout
         )
         self._sending = Sending(
             window=max_in_flight,

@@ -26,7 +26,7 @@ from postroom.brokers.client import check_version
 from postroom.brokers.redis.mapping import named, readable
 from postroom.brokers.redis.protocol import Reply, command, is_demoted, told
 from postroom.brokers.redis.scripts import Script
-from postroom.brokers.redis.url import Address
+from postroom.brokers.redis.url import RedisUrl
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable
 
@@ -44,7 +44,7 @@ _REFUSALS = (AuthenticationError, BusyLoadingError)
 class Options:
     """The connection settings."""
 
-    address: Address
+    url: RedisUrl
     tls: Tls | None
     connect_timeout: timedelta
 
@@ -111,7 +111,7 @@ class Link:
     @property
     def place(self) -> str:
         """The host, port and database, for error messages."""
-        return self._options.address.place
+        return self._options.url.place
 
     async def exchange(self, data: bytes, count: int, *, until: float) -> list[Reply]:
         """Send commands in one write and return their replies, with errors as values.
@@ -278,13 +278,13 @@ async def _version(connection: Wire, info: Reply) -> str:
 
 
 def _connection(options: Options) -> Wire:
-    address = options.address
+    url = options.url
     known: dict[str, Any] = {
-        "host": address.host,
-        "port": address.port,
-        "db": address.database,
-        "username": address.username,
-        "password": address.password,
+        "host": url.host,
+        "port": url.port,
+        "db": url.database,
+        "username": url.username,
+        "password": url.password,
         "protocol": 2,
         # Callers apply their own deadlines.
         "socket_timeout": None,

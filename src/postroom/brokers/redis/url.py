@@ -1,17 +1,16 @@
-"""Parse a Redis URL into its host, credentials and TLS settings."""
+"""The `redis://` URL, and the options that redis-py takes in it."""
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
-from urllib.parse import parse_qsl, unquote, urlsplit
+from urllib.parse import parse_qsl
+
+from postroom.brokers.url import BrokerUrl
 
 USERNAME = "POSTROOM_REDIS_USERNAME"
 PASSWORD = "POSTROOM_REDIS_PASSWORD"  # noqa: S105 - the name of a variable
-_PORT = 6379
-_SCHEMES = {"redis": False, "valkey": False, "rediss": True, "valkeys": True}
-"""The supported schemes, and whether each uses TLS."""
 _FLAGS = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
 _VERIFY = {"required": True, "optional": True, "none": False}
 _FILES = {"ssl_ca_certs": "cacertfile", "ssl_certfile": "certfile", "ssl_keyfile": "keyfile"}
@@ -22,70 +21,59 @@ _IGNORED = frozenset(
     }
 )
 """Options of redis-py's pools and clients. The driver has its own connections and deadlines."""
-_SHAPE = (
-    "not an address such as redis://user:password@host:6379/0 "
-    "(write / in a name or password as %2F, an at sign as %40; 0 is the number of a database)"
-)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Address:
+@dataclass(frozen=True, kw_only=True)
+class RedisUrl(BrokerUrl):
     """The parts of a `redis://` URL."""
 
-    host: str
-    port: int
-    database: int
-    username: str | None
-    password: str | None = field(repr=False)
-    secure: bool
+    PORTS = dict.fromkeys(("redis", "rediss", "valkey", "valkeys"), 6379)
+    TLS_SCHEMES = ("rediss", "valkeys")
+    EXAMPLE = "redis://user:password@host:6379/0"
+    HAS_PATH = True
+    SEPARATOR = None
+
+    database: int = 0
     tls_options: Mapping[str, Any] = field(default_factory=dict)
     """Fields of `Tls` that the query sets."""
     connect_timeout: timedelta | None = None
 
     @property
     def place(self) -> str:
-        """The host, port and database, without credentials; safe to print."""
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{host}:{self.port}/{self.database}"
+        """The host, port and database, safe to print."""
+        return f"{self.servers[0]}/{self.database}"
 
 
-def parse(url: str, environ: Mapping[str, str] = os.environ) -> Address:
-    """Parse a URL with redis-py's query options; the environment fills in missing credentials.
-
-    Raises ValueError, whose message never includes anything that could be a password.
-    """
-    if "," in url.partition("?")[0].rpartition("@")[2]:
+def parse(text: str, environ: Mapping[str, str] = os.environ) -> RedisUrl:
+    """Parse a URL with redis-py's query options; the environment fills in missing credentials."""
+    if "," in text.partition("?")[0].rpartition("@")[2]:
         raise ValueError(
             "name one Redis endpoint that leads to the primary; "
             "host lists, Sentinel and Cluster are not supported"
         )
-    try:
-        parts = urlsplit(url)
-        port = parts.port
-    except ValueError:
-        # Python's error message may include part of the password.
-        raise ValueError(_SHAPE) from None
-    query = dict(parse_qsl(parts.query))
-    database = query.pop("db", parts.path[1:] or "0")
-    if parts.scheme not in _SCHEMES or not parts.hostname or parts.fragment or "@" in parts.query:
-        raise ValueError(_SHAPE)
+    url = RedisUrl.split(text)
+    query = dict(parse_qsl(url.query))
+    database = query.pop("db", url.path[1:] or "0")
+    if "@" in url.query:
+        raise url.invalid(
+            "the query has an at sign, or the password has a ? that is not written as %3F"
+        )
     if not database.isascii() or not database.isdigit():
-        raise ValueError(_SHAPE)
+        raise url.invalid("the database must be a number")
     username, password = query.pop("username", None), query.pop("password", None)
-    if parts.username is not None:
-        username = unquote(parts.username) or username or ""
-    if parts.password is not None:
-        password = unquote(parts.password)
+    if url.username is not None:
+        username = url.username or username or ""
+    if url.password is not None:
+        password = url.password
     if password is None:
         username = environ.get(USERNAME) if username is None else username
         password = environ.get(PASSWORD)
-    address = Address(
-        host=parts.hostname,
-        port=port or _PORT,
+    url = replace(
+        url,
         database=int(database),
         username=username or None,
         password=password or None,
-        secure=_choice("ssl", query.pop("ssl", "no"), _FLAGS) or _SCHEMES[parts.scheme],
+        secure=_choice("ssl", query.pop("ssl", "no"), _FLAGS) or url.secure,
         tls_options=_pop_tls(query),
         connect_timeout=_pop_timeout(query),
     )
@@ -94,7 +82,7 @@ def parse(url: str, environ: Mapping[str, str] = os.environ) -> Address:
             f"the option {unknown[0][:40]!r} is not supported here: remove it; "
             "RedisBroker takes its own options as keyword arguments"
         )
-    return address
+    return url
 
 
 def _pop_tls(query: dict[str, str]) -> dict[str, Any]:
