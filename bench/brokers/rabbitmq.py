@@ -49,7 +49,7 @@ class Counter:
     def cancelled(self) -> None:
         """Nothing is consumed."""
 
-    def closed(self, how: Closed) -> None:
+    def channel_closed(self, how: Closed) -> None:
         """Nothing may fail."""
         del how
         self._more.set()

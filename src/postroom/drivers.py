@@ -282,6 +282,16 @@ def _warn_if_plaintext(url: str, given: Mapping[str, object]) -> None:
 
 
 def _build(what: str, driver: _Driver, url: str, options: Mapping[str, object]) -> Any:
+    try:
+        return _construct(what, driver, url, options)
+    except SettingsError:
+        if not _NEXT_URL.search(url.partition("?")[2]):
+            raise
+    # The original error may quote an option's value, which includes the next URL's password.
+    raise SettingsError(f"{what}: in a list of URLs, write the options once, after the last URL")
+
+
+def _construct(what: str, driver: _Driver, url: str, options: Mapping[str, object]) -> Any:
     if driver.normalizer:
         _imported(what, driver)  # explains a missing client library
         try:
@@ -414,7 +424,9 @@ def _refusal(what: str, url: str, known: Iterable[str]) -> str:
     scheme = scheme_of(url)
     names = ", ".join(f"{name}:" for name in known)
     if not scheme or "/" in scheme:
-        return f"{what}: {redacted(url)!r} is not an address such as sqlite:///postroom.db"
+        # Without a valid scheme, `redacted` cannot tell where the credentials begin.
+        shown = redacted(f"***@{url.rpartition('@')[2]}" if "@" in url else url)
+        return f"{what}: {shown!r} is not a URL such as sqlite:///postroom.db"
     plain = scheme.partition("+")[0]
     if plain != scheme and plain in known:
         meant = redacted(f"{plain}:{url.partition(':')[2]}")

@@ -4,10 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom.brokers.nats.delivery import place_of
 from postroom.brokers.nats.headers import parsed, quoted, unquoted
 from postroom.brokers.nats.jetstream import covers, moment
-from postroom.brokers.nats.mapping import Read, packed
+from postroom.brokers.nats.mapping import Read, packed, place_of
 from postroom.brokers.nats.topology import Names
 from postroom.brokers.nats.transport import Arrived
 from postroom.message import Message

@@ -1,12 +1,20 @@
-"""Open a broker connection on demand, and reopen it after it is lost."""
+"""What the drivers share: reconnecting, deadlines, argument checks and dead-letter selection."""
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
 from typing import Generic, Protocol, TypeVar
 
+from postroom._clock import LONGEST_PATIENCE, check_span
+from postroom.broker import DeadLetter
 from postroom.errors import BrokerUnavailable
+
+T = TypeVar("T")
+
+CLOSED = "the broker was closed"
+NOT_OPEN = "the broker is not open: call `await broker.open()`"
 
 _VERSION = re.compile(r"([0-9]{1,9})\.([0-9]{1,9})")
 
@@ -47,7 +55,7 @@ class OnDemand(Generic[C]):
         """Return the connection, opening one if needed. Raises BrokerUnavailable."""
         async with self._turn:
             if self._closed:
-                raise BrokerUnavailable("the broker was closed")
+                raise BrokerUnavailable(CLOSED)
             if self.current is None or self.current.ended is not None:
                 self.current = None
                 self.current = await self._connect()
@@ -62,7 +70,46 @@ class OnDemand(Generic[C]):
                 async with asyncio.timeout(self._patience.total_seconds()):
                     await connection.close()
             except TimeoutError:
-                connection.abort("the broker did not answer the good-bye")
+                connection.abort("the broker did not confirm the close in time")
+
+
+def opened(resource: T | None) -> T:
+    """Return a resource that `open` creates. Raises BrokerUnavailable if there is none."""
+    if resource is None:
+        raise BrokerUnavailable(NOT_OPEN)
+    return resource
+
+
+def publish_deadline(timeout: timedelta, fraction: float = 0.98) -> float:
+    """Return the event loop time at which `publish` returns, ahead of the caller's own timer."""
+    return asyncio.get_running_loop().time() + timeout.total_seconds() * fraction
+
+
+@asynccontextmanager
+async def respond_by(place: str, until: float, limit: str = "in time") -> AsyncIterator[float]:
+    """Yield `until`; at that event loop time, cancel the block and raise BrokerUnavailable."""
+    try:
+        async with asyncio.timeout_at(until):
+            yield until
+    except TimeoutError as error:
+        raise BrokerUnavailable(f"{place} did not answer {limit}") from error
+
+
+def respond_within(place: str, seconds: float) -> AbstractAsyncContextManager[float]:
+    """Like `respond_by`, with a timeout that starts now."""
+    return respond_by(place, asyncio.get_running_loop().time() + seconds, f"within {seconds:g} s")
+
+
+def check_positive(**options: int | None) -> None:
+    """Raise ValueError for the first option that is below 1; None passes."""
+    for name, value in options.items():
+        if value is not None and value < 1:
+            raise ValueError(f"{name} must be at least 1")
+
+
+def check_connect_timeout(timeout: timedelta) -> None:
+    """Raise ValueError unless the option `connect_timeout` is in range."""
+    check_span("connect_timeout", timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE)
 
 
 def check_version(
@@ -75,3 +122,23 @@ def check_version(
             f"{place} uses {product} {found[:40]}, but {needed_by} needs "
             f"{minimum[0]}.{minimum[1]} or newer: upgrade {product}"
         )
+
+
+def selection(values: Iterable[T] | None) -> Callable[[T], bool]:
+    """Return a test for these positions or topics of dead letters; None selects all."""
+    return (lambda _: True) if values is None else frozenset(values).__contains__
+
+
+async def take(letters: AsyncIterator[T], limit: int) -> list[T]:
+    """Return the first `limit` letters."""
+    found: list[T] = []
+    async for letter in letters:
+        if len(found) >= limit:
+            break
+        found.append(letter)
+    return found
+
+
+def oldest_first(letters: Iterable[DeadLetter], limit: int) -> list[DeadLetter]:
+    """Return the `limit` oldest of several groups' dead letters."""
+    return sorted(letters, key=lambda letter: letter.died_at)[:limit]

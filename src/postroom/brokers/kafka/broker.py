@@ -8,8 +8,15 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from postroom._clock import LONGEST_PATIENCE, check_span
+from postroom._clock import check_span
 from postroom.broker import APPLY, BrokerFeatures, Delivery, TopologyPart
+from postroom.brokers.client import (
+    CLOSED,
+    NOT_OPEN,
+    check_connect_timeout,
+    check_positive,
+    opened,
+)
 from postroom.brokers.kafka import topology
 from postroom.brokers.kafka.config import Security, checked, client_config, merged
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter
@@ -90,22 +97,16 @@ class KafkaBroker:
             sasl=sasl and sasl.upper(),
         )
         security.check(parsed)
-        check_span(
-            "connect_timeout", connect_timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE
-        )
+        check_connect_timeout(connect_timeout)
         check_span(
             "session_timeout",
             session_timeout,
             least=timedelta(seconds=1),
             most=timedelta(minutes=30),
         )
-        for what, number in (
-            ("partitions", partitions),
-            ("replication", replication),
-            ("max_message_bytes", max_message_bytes),
-        ):
-            if number is not None and number < 1:
-                raise ValueError(f"{what} must be at least 1")
+        check_positive(
+            partitions=partitions, replication=replication, max_message_bytes=max_message_bytes
+        )
         self.place = parsed.place
         self._config = merged(client_config(parsed, security), extra)
         self._names = topology.Names(group_prefix)
@@ -156,7 +157,7 @@ class KafkaBroker:
         producing, self._producing = self._producing, None
         dead, self._dead = self._dead, None
         for subscription in tuple(self._subscriptions):
-            subscription.fail("the broker was closed")
+            subscription.fail(CLOSED)
         if dead is not None:
             await dead.close()
         if producing is not None:
@@ -180,7 +181,7 @@ class KafkaBroker:
         deadline = Deadline.after(timeout.total_seconds())
         producing = self._producing
         if producing is None:
-            return [_closed()] * len(messages)
+            return [BrokerUnavailable(NOT_OPEN)] * len(messages)
         if self._declare:
             # The publish below reports any failure for each message.
             with suppress(BrokerUnavailable, SettingsError, ValueError, TimeoutError):
@@ -192,8 +193,7 @@ class KafkaBroker:
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
         """Consume these topics. A new group starts at the oldest record."""
-        if prefetch < 1:
-            raise ValueError("prefetch must be at least 1")
+        check_positive(prefetch=prefetch)
         return self._subscribe(tuple(topics), group, prefetch)
 
     async def check_subscription(
@@ -333,8 +333,7 @@ class KafkaBroker:
 
     async def _bury(self, group: str, partition: Partition, record: Received, reason: str) -> None:
         """Write a dead letter. Raises BrokerUnavailable if it was not confirmed."""
-        if self._dead is None:
-            raise _closed()
+        writer = opened(self._dead)
         copy = dead_letter(
             Record(partition.topic, record.key, record.value, record.headers),
             topic=self._names.dead(group),
@@ -344,15 +343,9 @@ class KafkaBroker:
             reason=reason,
             at=datetime.now(UTC),
         )
-        result = await self._dead.write(copy)
+        result = await writer.write(copy)
         if result is not None:
             raise BrokerUnavailable(f"the dead letter was not kept: {result.reason}")
 
     def _known(self) -> Topics:
-        if self._topics is None:
-            raise _closed()
-        return self._topics
-
-
-def _closed() -> BrokerUnavailable:
-    return BrokerUnavailable("the broker is not open: call `await broker.open()`")
+        return opened(self._topics)

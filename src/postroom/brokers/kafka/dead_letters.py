@@ -3,6 +3,9 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from postroom.brokers.client import (
+    CLOSED,
+)
 from postroom.brokers.kafka.mapping import OFFSET, OURS, PARTITION, TOPIC, Record
 from postroom.brokers.kafka.publisher import Deadline, Producing
 from postroom.brokers.kafka.topics import Topics
@@ -66,7 +69,7 @@ class DeadLetterWriter:
 
     async def _send(self, producing: Producing, records: Sequence[Record]) -> BrokerError | None:
         if self._closed:
-            return BrokerUnavailable("the broker was closed")
+            return BrokerUnavailable(CLOSED)
         # With one ordering key for all, nothing is sent after a refusal.
         results = await producing.send(records, [""] * len(records), Deadline.after(_TIMEOUT))
         return next(filter(None, results), None)

@@ -6,6 +6,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from postroom._clock import nearest_moment, to_micros
+from postroom.brokers.mapping import decode_text, invalid_unicode
 from postroom.cloudevents import SPECVERSION, Binding
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
@@ -87,9 +88,7 @@ def record_of(message: Message) -> Record:
             key = message.key.encode()
             bound += len(key)
     except UnicodeEncodeError as error:
-        raise RefusedForGood(
-            "a field of it is not valid Unicode (an unpaired surrogate)"
-        ) from error
+        raise invalid_unicode() from error
     if message.version is not None:
         headers.append((VERSION, b"%d" % message.version))
         bound += len(headers[-1][1] or b"")
@@ -153,12 +152,12 @@ def message_of(
     if theirs is not None and _SPECVERSION in found:
         del found[_EVENT_TYPE]
     message = Message(
-        id=_readable(said.get(ID, b"")),
-        type=_readable(said[TYPE]) if TYPE in said else topic,
-        content_type=_readable(said.get(CONTENT_TYPE) or theirs or b"application/octet-stream"),
+        id=decode_text(said.get(ID, b"")),
+        type=decode_text(said[TYPE]) if TYPE in said else topic,
+        content_type=decode_text(said.get(CONTENT_TYPE) or theirs or b"application/octet-stream"),
         payload=value or b"",
-        topic=_readable(said[TOPIC]) if TOPIC in said else topic,
-        key=None if key is None else _readable(key),
+        topic=decode_text(said[TOPIC]) if TOPIC in said else topic,
+        key=None if key is None else decode_text(key),
         version=_number(said.get(VERSION)),
         headers=_user_headers(found),
         deliver_at=_moment(said.get(DELIVER_AT)),
@@ -209,17 +208,13 @@ def _user_headers(found: Mapping[str, bytes]) -> Mapping[str, str]:
     if not found:
         return NO_HEADERS
     return {
-        _EVENTS.received(name) or name.removeprefix(_ESCAPE): _readable(data)
+        _EVENTS.received(name) or name.removeprefix(_ESCAPE): decode_text(data)
         for name, data in found.items()
     }
 
 
 def _bytes(value: object) -> bytes | None:
     return value if isinstance(value, bytes) or value is None else str(value).encode()
-
-
-def _readable(data: bytes) -> str:
-    return data.decode("utf-8", "backslashreplace")
 
 
 def _number(data: bytes | None) -> int | None:

@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, Protocol
 
 from confluent_kafka import (
     OFFSET_BEGINNING,
@@ -52,28 +52,23 @@ _OVER = frozenset({codes.UNKNOWN_TOPIC, codes.UNKNOWN_PARTITION, codes.FATAL})
 """Client-side errors that end the subscription."""
 
 
-class Hearing:
+class Hearing(Protocol):
     """Callbacks from the polling thread to its subscription; they run in that thread."""
 
     def changed(self) -> None:
         """Signal that records arrived or became deliverable."""
-        raise NotImplementedError
 
     def assigned(self) -> None:
         """Signal that partitions were assigned."""
-        raise NotImplementedError
 
     def failed(self, reason: str) -> None:
         """Signal that the subscription has failed."""
-        raise NotImplementedError
 
     def doubtful(self) -> None:
         """Signal that the cluster may be unreachable; the client keeps trying."""
-        raise NotImplementedError
 
     def ended(self) -> None:
         """Signal that the thread has left the group."""
-        raise NotImplementedError
 
 
 class Listener:

@@ -8,7 +8,7 @@ from typing import Any, Self
 
 from postroom._clock import LONGEST
 from postroom.brokers.kafka.partition import Partition, Received
-from postroom.brokers.kafka.poller import Hearing, Listener
+from postroom.brokers.kafka.poller import Listener
 from postroom.errors import BrokerUnavailable, DeliveryLost, printable
 from postroom.message import Message
 
@@ -22,7 +22,7 @@ Bury = Callable[[Partition, Received, str], Awaitable[None]]
 Probe = Callable[[], Awaitable[None]]
 
 
-class Subscription(Hearing):
+class Subscription:
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the broker is lost."""
 
     def __init__(

@@ -9,6 +9,11 @@ from itertools import count
 
 from postroom._clock import Clock, SystemClock
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
+from postroom.brokers.client import (
+    check_positive,
+    oldest_first,
+    selection,
+)
 from postroom.brokers.mapping import too_large
 from postroom.brokers.memory.group import Group, Pending
 from postroom.brokers.memory.subscription import Subscription
@@ -90,8 +95,7 @@ class MemoryBroker:
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
         """Receive past and future messages of these topics, shared within the group."""
-        if prefetch < 1:
-            raise ValueError("prefetch must be at least 1")
+        check_positive(prefetch=prefetch)
         return self._subscribe(frozenset(topics), group, prefetch)
 
     def lose_consumers(self) -> None:
@@ -122,7 +126,7 @@ class MemoryBroker:
         """Return the dead letters, oldest first."""
         groups = [one for one in self._groups.values() if group in {None, one.name}]
         letters = [letter for one in groups for letter in one.dead]
-        return sorted(letters, key=lambda letter: letter.died_at)[:limit]
+        return oldest_first(letters, limit)
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
@@ -214,8 +218,8 @@ class MemoryBroker:
     ) -> list[DeadLetter]:
         if (group := self._groups.get(name)) is None:
             return []
-        wanted = None if positions is None else frozenset(positions)
-        letters = [one for one in group.dead if wanted is None or one.position in wanted][:limit]
+        wanted = selection(positions)
+        letters = [one for one in group.dead if wanted(one.position)][:limit]
         gone = {letter.position for letter in letters}
         group.dead = [one for one in group.dead if one.position not in gone]
         return letters

@@ -6,6 +6,10 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
+from postroom.brokers.client import (
+    selection,
+    take,
+)
 from postroom.brokers.nats import mapping
 from postroom.brokers.nats.failures import joined
 from postroom.brokers.nats.headers import Lines, quoted
@@ -43,9 +47,6 @@ class Letter(NamedTuple):
             attempts=self.read.number(mapping.ATTEMPTS) or 0,
             died_at=self.read.moment(mapping.DIED_AT) or self.stored.at,
         )
-
-
-Wanted = Callable[[Letter], bool]
 
 
 class Keeping:
@@ -91,21 +92,17 @@ class Keeping:
 
     async def letters(self, group: str | None, limit: int) -> list[DeadLetter]:
         """Return dead letters, the oldest first."""
-        found: list[DeadLetter] = []
-        async for letter in self._each(await self._reach(), group):
-            if len(found) >= limit:
-                break
-            found.append(letter.told())
-        return found
+        letters = self._each(await self._reach(), group)
+        return [letter.told() for letter in await take(letters, limit)]
 
-    async def replay(self, group: str, wanted: Wanted, limit: int) -> int:
+    async def replay(self, group: str, positions: Sequence[int] | None, limit: int) -> int:
         """Republish dead letters to their group, skipping unreplayable ones; return how many."""
         api = await self._reach()
-        subject, done = self._names.again(group), 0
+        subject, wanted, done = self._names.again(group), selection(positions), 0
         async for letter in self._each(api, group):
             if done >= limit:
                 break
-            if not wanted(letter):
+            if not wanted(letter.stored.sequence):
                 continue
             try:
                 await self._put_back(api, letter, subject)
@@ -118,13 +115,20 @@ class Keeping:
                 done += 1
         return done
 
-    async def discard(self, group: str, wanted: Wanted, limit: int = _ALL) -> int:
+    async def discard(
+        self,
+        group: str,
+        positions: Sequence[int] | None,
+        limit: int,
+        topics: Sequence[str] | None = None,
+    ) -> int:
         """Delete dead letters."""
         api, done = await self._reach(), 0
+        wanted, of_topics = selection(positions), selection(topics)
         async for letter in self._each(api, group):
             if done >= limit:
                 break
-            if wanted(letter):
+            if wanted(letter.stored.sequence) and of_topics(letter.read.message.topic):
                 done += await api.delete_message(self._names.dead, letter.stored.sequence)
         return done
 
@@ -136,7 +140,7 @@ class Keeping:
         if topics is not None:
             if info is not None:
                 await self._narrow(api, info["config"], frozenset(topics))
-            return await self.discard(group, chosen(None, topics))
+            return await self.discard(group, None, _ALL, topics)
         waiting = 0 if info is None else int(info["num_pending"]) + int(info["num_ack_pending"])
         await api.delete_consumer(self._names.stream, name)
         await api.purge(self._names.tries, f"{self._names.tries}.{name}.>")
@@ -191,13 +195,3 @@ class Keeping:
         return {
             str(name): int(count) for name, count in (info["state"].get("subjects") or {}).items()
         }
-
-
-def chosen(positions: Sequence[int] | None, topics: Sequence[str] | None = None) -> Wanted:
-    """Return a filter for letters by position and topic; None matches all."""
-    numbers = None if positions is None else frozenset(positions)
-    names = None if topics is None else frozenset(topics)
-    return lambda letter: (
-        (numbers is None or letter.stored.sequence in numbers)
-        and (names is None or letter.read.message.topic in names)
-    )

@@ -1,11 +1,18 @@
 """Implement the broker contract and queue administration for NATS JetStream."""
 
-import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
 
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
+from postroom.brokers.client import (
+    CLOSED,
+    check_positive,
+    opened,
+    publish_deadline,
+    respond_by,
+    respond_within,
+)
 from postroom.brokers.mapping import too_large
 from postroom.brokers.nats import admin, diagnostics, topology
 from postroom.brokers.nats.client import Link, PublishingLink
@@ -21,8 +28,6 @@ from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, RefusedForNow
 from postroom.message import Message
 
-_ANSWER_EARLY = 0.95
-"""The fraction of its timeout after which `publish` returns, to beat the caller's own timer."""
 _ROOM = 8192
 """Bytes of `max_payload` reserved for a dead letter's reason."""
 
@@ -75,8 +80,7 @@ class NatsBroker:
         """
         parsed = parse(url)
         check_stream_name(stream)
-        if max_in_flight < 1 or (max_message_bytes is not None and max_message_bytes < 1):
-            raise ValueError("max_in_flight and max_message_bytes must be at least 1")
+        check_positive(max_in_flight=max_in_flight, max_message_bytes=max_message_bytes)
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
         if not parsed.secure and (tls != Tls() or tls_first):
             raise ValueError("certificates and tls_first need a tls:// address")
@@ -144,7 +148,7 @@ class NatsBroker:
         incoming, self._in = self._in, None
         outgoing, self._out = self._out, None
         for subscription in tuple(self._subscriptions):
-            subscription.fail("the broker was closed")
+            subscription.fail(CLOSED)
             await subscription.leave()
         for link in (incoming, outgoing):
             if link is not None:
@@ -153,12 +157,8 @@ class NatsBroker:
     async def ping(self) -> None:
         """Check that JetStream responds and the stream exists. Raises BrokerUnavailable."""
         link = self._publishing()
-        patience = self._options.connect_timeout.total_seconds() * 2
-        try:
-            async with asyncio.timeout(patience):
-                await link.probe()
-        except TimeoutError as error:
-            raise BrokerUnavailable(f"{self.place} did not answer within {patience:g} s") from error
+        async with respond_within(self.place, self._options.connect_timeout.total_seconds() * 2):
+            await link.probe()
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
@@ -181,15 +181,13 @@ class NatsBroker:
         """Publish the messages, one at a time for each of the given keys."""
         if not messages:
             return []
-        until = asyncio.get_running_loop().time() + timeout.total_seconds() * _ANSWER_EARLY
+        until = publish_deadline(timeout, 0.95)
         try:
             link = self._publishing()
-            async with asyncio.timeout_at(until):
+            async with respond_by(self.place, until):
                 publishing = await link.publishing()
         except BrokerError as error:
             return [error] * len(messages)
-        except TimeoutError:
-            return [BrokerUnavailable(f"{self.place} did not answer in time")] * len(messages)
         limit = publishing.connection.max_payload
         outgoing: list[Outgoing] = [
             (self._packed(each, limit), key) for each, key in zip(messages, keys, strict=True)
@@ -207,8 +205,7 @@ class NatsBroker:
         That consumer's filter determines which topics arrive, not `topics`. `check_subscription`
         and the option `declare` add missing ones.
         """
-        if prefetch < 1:
-            raise ValueError("prefetch must be at least 1")
+        check_positive(prefetch=prefetch)
         return self._subscribe(tuple(topics), group, prefetch)
 
     async def check_subscription(
@@ -256,13 +253,13 @@ class NatsBroker:
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Republish dead letters to their group with attempts reset; return how many."""
-        return await self._keeping.replay(group, admin.chosen(positions), limit)
+        return await self._keeping.replay(group, positions, limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Delete dead letters permanently; return how many."""
-        return await self._keeping.discard(group, admin.chosen(positions), limit)
+        return await self._keeping.discard(group, positions, limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Delete a group's consumer and dead letters, or only these topics' filters and letters.
@@ -310,14 +307,10 @@ class NatsBroker:
         away: BrokerUnavailable | None = None
         subjects: list[str] = []
         try:
-            async with asyncio.timeout_at(until):
+            async with respond_by(self.place, until, "in time whether its stream exists"):
                 subjects = await link.look(await link.api())
         except BrokerUnavailable as error:
             away = error
-        except TimeoutError:
-            away = BrokerUnavailable(
-                f"{self.place} did not say in time whether its stream is there"
-            )
         return [
             _judged(each, away, subjects) if isinstance(each, Unrouted) else each
             for each in results
@@ -333,14 +326,10 @@ class NatsBroker:
         return self._names.stream.encode()
 
     def _publishing(self) -> PublishingLink:
-        if self._out is None:
-            raise BrokerUnavailable("the broker is not open")
-        return self._out
+        return opened(self._out)
 
     def _consuming(self) -> Link:
-        if self._in is None:
-            raise BrokerUnavailable("the broker is not open")
-        return self._in
+        return opened(self._in)
 
 
 def _judged(

@@ -15,9 +15,13 @@ from uuid import uuid4
 from nats import errors
 from nats.aio.client import RawCredentials
 
-from postroom._clock import LONGEST_PATIENCE, check_span
+from postroom._clock import check_span
 from postroom._redact import redacted
-from postroom.brokers.client import check_version
+from postroom.brokers.client import (
+    check_connect_timeout,
+    check_version,
+    respond_within,
+)
 from postroom.brokers.nats.mapping import Packed, is_subject
 from postroom.brokers.nats.transport import NO_TLS, Arrived, RawClient, Wire
 from postroom.brokers.nats.url import NatsUrl
@@ -49,12 +53,7 @@ class Options:
     def __post_init__(self) -> None:
         """Raise ValueError for invalid options."""
         check_span("heartbeat", self.heartbeat, least=timedelta(seconds=1), most=_HOUR)
-        check_span(
-            "connect_timeout",
-            self.connect_timeout,
-            least=timedelta(seconds=0.1),
-            most=LONGEST_PATIENCE,
-        )
+        check_connect_timeout(self.connect_timeout)
         if not is_subject(self.inbox_prefix):
             raise ValueError(f"inbox_prefix {self.inbox_prefix[:40]!r} cannot be a subject")
         if self.creds is not None:
@@ -325,11 +324,8 @@ async def open_connection(options: Options, name: str) -> Connection:
         connection = Connection(options, name)
         timeout = max(round((until - loop.time()) / (len(servers) - tried), 1), 0.1)
         try:
-            async with asyncio.timeout(timeout):
+            async with respond_within(server, timeout):
                 await connection.open(server)
-        except TimeoutError as error:
-            reasons.append(f"{server} did not answer within {timeout:g} s")
-            cause = error
         except BrokerUnavailable as error:
             reasons.append(error.reason)
             cause = error

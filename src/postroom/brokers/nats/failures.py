@@ -6,10 +6,9 @@ from datetime import UTC, datetime
 
 from postroom._clock import to_micros
 from postroom.brokers.nats import mapping
-from postroom.brokers.nats.delivery import Books, NatsDelivery
 from postroom.brokers.nats.headers import Lines, line, quoted
 from postroom.brokers.nats.jetstream import Api
-from postroom.brokers.nats.mapping import around, to_subject
+from postroom.brokers.nats.mapping import Place, Read, around, to_subject
 from postroom.brokers.nats.topology import Names
 from postroom.errors import BrokerUnavailable, RefusedForGood
 
@@ -34,11 +33,6 @@ class Ledger:
         self._group = group
         self._reach = reach
 
-    @property
-    def books(self) -> Books:
-        """The callbacks that a delivery uses."""
-        return Books(failed=self.failed, forget=self.forget, bury=self.bury)
-
     async def failed_sequences(self) -> set[int]:
         """Return the stream sequences that have failed attempts. Raises BrokerUnavailable."""
         api = await self._reach()
@@ -47,45 +41,45 @@ class Ledger:
         tokens = (subject.rpartition(".")[2] for subject in subjects)
         return {int(token) for token in tokens if token.isdecimal()}
 
-    async def failures(self, delivery: NatsDelivery) -> int:
+    async def failures(self, place: Place) -> int:
         """Return how many attempts at this message have failed. Raises BrokerUnavailable."""
         api = await self._reach()
-        subject = self._names.tried(self._group, delivery.place.sequence)
+        subject = self._names.tried(self._group, place.sequence)
         found = await api.message(self._names.tries, {"last_by_subj": subject})
         try:
             noted = json.loads(found.data) if found is not None else {}
             # A recreated stream reuses sequence numbers.
-            same = noted.get("stamp") == delivery.place.stamp
+            same = noted.get("stamp") == place.stamp
             return max(int(noted["failed"]), 0) if same else 0
         except (ValueError, TypeError, KeyError, AttributeError):
             return 0
 
-    async def failed(self, delivery: NatsDelivery, failures: int, reason: str) -> None:
+    async def failed(self, place: Place, message_id: str, failures: int, reason: str) -> None:
         """Record a failed attempt. Raises BrokerUnavailable."""
         note = {
-            "stamp": delivery.place.stamp,
-            "id": delivery.message.id,
+            "stamp": place.stamp,
+            "id": message_id,
             "failed": failures,
             "reason": reason,
         }
-        subject = self._names.tried(self._group, delivery.place.sequence)
+        subject = self._names.tried(self._group, place.sequence)
         data = json.dumps(note).encode()
         api = await self._reach()
         if len(data) > api.connection.max_payload // 2:
-            data = json.dumps({"stamp": delivery.place.stamp, "failed": failures}).encode()
+            data = json.dumps({"stamp": place.stamp, "failed": failures}).encode()
         packed = around(to_subject(subject), subject, b"", data, limit=api.connection.max_payload)
         await api.store(packed, self._names.tries)
 
-    async def forget(self, delivery: NatsDelivery) -> None:
+    async def forget(self, place: Place) -> None:
         """Delete the record of failed attempts. Raises BrokerUnavailable."""
         api = await self._reach()
-        await api.purge(self._names.tries, self._names.tried(self._group, delivery.place.sequence))
+        await api.purge(self._names.tries, self._names.tried(self._group, place.sequence))
 
-    async def bury(self, delivery: NatsDelivery, failures: int, reason: str) -> None:
+    async def bury(self, place: Place, read: Read, data: bytes, failures: int, reason: str) -> None:
         """Store a dead letter in the first form that fits. Raises BrokerUnavailable."""
         api = await self._reach()
         subject, limit = self._names.letters(self._group), api.connection.max_payload
-        for lines, payload in self._letters(delivery, failures, reason):
+        for lines, payload in self._letters(place, read, data, failures, reason):
             try:
                 letter = around(to_subject(subject), subject, joined(lines), payload, limit=limit)
                 await api.store(letter, self._names.dead)
@@ -102,17 +96,17 @@ class Ledger:
         )
 
     def _letters(
-        self, delivery: NatsDelivery, failures: int, reason: str
+        self, place: Place, read: Read, payload: bytes, failures: int, reason: str
     ) -> Iterator[tuple[Lines, bytes]]:
         """Yield successively smaller forms of the dead letter, as headers and payload."""
-        message, payload, kept = delivery.message, delivery.arrived.data, delivery.read.kept()
-        name = f"{self._names.consumer(self._group)}.{delivery.place.sequence}"
+        message, kept = read.message, read.kept()
+        name = f"{self._names.consumer(self._group)}.{place.sequence}"
         extra = {
             # Lets the server deduplicate a resend after a lost PubAck.
-            mapping.NATIVE_ID: f"{name}.{delivery.place.stamp}".encode(),
+            mapping.NATIVE_ID: f"{name}.{place.stamp}".encode(),
             mapping.TOPIC: quoted(message.topic),
             mapping.GROUP: quoted(self._group),
-            mapping.SEQUENCE: b"%d" % delivery.place.sequence,
+            mapping.SEQUENCE: b"%d" % place.sequence,
             mapping.REASON: quoted(reason),
             mapping.DIED_AT: b"%d" % to_micros(datetime.now(UTC)),
             mapping.ATTEMPTS: b"%d" % failures,

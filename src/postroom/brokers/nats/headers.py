@@ -8,6 +8,7 @@ import re
 from functools import lru_cache
 from urllib.parse import quote, unquote_to_bytes
 
+from postroom.brokers.mapping import decode_text
 from postroom.cloudevents import Binding
 from postroom.errors import RefusedForGood
 
@@ -41,12 +42,7 @@ def _is_plain(text: str) -> bool:
 
 def unquoted(data: bytes) -> str:
     """Reverse `quoted`; invalid UTF-8 becomes backslash escapes."""
-    return readable(unquote_to_bytes(data) if b"%" in data else data)
-
-
-def readable(data: bytes) -> str:
-    """Decode UTF-8, with backslash escapes for invalid bytes."""
-    return data.decode("utf-8", "backslashreplace")
+    return decode_text(unquote_to_bytes(data) if b"%" in data else data)
 
 
 def line(name: bytes, value: bytes) -> bytes:
@@ -90,7 +86,7 @@ def event_attribute(name: bytes, value: bytes) -> tuple[str, str] | None:
     Names are case-insensitive. Quoted values with backslash escapes, from earlier versions of the
     binding, are accepted too.
     """
-    found = _EVENTS.received(readable(name).lower())
+    found = _EVENTS.received(decode_text(name).lower())
     if found is None:
         return None
     if len(value) > 1 and value.startswith(b'"') and value.endswith(b'"'):

@@ -6,8 +6,9 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from postroom._clock import nearest_moment, to_micros
+from postroom.brokers.mapping import decode_text, invalid_unicode
 from postroom.brokers.nats import headers
-from postroom.brokers.nats.headers import Lines, block, line, quoted, readable, unquoted, user_line
+from postroom.brokers.nats.headers import Lines, block, line, quoted, unquoted, user_line
 from postroom.cloudevents import SPECVERSION
 from postroom.codecs import ENVELOPE, received
 from postroom.errors import RefusedForGood
@@ -41,6 +42,7 @@ _SUBJECT = re.compile(r"[^\s\x00-\x20\x7f.*>]+(?:\.[^\s\x00-\x20\x7f.*>]+)*")
 _LONGEST_SUBJECT = 1024
 _TAKEN = ("$JS.", "$SYS.", "$KV.", "$O.", "_INBOX.")
 _LARGEST = 2**63
+_TOKENS, _LONG_TOKENS = 9, 11
 
 
 class Packed(NamedTuple):  # built per message, in a third of a dataclass's time
@@ -64,9 +66,7 @@ def packed(message: Message, *, stream: bytes, limit: int) -> Packed:
         before = _before(message.topic)
         lines = b"".join(_lines(message, stream))
     except UnicodeEncodeError as error:
-        raise RefusedForGood(
-            "a field of it is not valid Unicode (an unpaired surrogate)"
-        ) from error
+        raise invalid_unicode() from error
     return around(before, message.topic, lines, message.payload, limit=limit)
 
 
@@ -156,7 +156,7 @@ class Read:
         self._bare_envelope = not self.lines and b'"specversion"' in payload
         topic = self.text(TOPIC)
         if topic is None:
-            topic = readable(subject)
+            topic = decode_text(subject)
         kind, others = self.text(TYPE), self._others()
         content_type = self._content_type(others.pop(_EVENT_TYPE, None))
         message = Message(
@@ -207,13 +207,13 @@ class Read:
 
     def _id(self) -> str:
         own = self.text(ID)
-        return own if own is not None else readable(self._found.get(NATIVE_ID, b""))
+        return own if own is not None else decode_text(self._found.get(NATIVE_ID, b""))
 
     def _content_type(self, event_type: str | None) -> str:
         """Return the content type from the first header that has one."""
         if self._bare_envelope:
             return ENVELOPE
-        plain = (readable(value) for name, value in self.lines if name.lower() == _PLAIN_TYPE)
+        plain = (decode_text(value) for name, value in self.lines if name.lower() == _PLAIN_TYPE)
         return self.text(CONTENT_TYPE) or next(plain, None) or event_type or _UNKNOWN
 
     def _others(self) -> dict[str, str]:
@@ -228,5 +228,30 @@ class Read:
             elif (attribute := headers.event_attribute(name, value)) is not None:
                 found[attribute[0]] = attribute[1]
             else:
-                found[readable(name)] = readable(value)
+                found[decode_text(name)] = decode_text(value)
         return found
+
+
+class Place(NamedTuple):
+    """The metadata in a delivery's reply subject."""
+
+    stream: str
+    delivered: int
+    """The server's delivery count, including this delivery."""
+    sequence: int
+    """The message's stream sequence number."""
+    stamp: str
+    """When it was stored. With `sequence`, it identifies a message even in a recreated stream."""
+
+
+def place_of(reply: bytes) -> Place | None:
+    """Parse a reply subject; return None if it is not a JetStream acknowledgement subject."""
+    words = reply.decode("ascii", "replace").split(".")
+    # $JS.ACK.<stream>.<consumer>.<delivered>.<sequence>..., or with domain and account before.
+    at = 4 if len(words) == _TOKENS else 6 if len(words) >= _LONG_TOKENS else 0
+    try:
+        if not at or words[:2] != ["$JS", "ACK"]:
+            return None
+        return Place(words[at - 2], int(words[at]), int(words[at + 1]), words[at + 3])
+    except ValueError:
+        return None

@@ -4,8 +4,9 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from postroom.brokers.mapping import decode_text
 from postroom.brokers.nats.connection import NO_RESPONDERS, Connection
-from postroom.brokers.nats.headers import parsed, readable
+from postroom.brokers.nats.headers import parsed
 from postroom.brokers.nats.transport import Arrived
 
 _SECOND = 1_000_000_000
@@ -77,7 +78,7 @@ class Pulls:
         if status == _IDLE:
             return False
         self._asked = max(self._asked - _unanswered(arrived, self._asked), 0)
-        words = readable(arrived.headers.partition(b"\r\n")[0][12:].strip())
+        words = decode_text(arrived.headers.partition(b"\r\n")[0][12:].strip())
         if status == NO_RESPONDERS:
             self._lost("its consumer does not exist, or has no leader")
         elif status not in {_NOTHING, _EXPIRED} and not words.lower().startswith(_OVER):

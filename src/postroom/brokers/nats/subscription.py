@@ -1,57 +1,62 @@
-"""Pull messages, deliver them in order, and send progress acknowledgements for them."""
+"""Pull messages, deliver them in order, and acknowledge, retry, release or reject them."""
 
 import asyncio
-from collections.abc import Coroutine
-from contextlib import suppress
-from typing import Any, Self
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
+from postroom._clock import LONGEST, SystemClock
 from postroom.broker import APPLY
 from postroom.brokers.nats.client import Link
 from postroom.brokers.nats.connection import NobodyAnswers
-from postroom.brokers.nats.delivery import IN_PROGRESS, NAK, NatsDelivery, place_of
 from postroom.brokers.nats.failures import Ledger
 from postroom.brokers.nats.jetstream import Api
-from postroom.brokers.nats.mapping import Packed
+from postroom.brokers.nats.mapping import Packed, Place, Read, place_of
 from postroom.brokers.nats.pull_requests import Pulls
 from postroom.brokers.nats.topology import Names, check_consumer
 from postroom.brokers.nats.transport import Arrived
-from postroom.errors import BrokerUnavailable, DeliveryLost, TopologyMissing
+from postroom.brokers.subscription import BufferedSubscription
+from postroom.errors import BrokerUnavailable, DeliveryLost, TopologyMissing, printable
+from postroom.message import Message
 
 _PATIENCE = 5.0
 _SECOND = 1_000_000_000
 _TICK = 2.0
 """Maximum seconds between heartbeat checks. Progress is reported three times per `ack_wait`."""
+ACK, IN_PROGRESS, TERMINATE, NAK = b"+ACK", b"+WPI", b"+TERM", b"-NAK"
+_CLOCK = SystemClock()
+_SURE = 0.9
+"""The fraction of `ack_wait` after which a delivery counts as lost.
+
+The margin is needed because the server's timer starts before ours.
+"""
 
 
-class Subscription:
+class Subscription(BufferedSubscription["NatsDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the broker is lost."""
 
     def __init__(
         self, link: Link, names: Names, group: str, *, prefetch: int, inbox_prefix: str
     ) -> None:
         """Consume for `group`, holding at most `prefetch` messages."""
+        super().__init__()
         self._link = link
         self._names = names
         self._group = group
         self._prefetch = prefetch
         self._inbox = f"{inbox_prefix}.{uuid4().hex}"
-        self._ledger = Ledger(names, group, link.api)
+        self.ledger = Ledger(names, group, link.api)
         self._loop = asyncio.get_running_loop()
-        self._ready: list[NatsDelivery] = []
-        self._out: set[NatsDelivery] = set()
         self._unknown: set[NatsDelivery] = set()
         """Deliveries whose failed attempts are being looked up."""
         self._failed_before: set[int] = set()
-        self._changed = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._moving: set[asyncio.Task[None]] = set()
-        self._failure: str | None = None
         self._pulls: Pulls | None = None
         self._pulling = False
         self._sid = 0
         self.patience = 0.0
-        self.left = False
+        """The consumer's `ack_wait` in seconds, after which the server redelivers a message."""
 
     async def join(self) -> None:
         """Start pulling. Raises BrokerUnavailable, or SettingsError for an unsuitable consumer."""
@@ -68,7 +73,7 @@ class Subscription:
                 raise TopologyMissing(f"the stream {stream!r} does not exist; {APPLY}")
         # The server saves its delivery counts late. After a crash it may report a first delivery
         # for a message that has already failed.
-        self._failed_before = await self._ledger.failed_sequences()
+        self._failed_before = await self.ledger.failed_sequences()
         self.patience = found["config"]["ack_wait"] / _SECOND
         self._pulls = Pulls(
             api.connection,
@@ -86,11 +91,10 @@ class Subscription:
 
     async def leave(self) -> None:
         """Stop pulling, and return unacknowledged messages to the server."""
-        if self.left:
+        if self.closed:
             return
-        if self._moving:
-            await asyncio.wait(self._moving, timeout=_PATIENCE)
-        self.left = True
+        await self._wait_for_moves(_PATIENCE)
+        self.closed = True
         self._changed.set()
         for task in tuple(self._tasks):
             task.cancel()
@@ -106,60 +110,34 @@ class Subscription:
             api = await self._link.api()
             with suppress(BrokerUnavailable):
                 await api.consumer(self._names.stream, self._names.consumer(self._group))
-        rest = sorted((*self._ready, *self._out), key=lambda one: one.place.sequence)
+        rest = sorted((*self._ready, *self._in_flight), key=lambda one: one.place.sequence)
         held = [one for one in rest if not one.lost]
         self._ready.clear()
-        self._out.clear()
+        self._in_flight.clear()
         if held:
             connection = await self._link.connection()
             connection.write(b"".join(_said(one, NAK) for one in held))
 
-    @property
-    def out(self) -> int:
-        """The number of unacknowledged deliveries, both in flight and prefetched."""
-        return len(self._out) + len(self._ready)
-
-    def __aiter__(self) -> Self:
-        """Return itself."""
-        return self
-
-    async def __anext__(self) -> NatsDelivery:
-        """Wait for the next message."""
-        while True:
-            if self._failure is not None:
-                raise BrokerUnavailable(self._failure)
-            if self.left:
-                raise StopAsyncIteration
-            if self._ready and self._ready[0] not in self._unknown:
-                delivery = self._ready.pop(0)
-                if delivery.lost:
-                    self._ask()
-                elif delivery.expired:
-                    delivery.hand_out()
-                    self._spawn(self._moving, delivery.bury("expired", delivery.failures))
-                else:
-                    return delivery.hand_out()
-                continue
-            self._changed.clear()
-            await self._changed.wait()
-
-    def fail(self, reason: str) -> None:
-        """Make iteration raise BrokerUnavailable from now on."""
-        self._failure = self._failure or reason
-        self._changed.set()
+    def _next(self) -> "NatsDelivery | None":
+        while self._ready and self._ready[0] not in self._unknown:
+            delivery = self._ready.pop(0)
+            if delivery.lost:
+                self._ask()
+            elif delivery.expired:
+                delivery.hand_out()
+                self._spawn(self._moves, delivery.bury("expired", delivery.failures))
+            else:
+                return delivery.hand_out()
+        return None
 
     # Delivery callbacks
 
-    def handed_out(self, delivery: NatsDelivery) -> None:
-        """Count a delivery as in flight."""
-        self._out.add(delivery)
-
-    def ended(self, delivery: NatsDelivery) -> None:
+    def untrack(self, delivery: "NatsDelivery") -> None:
         """Stop counting a delivery as in flight, and pull another."""
-        self._out.discard(delivery)
+        self._in_flight.discard(delivery)
         self._ask()
 
-    def give_back(self, delivery: NatsDelivery) -> None:
+    def give_back(self, delivery: "NatsDelivery") -> None:
         """Redeliver a message locally, ahead of all later ones.
 
         After a `-NAK`, the messages that the server has already sent would overtake it.
@@ -169,7 +147,7 @@ class Subscription:
         self._ready.insert(at, again)
         self._changed.set()
 
-    async def tell(self, delivery: NatsDelivery, word: bytes) -> None:
+    async def tell(self, delivery: "NatsDelivery", word: bytes) -> None:
         """Send an acknowledgement, and wait for the server's confirmation.
 
         Any connection will do, because JetStream acknowledges messages, not deliveries.
@@ -191,18 +169,18 @@ class Subscription:
         place = place_of(arrived.reply)
         if place is None:
             return
-        delivery = NatsDelivery(self, self._ledger.books, arrived, place)
+        delivery = NatsDelivery(self, arrived, place)
         self._ready.append(delivery)
         self._ask()  # one request may be limited to less than the prefetch
-        if (place.delivered > 1 or place.sequence in self._failed_before) and not self.left:
+        if (place.delivered > 1 or place.sequence in self._failed_before) and not self.closed:
             self._unknown.add(delivery)
             self._spawn(self._tasks, self._look_up(delivery))
         self._changed.set()
 
-    async def _look_up(self, delivery: NatsDelivery) -> None:
+    async def _look_up(self, delivery: "NatsDelivery") -> None:
         """Look up a delivery's failed attempts; later messages wait until that is done."""
         try:
-            delivery.failures = await self._ledger.failures(delivery)
+            delivery.failures = await self.ledger.failures(delivery.place)
         except BrokerUnavailable as error:
             self.fail(error.reason)
         else:
@@ -230,7 +208,7 @@ class Subscription:
 
     def _touch(self) -> None:
         connection = self._link.current
-        held = [one for one in (*self._ready, *self._out) if not one.lost]
+        held = [one for one in (*self._ready, *self._in_flight) if not one.lost]
         if held and connection is not None and connection.ended is None:
             connection.write(b"".join(_said(one, IN_PROGRESS) for one in held))
             for one in held:
@@ -244,23 +222,139 @@ class Subscription:
 
     def _ask_now(self) -> None:
         self._pulling = False
-        if self._pulls is not None and self._failure is None and not self.left:
+        if self._pulls is not None and self._failure is None and not self.closed:
             with suppress(BrokerUnavailable):  # `_watch` fails the subscription
-                self._pulls.ask(self.out, self._loop.time())
-
-    def _spawn(self, kept: "set[asyncio.Task[None]]", work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(work)
-        kept.add(task)
-        task.add_done_callback(kept.discard)
-        task.add_done_callback(self._ended)
-
-    def _ended(self, task: "asyncio.Task[None]") -> None:
-        if task.cancelled():
-            return
-        error = task.exception()
-        if isinstance(error, BrokerUnavailable):
-            self.fail(error.reason)
+                self._pulls.ask(self.unacknowledged, self._loop.time())
 
 
-def _said(delivery: NatsDelivery, word: bytes) -> bytes:
+def _said(delivery: "NatsDelivery", word: bytes) -> bytes:
     return b"PUB %b %d\r\n%b\r\n" % (delivery.arrived.reply, len(word), word)
+
+
+class NatsDelivery:
+    """A message delivered to a consumer.
+
+    If a method raises BrokerUnavailable, the delivery is still open. Call it again, or leave the
+    subscription, which returns the message to the server.
+    """
+
+    def __init__(self, subscription: Subscription, arrived: Arrived, place: Place) -> None:
+        """Parse the message."""
+        self.read = Read(arrived.subject, arrived.headers, arrived.data)
+        self.message: Message = self.read.message
+        self.arrived = arrived
+        self.place = place
+        self.failures = 0
+        """The number of failed attempts; 0 until it has been looked up."""
+        self._subscription = subscription
+        self._again = False
+        self._open = False
+        self._heard_at = _CLOCK.elapsed()
+
+    @property
+    def attempt(self) -> int | None:
+        """The attempt number: 1 plus the number of earlier `retry` calls."""
+        return self.failures + 1
+
+    @property
+    def redelivered(self) -> bool:
+        """Whether the message was delivered before, and so may already have been handled."""
+        return self._again or self.place.delivered > 1 or self.failures > 0
+
+    @property
+    def native_id(self) -> str | None:
+        """The stream and sequence, plus the timestamp in case the stream is recreated."""
+        return f"{self.place.stream}/{self.place.sequence}@{self.place.stamp}"
+
+    @property
+    def broker_position(self) -> str:
+        """The stream and the sequence number in it."""
+        return f"stream {self.place.stream}, sequence {self.place.sequence}"
+
+    @property
+    def expired(self) -> bool:
+        """Whether the message's `expires_at` has passed."""
+        at = self.message.expires_at
+        return at is not None and at <= datetime.now(UTC)
+
+    @property
+    def lost(self) -> bool:
+        """Whether the server may have redelivered it to another consumer by now.
+
+        Measured by the local clock, which keeps running while the process is frozen.
+        """
+        return _CLOCK.elapsed() - self._heard_at > self._subscription.patience * _SURE
+
+    def touched(self) -> None:
+        """Record that an in-progress acknowledgement was sent."""
+        self._heard_at = _CLOCK.elapsed()
+
+    def hand_out(self) -> "NatsDelivery":
+        """Mark the delivery as in flight, and return it."""
+        self._open = True
+        self._subscription.track(self)
+        return self
+
+    def again(self) -> "NatsDelivery":
+        """Return a redelivery of the same message."""
+        other = NatsDelivery(self._subscription, self.arrived, self.place)
+        other.failures, other._again, other._heard_at = self.failures, True, self._heard_at
+        return other
+
+    async def ack(self) -> None:
+        """Acknowledge the message, and wait for the server's confirmation."""
+        with self._ending():
+            await self._forget()
+            await self._subscription.tell(self, ACK)
+
+    async def retry(self, delay: timedelta, reason: str) -> None:
+        """Count a failed attempt, and redeliver the message after the delay."""
+        nanos = round(min(delay, LONGEST).total_seconds() * 1_000_000_000)
+        with self._ending():
+            await self._subscription.ledger.failed(
+                self.place, self.message.id, self.failures + 1, printable(reason)
+            )
+            await self._subscription.tell(self, NAK + b' {"delay": %d}' % max(nanos, 1))
+
+    async def release(self) -> None:
+        """Redeliver the message to this consumer immediately, without counting an attempt."""
+        with self._ending():
+            self._subscription.give_back(self)
+
+    async def reject(self, reason: str) -> None:
+        """Move the message to its group's dead letters, with the reason."""
+        await self.bury(reason, self.failures + 1)
+
+    async def bury(self, reason: str, failures: int) -> None:
+        """Store a dead letter, and terminate the original only after the PubAck."""
+        with self._ending():
+            await self._subscription.ledger.bury(
+                self.place, self.read, self.arrived.data, failures, printable(reason)
+            )
+            await self._forget()
+            await self._subscription.tell(self, TERMINATE)
+
+    async def _forget(self) -> None:
+        """Delete the failure count before acknowledging, so that no record outlives its message.
+
+        If the acknowledgement then fails, only the count is lost.
+        """
+        if self.failures:
+            await self._subscription.ledger.forget(self.place)
+
+    @contextmanager
+    def _ending(self) -> Iterator[None]:
+        """End the delivery, and reopen it if the block fails with anything but DeliveryLost."""
+        self._subscription.untrack(self)
+        if not self._open or self._subscription.closed or self.lost:
+            self._open = False
+            raise DeliveryLost("the server may have given this delivery to another consumer")
+        self._open = False
+        try:
+            yield
+        except DeliveryLost:
+            raise
+        except BaseException:
+            self._open = True
+            self._subscription.track(self)
+            raise

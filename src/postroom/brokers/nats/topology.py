@@ -11,6 +11,9 @@ from urllib.parse import quote, unquote
 
 from postroom._clock import check_span
 from postroom.broker import TopologyPart
+from postroom.brokers.client import (
+    check_positive,
+)
 from postroom.brokers.nats.jetstream import MAX_BYTES_REQUIRED, Api, Refused, taken
 from postroom.brokers.nats.mapping import is_subject
 from postroom.errors import SettingsError
@@ -106,10 +109,7 @@ class Making:
                 check_span(what, span, least=timedelta(seconds=0.1), most=timedelta(days=1))
         if self.max_age is not None:
             check_span("max_age", self.max_age, least=timedelta(seconds=1))
-        if self.replicas is not None and self.replicas < 1:
-            raise ValueError("replicas must be at least 1")
-        if self.max_bytes is not None and self.max_bytes < 1:
-            raise ValueError("max_bytes must be at least 1")
+        check_positive(replicas=self.replicas, max_bytes=self.max_bytes)
         for each in self.subjects:
             if not _is_pattern(each):
                 raise ValueError(f"subjects: {each[:40]!r} cannot be a subject")

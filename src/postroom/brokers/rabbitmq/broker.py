@@ -1,18 +1,27 @@
 """Implement the broker contract and queue administration for RabbitMQ."""
 
-import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
 
-from postroom._clock import LONGEST_PATIENCE, check_span
+from postroom._clock import check_span
 from postroom.broker import (
     BrokerFeatures,
     DeadLetter,
     Delivery,
     QueueStatus,
     TopologyPart,
+)
+from postroom.brokers.client import (
+    CLOSED,
+    check_connect_timeout,
+    check_positive,
+    oldest_first,
+    opened,
+    publish_deadline,
+    respond_by,
+    respond_within,
 )
 from postroom.brokers.rabbitmq import admin
 from postroom.brokers.rabbitmq.bindings import Bindings, Management
@@ -39,9 +48,6 @@ from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
 from postroom.message import Message
-
-_ANSWER_EARLY = 0.98
-"""The fraction of its timeout after which `publish` returns, to beat the caller's own timer."""
 
 
 class RabbitmqBroker:
@@ -89,13 +95,10 @@ class RabbitmqBroker:
         parsed = parse(url)
         if heartbeat != timedelta(0):
             check_span("heartbeat", heartbeat, least=timedelta(seconds=1), most=timedelta(hours=1))
-        check_span(
-            "connect_timeout", connect_timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE
-        )
+        check_connect_timeout(connect_timeout)
         if queue_type not in {"classic", "quorum"}:
             raise ValueError(f"queue_type must be classic or quorum, not {queue_type!r}")
-        if max_in_flight < 1 or max_message_bytes < 1:
-            raise ValueError("max_in_flight and max_message_bytes must be at least 1")
+        check_positive(max_in_flight=max_in_flight, max_message_bytes=max_message_bytes)
         if not exchange:
             raise ValueError("exchange needs a name; the default exchange knows no topics")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
@@ -171,7 +174,7 @@ class RabbitmqBroker:
         incoming, self._in = self._in, None
         outgoing, self._out = self._out, None
         for subscription in list(self._subscriptions):
-            subscription.fail("the broker was closed")
+            subscription.fail(CLOSED)
         for link in (incoming, outgoing):
             if link is not None:
                 await link.close()
@@ -179,13 +182,9 @@ class RabbitmqBroker:
     async def ping(self) -> None:
         """Check that the exchange exists and accepts messages. Raises BrokerUnavailable."""
         link = self._publishing()
-        patience = self._options.failover_seconds * 2
-        try:
-            async with asyncio.timeout(patience):
-                await self._prepare(link)
-                await link.probe()
-        except TimeoutError as error:
-            raise BrokerUnavailable(f"{self.place} did not answer within {patience:g} s") from error
+        async with respond_within(self.place, self._options.failover_seconds * 2):
+            await self._prepare(link)
+            await link.probe()
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
@@ -193,16 +192,14 @@ class RabbitmqBroker:
         """Publish the messages, wait for their confirms and return one result for each."""
         if not messages:
             return []
-        until = asyncio.get_running_loop().time() + timeout.total_seconds() * _ANSWER_EARLY
+        until = publish_deadline(timeout)
         try:
             link = self._publishing()
-            async with asyncio.timeout_at(until):
+            async with respond_by(self.place, until):
                 await self._prepare(link)
                 channel = await link.confirms(copies=False)
         except BrokerError as error:
             return [error] * len(messages)
-        except TimeoutError:
-            return [BrokerUnavailable(f"{self.place} did not answer in time")] * len(messages)
         packed = self._packer.pack(
             messages, channel=channel.number, most=channel.connection.frame_max
         )
@@ -218,8 +215,7 @@ class RabbitmqBroker:
         The queue's bindings determine which topics arrive, not `topics`. `check_subscription` and
         the option `declare` add missing bindings.
         """
-        if prefetch < 1:
-            raise ValueError("prefetch must be at least 1")
+        check_positive(prefetch=prefetch)
         return self._subscribe(tuple(topics), group, prefetch)
 
     async def check_subscription(
@@ -259,7 +255,9 @@ class RabbitmqBroker:
         for group in sorted(self._groups):
             if (status := await self._keeping.status(group)) is not None:
                 # Count last, so that messages delivered during the query are included.
-                out = sum(one.out for one, name in self._subscriptions.items() if name == group)
+                out = sum(
+                    one.unacknowledged for one, name in self._subscriptions.items() if name == group
+                )
                 found.append(replace(status, out=out, delayed=delayed))
         return found
 
@@ -269,7 +267,7 @@ class RabbitmqBroker:
         """Return the dead letters of one group, or of all known groups, oldest first."""
         groups = [group] if group is not None else sorted(self._groups)
         found = [letter for each in groups for letter in await self._keeping.letters(each, limit)]
-        return sorted(found, key=lambda letter: letter.died_at)[:limit]
+        return oldest_first(found, limit)
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
@@ -326,13 +324,8 @@ class RabbitmqBroker:
 
     async def _copy(self, exchange: str, key: str, copy: Copy) -> None:
         """Publish a copy and wait for its confirm. Raises BrokerUnavailable."""
-        patience = self._options.failover_seconds
-        until = asyncio.get_running_loop().time() + patience
-        try:
-            async with asyncio.timeout_at(until):
-                channel = await self._publishing().confirms(copies=True)
-        except TimeoutError as error:
-            raise BrokerUnavailable(f"{self.place} did not answer within {patience:g} s") from error
+        async with respond_within(self.place, self._options.failover_seconds) as until:
+            channel = await self._publishing().confirms(copies=True)
         most = channel.connection.frame_max
         packed = packed_copy(
             copy, exchange=exchange, routing_key=key, channel=channel.number, most=most
@@ -354,11 +347,7 @@ class RabbitmqBroker:
             self._prepared = connection
 
     def _publishing(self) -> PublishingLink:
-        if self._out is None:
-            raise BrokerUnavailable("the broker is not open")
-        return self._out
+        return opened(self._out)
 
     def _consuming(self) -> Link:
-        if self._in is None:
-            raise BrokerUnavailable("the broker is not open")
-        return self._in
+        return opened(self._in)

@@ -11,6 +11,7 @@ from pamqp import commands
 from pamqp import frame as codec
 from pamqp.base import Frame
 
+from postroom.brokers.mapping import decode_text
 from postroom.brokers.rabbitmq import frames
 from postroom.errors import BrokerUnavailable
 
@@ -103,7 +104,7 @@ class Listener(Protocol):
     def cancelled(self) -> None:
         """Handle the broker's cancellation of the consumer."""
 
-    def closed(self, how: Closed) -> None:
+    def channel_closed(self, how: Closed) -> None:
         """Handle the close of the channel."""
 
 
@@ -181,7 +182,7 @@ class Channel:
         if self.ended is None:
             self.ended = how
             if self.listener is not None:
-                self.listener.closed(how)
+                self.listener.channel_closed(how)
 
     def method(self, index: int, data: memoryview, whole: bytes) -> None:
         """Handle a method frame."""
@@ -273,7 +274,7 @@ def _arrived(index: int, data: memoryview, *, header: bytes, body: bytes) -> Arr
         text, at = _short(data, 6)
         _, at = _short(data, at)
         key, _ = _short(data, at)
-        said = frames.readable(text)
+        said = decode_text(text)
         return Arrived(
             method=index, code=code, text=said, routing_key=key, header=header, body=body
         )

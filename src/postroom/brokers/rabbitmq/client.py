@@ -10,7 +10,10 @@ from typing import Any
 from pamqp import commands
 
 from postroom.broker import APPLY
-from postroom.brokers.client import OnDemand
+from postroom.brokers.client import (
+    OnDemand,
+    respond_within,
+)
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
@@ -66,20 +69,16 @@ async def _any_node(nodes: deque[AmqpUrl], options: Options, name: str) -> Conne
 
 
 async def _connected(node: AmqpUrl, options: Options, name: str) -> Connection:
-    patience = options.connect_timeout.total_seconds()
-    try:
-        async with asyncio.timeout(patience):
-            return await open_connection(
-                node,
-                tls=options.tls,
-                heartbeat=round(options.heartbeat.total_seconds()),
-                external=options.external,
-                name=name,
-                server_name=options.server_name,
-                oldest=options.oldest,
-            )
-    except TimeoutError as error:
-        raise BrokerUnavailable(f"{node.place} did not answer within {patience:g} s") from error
+    async with respond_within(node.place, options.connect_timeout.total_seconds()):
+        return await open_connection(
+            node,
+            tls=options.tls,
+            heartbeat=round(options.heartbeat.total_seconds()),
+            external=options.external,
+            name=name,
+            server_name=options.server_name,
+            oldest=options.oldest,
+        )
 
 
 class PublishingLink(Link):

@@ -12,6 +12,8 @@ from datetime import UTC, datetime, timedelta
 from struct import Struct
 from struct import error as StructError  # noqa: N812 - it is a class
 
+from postroom.brokers.mapping import decode_text
+
 METHOD, HEADER, BODY, HEARTBEAT = 1, 2, 3, 8
 END = b"\xce"
 OVERHEAD = 8
@@ -124,7 +126,7 @@ class Properties:
     def text(self, flag: int) -> str | None:
         """Return a short string property, or None if it is absent."""
         data = self.fields.get(flag)
-        return None if data is None else readable(data[1:])
+        return None if data is None else decode_text(data[1:])
 
     def header(self, name: bytes) -> str | None:
         """Return a header as text, or None if it is absent or void."""
@@ -247,12 +249,12 @@ def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one retu
         return _moment(number) if kind == ord("T") else number
     match chr(kind):
         case "S" | "x":
-            return readable(value[5:])
+            return decode_text(value[5:])
         case "F" | "A" if depth >= _MAX_DEPTH:
             return "..."
         case "F":
             table = read_table(value[5:])
-            return {readable(name): decoded(item, depth + 1) for name, item in table.items()}
+            return {decode_text(name): decoded(item, depth + 1) for name, item in table.items()}
         case "A":
             return [decoded(item, depth + 1) for item in _items(value[5:])]
         case "D":
@@ -265,14 +267,9 @@ def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one retu
 def as_text(value: bytes) -> str:
     """Return a table value as text: strings unchanged, timestamps in ISO 8601, others as JSON."""
     if value[:1] in {b"S", b"x"}:
-        return readable(value[5:])
+        return decode_text(value[5:])
     found = decoded(value)
     return found if isinstance(found, str) else json.dumps(_plain(found), ensure_ascii=False)
-
-
-def readable(data: bytes) -> str:
-    """Decode UTF-8, with backslash escapes for invalid bytes."""
-    return data.decode("utf-8", "backslashreplace")
 
 
 def _items(data: bytes) -> Iterator[bytes]:

@@ -6,6 +6,7 @@ from datetime import datetime
 from functools import lru_cache
 
 from postroom._clock import nearest_moment, to_micros
+from postroom.brokers.mapping import decode_text, invalid_unicode
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.frames import Properties, Table, number_value, text_value
 from postroom.cloudevents import Binding
@@ -60,9 +61,7 @@ def properties_of(message: Message, stamp: bytes) -> tuple[int, tuple[bytes, ...
         kind, name = _short(message.content_type), _short(message.type)
         message_id = frames.short(message.id)
     except UnicodeEncodeError as error:
-        raise RefusedForGood(
-            "a field of it is not valid Unicode (an unpaired surrogate)"
-        ) from error
+        raise invalid_unicode() from error
     except ValueError as error:
         raise RefusedForGood(f"its type, id or content type {error}") from error
     if not table:
@@ -125,7 +124,7 @@ def message_of(
     treat as no id. A CloudEvent is read from its own attributes. `queues` are the names of the
     receiving group's queues.
     """
-    topic = _topic_of(properties, frames.readable(routing_key), queues)
+    topic = _topic_of(properties, decode_text(routing_key), queues)
     kind = properties.text(frames.TYPE)
     message = Message(
         id=properties.text(frames.MESSAGE_ID) or "",
@@ -188,8 +187,8 @@ def _user_headers(properties: Properties) -> Mapping[str, str]:
 def _header_of(name: bytes) -> str:
     """Return the `Message.headers` name of an AMQP header."""
     if name.startswith(_ESCAPE):
-        return frames.readable(name.removeprefix(_ESCAPE))
-    text = frames.readable(name)
+        return decode_text(name.removeprefix(_ESCAPE))
+    text = decode_text(name)
     return _EVENTS.received(text) or text
 
 

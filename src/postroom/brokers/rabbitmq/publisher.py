@@ -9,7 +9,7 @@ from typing import NamedTuple
 from pamqp import commands
 
 from postroom.broker import APPLY
-from postroom.brokers.mapping import too_large
+from postroom.brokers.mapping import decode_text, invalid_unicode, too_large
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.channel import Arrived, Channel, Closed
 from postroom.brokers.rabbitmq.connection import Connection
@@ -80,7 +80,7 @@ class _Flight:
             message_id = frames.read_header(content.header)[1].text(frames.MESSAGE_ID) or ""
         except frames.Malformed:
             return False
-        name = message_id, frames.readable(content.routing_key)
+        name = message_id, decode_text(content.routing_key)
         if self._index is None:
             self._index = {}
             for position, each in enumerate(self.outgoing):
@@ -198,7 +198,7 @@ class Confirms:
     def cancelled(self) -> None:
         """Do nothing: this channel has no consumer."""
 
-    def closed(self, how: Closed) -> None:
+    def channel_closed(self, how: Closed) -> None:
         """Wake all pending calls."""
         self._ended = how
         self._room.set()
@@ -309,9 +309,7 @@ class Packer:
         try:
             found = frames.publish_method(channel, self._exchange, topic, mandatory=True)
         except UnicodeEncodeError as error:
-            raise RefusedForGood(
-                "its topic is not valid Unicode (an unpaired surrogate)"
-            ) from error
+            raise invalid_unicode("its topic") from error
         except ValueError as error:
             raise RefusedForGood(f"its topic {error}") from error
         if len(self._methods) >= _TOPICS:

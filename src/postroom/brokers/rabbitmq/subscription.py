@@ -14,11 +14,13 @@ from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.channel import Arrived, Channel, Closed
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.topology import LONGEST
-from postroom.errors import BrokerUnavailable, DeliveryLost, printable
+from postroom.brokers.subscription import BufferedSubscription
+from postroom.errors import DeliveryLost, printable
 from postroom.message import Message
 
 _log = logging.getLogger(__name__)
 
+_PATIENCE = 5.0
 _NEARLY = timedelta(milliseconds=20)
 """Tolerance for clock differences: a message this close to its due time is delivered."""
 
@@ -35,62 +37,32 @@ class Copies:
     dead: Callable[[Copy], Awaitable[None]]
 
 
-class Subscription:
+class Subscription(BufferedSubscription["RabbitmqDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the channel is lost."""
 
     def __init__(self, copies: Copies, queues: tuple[str, str]) -> None:
         """Publish copies through `copies`; `queues` are the names of the group's queues."""
+        super().__init__()
         self.queues = queues
         self.copies = copies
         self._channel: Channel | None = None
-        self._ready: list[RabbitmqDelivery] = []
-        self._out: set[RabbitmqDelivery] = set()
-        self._changed = asyncio.Event()
-        self._failure: str | None = None
-        self._left = False
-        self._moving: set[asyncio.Task[None]] = set()
 
     def attach(self, channel: Channel) -> None:
         """Acknowledge deliveries on this channel."""
         self._channel = channel
 
     @property
-    def out(self) -> int:
-        """The number of unacknowledged deliveries, both in flight and prefetched."""
-        return len(self._out) + len(self._ready)
-
-    @property
     def over(self) -> bool:
         """Whether the subscription has ended, so that its deliveries cannot be acknowledged."""
-        return self._left or self._channel is None or self._channel.ended is not None
+        return self.closed or self._channel is None or self._channel.ended is not None
 
-    def __aiter__(self) -> Self:
-        """Return itself."""
-        return self
-
-    async def __anext__(self) -> "RabbitmqDelivery":
-        """Wait for the next message."""
-        while True:
-            if self._failure is not None:
-                raise BrokerUnavailable(self._failure)
-            if self._left:
-                raise StopAsyncIteration
-            if self._ready:
-                delivery = self._ready.pop(0)
-                if (move := delivery.out_of_time()) is None:
-                    return delivery.hand_out()
-                self._move(move)
-                continue
-            self._changed.clear()
-            await self._changed.wait()
-
-    def handed_out(self, delivery: "RabbitmqDelivery") -> None:
-        """Count a delivery as in flight."""
-        self._out.add(delivery)
-
-    def ended(self, delivery: "RabbitmqDelivery") -> None:
-        """Stop counting a delivery as in flight."""
-        self._out.discard(delivery)
+    def _next(self) -> "RabbitmqDelivery | None":
+        while self._ready:
+            delivery = self._ready.pop(0)
+            if (move := delivery.out_of_time()) is None:
+                return delivery.hand_out()
+            self._spawn(self._moves, move)
+        return None
 
     def give_back(self, delivery: "RabbitmqDelivery") -> None:
         """Redeliver a message locally, ahead of all later ones.
@@ -111,20 +83,14 @@ class Subscription:
 
     async def leave(self) -> None:
         """Close the channel; RabbitMQ requeues unacknowledged deliveries."""
-        if self._moving:
-            await asyncio.wait(self._moving, timeout=_PATIENCE)
-        self._left = True
+        await self._wait_for_moves(_PATIENCE)
+        self.closed = True
         self._changed.set()
         closing = self._channel.drop() if self._channel is not None else None
         if self._channel is not None and closing is not None:
             await asyncio.wait((closing,), timeout=_PATIENCE)
             if not closing.done():
                 self._channel.connection.abort("the broker did not answer in time")
-
-    def fail(self, reason: str) -> None:
-        """Make iteration raise BrokerUnavailable from now on."""
-        self._failure = self._failure or reason
-        self._changed.set()
 
     # Channel callbacks
 
@@ -147,23 +113,10 @@ class Subscription:
         """Fail the subscription, because its queue was deleted or the queue's leader moved."""
         self.fail("the broker ended the consumer: its queue was deleted or has moved")
 
-    def closed(self, how: Closed) -> None:
+    def channel_closed(self, how: Closed) -> None:
         """Fail the subscription, unless `leave` closed the channel."""
-        if not self._left:
+        if not self.closed:
             self.fail(how.reason)
-
-    def _move(self, move: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(move)
-        self._moving.add(task)
-        task.add_done_callback(self._moved)
-
-    def _moved(self, task: "asyncio.Task[None]") -> None:
-        self._moving.discard(task)
-        if not task.cancelled() and isinstance(error := task.exception(), BrokerUnavailable):
-            self.fail(error.reason)
-
-
-_PATIENCE = 5.0
 
 
 class RabbitmqDelivery:
@@ -293,11 +246,11 @@ class RabbitmqDelivery:
         if not self._open or self._subscription.over:
             raise _lost()
         self._open = False
-        self._subscription.ended(self)
+        self._subscription.untrack(self)
 
     def _reopen(self) -> None:
         self._open = True
-        self._subscription.handed_out(self)
+        self._subscription.track(self)
 
     def _done(self) -> None:
         self._subscription.answer(self.tag, frames.ACK, b"\0")

@@ -8,6 +8,11 @@ from redis.exceptions import ResponseError
 
 from postroom._clock import nearest_moment
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
+from postroom.brokers.client import (
+    selection,
+    take,
+)
+from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Link
 from postroom.brokers.redis.mapping import Fields
@@ -31,14 +36,14 @@ class Keeping:
     async def topics(self) -> list[str]:
         """Return the topics for which groups were created."""
         found = await self._link.call("SMEMBERS", self._names.topics)
-        return sorted(map(mapping.readable, found))
+        return sorted(map(decode_text, found))
 
     async def groups(self) -> dict[str, list[str]]:
         """Return the existing groups, with their topics."""
         found: dict[str, list[str]] = {}
         for topic in await self.topics():
             for one in await self._groups_of(topic):
-                found.setdefault(mapping.readable(one[b"name"]), []).append(topic)
+                found.setdefault(decode_text(one[b"name"]), []).append(topic)
         return found
 
     async def status(self) -> list[QueueStatus]:
@@ -47,7 +52,7 @@ class Keeping:
         groups: set[str] = set()
         for topic in await self.topics():
             for one in await self._groups_of(topic):
-                group = mapping.readable(one[b"name"])
+                group = decode_text(one[b"name"])
                 groups.add(group)
                 found.append(await self._status(topic, group, one))
         buried = {group: await self._link.call("XLEN", self._names.dead(group)) for group in groups}
@@ -56,24 +61,19 @@ class Keeping:
 
     async def letters(self, group: str, limit: int) -> list[DeadLetter]:
         """Return the dead letters of a group, the oldest first."""
-        found: list[DeadLetter] = []
-        async for entry, fields in self._buried(group):
-            if len(found) >= limit:
-                break
-            found.append(_letter(group, entry, fields))
-        return found
+        return [_letter(group, *entry) for entry in await take(self._buried(group), limit)]
 
     async def replay(self, group: str, positions: Collection[int] | None, limit: int) -> int:
         """Append dead letters to their topics' streams, for this group only; return how many."""
-        done = 0
+        done, wanted = 0, selection(positions)
         async for entry, fields in self._buried(group):
             if done >= limit:
                 break
             topic = mapping.named(fields).get(mapping.TOPIC)
-            if topic is None or not _wanted(entry, positions):
+            if topic is None or not wanted(_position(entry)):
                 continue
             again = mapping.replayed_fields(fields, group)
-            stream, dead = self._names.stream(mapping.readable(topic)), self._names.dead(group)
+            stream, dead = self._names.stream(decode_text(topic)), self._names.dead(group)
             if mapping.PAYLOAD not in again[::2] and not again[2:]:
                 continue  # the original entry was trimmed, so there is no message to replay
             done += await self._again(dead, stream, entry, again)
@@ -88,11 +88,12 @@ class Keeping:
     ) -> int:
         """Delete dead letters permanently; return how many."""
         done, dead = 0, self._names.dead(group)
+        wanted, of_topics = selection(positions), selection(topics)
         async for entry, fields in self._buried(group):
             if done >= limit:
                 break
             topic = mapping.named(fields).get(mapping.TOPIC, b"")
-            if _wanted(entry, positions) and (topics is None or mapping.readable(topic) in topics):
+            if wanted(_position(entry)) and of_topics(decode_text(topic)):
                 done += await self._link.call("XDEL", dead, entry)
         return done
 
@@ -103,7 +104,7 @@ class Keeping:
             if topics is not None and topic not in topics:
                 continue
             for one in await self._groups_of(topic):
-                if mapping.readable(one[b"name"]) == group:
+                if decode_text(one[b"name"]) == group:
                     done += int(one.get(b"lag") or 0) + int(one[b"pending"])
             await self._link.call("XGROUP", "DESTROY", self._names.stream(topic), group)
             await self._link.call("DEL", self._names.delayed(group, topic))
@@ -163,10 +164,6 @@ class Keeping:
             after = b"(" + page[-1][0]
 
 
-def _wanted(entry: bytes, positions: Collection[int] | None) -> bool:
-    return positions is None or _position(entry) in positions
-
-
 def _position(entry: bytes) -> int:
     at, _, number = entry.partition(b"-")
     return int(at) * _SEQUENCES + int(number) % _SEQUENCES
@@ -184,12 +181,12 @@ def _buried(group: str, dead: int) -> QueueStatus:
 
 def _letter(group: str, entry: bytes, fields: Fields) -> DeadLetter:
     found = mapping.named(fields)
-    topic = mapping.readable(found.get(mapping.TOPIC, b""))
+    topic = decode_text(found.get(mapping.TOPIC, b""))
     return DeadLetter(
         group=group,
         position=_position(entry),
         message=mapping.message_of(topic, fields),
-        reason=mapping.readable(found.get(mapping.REASON, b"unknown")),
+        reason=decode_text(found.get(mapping.REASON, b"unknown")),
         attempts=mapping.number(found.get(mapping.ATTEMPTS)) or 0,
         died_at=mapping.moment(found.get(mapping.DIED_AT)) or _moment(entry),
     )

@@ -1,6 +1,5 @@
 """The Redis driver's API: publish, subscribe, and manage groups and dead letters."""
 
-import asyncio
 import os
 import socket
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -11,8 +10,17 @@ from itertools import count
 from secrets import token_hex
 from typing import Literal
 
-from postroom._clock import LONGEST_PATIENCE, check_span
+from postroom._clock import check_span
 from postroom.broker import APPLY, BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
+from postroom.brokers.client import (
+    CLOSED,
+    NOT_OPEN,
+    check_connect_timeout,
+    check_positive,
+    oldest_first,
+    opened,
+    publish_deadline,
+)
 from postroom.brokers.redis import topology
 from postroom.brokers.redis.admin import Keeping
 from postroom.brokers.redis.client import Link, Options
@@ -25,9 +33,6 @@ from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable
 from postroom.message import Message
-
-_ANSWER_EARLY = 0.98
-"""The fraction of the timeout after which `publish` returns, ahead of the caller's deadline."""
 
 
 class RedisBroker:
@@ -78,9 +83,7 @@ class RedisBroker:
         parsed = parse(url)
         connect_timeout = parsed.connect_timeout or connect_timeout
         check_span("lease", lease, least=timedelta(seconds=1), most=timedelta(days=1))
-        check_span(
-            "connect_timeout", connect_timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE
-        )
+        check_connect_timeout(connect_timeout)
         if missing_stream not in {"refuse", "create"}:
             raise ValueError(f"missing_stream must be refuse or create, not {missing_stream!r}")
         if not prefix:
@@ -148,7 +151,7 @@ class RedisBroker:
     async def close(self) -> None:
         """Requeue the deliveries in flight, and disconnect."""
         for subscription in list(self._subscriptions):
-            subscription.fail("the broker was closed")
+            subscription.fail(CLOSED)
             await subscription.leave()
         links, self._in, self._out, self._publishing = (self._in, self._out), None, None, None
         for link in links:
@@ -157,9 +160,7 @@ class RedisBroker:
 
     async def ping(self) -> None:
         """Raise BrokerUnavailable unless the server would accept a message now."""
-        if self._publishing is None:
-            raise _closed()
-        await self._publishing.probe()
+        await opened(self._publishing).probe()
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
@@ -171,16 +172,15 @@ class RedisBroker:
         if not messages:
             return []
         if self._publishing is None:
-            return [_closed()] * len(messages)
-        until = asyncio.get_running_loop().time() + timeout.total_seconds() * _ANSWER_EARLY
+            return [BrokerUnavailable(NOT_OPEN)] * len(messages)
+        until = publish_deadline(timeout)
         return await self._publishing.publish(messages, until)
 
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
         """Receive the messages of these topics; a new group starts at the oldest entry."""
-        if prefetch < 1:
-            raise ValueError("prefetch must be at least 1")
+        check_positive(prefetch=prefetch)
         return self._subscribe(tuple(topics), group, prefetch)
 
     async def check_subscription(
@@ -239,19 +239,19 @@ class RedisBroker:
         keeping = self._keeping()
         groups = [group] if group is not None else sorted(await keeping.groups())
         found = [letter for each in groups for letter in await keeping.letters(each, limit)]
-        return sorted(found, key=lambda letter: letter.died_at)[:limit]
+        return oldest_first(found, limit)
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Append dead letters to their streams, for this group only; return how many."""
-        return await self._keeping().replay(group, _chosen(positions), limit)
+        return await self._keeping().replay(group, positions, limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Delete dead letters permanently; return how many."""
-        return await self._keeping().discard(group, _chosen(positions), limit)
+        return await self._keeping().discard(group, positions, limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Unsubscribe a group from all or these topics; stop its consumers first.
@@ -333,14 +333,4 @@ class RedisBroker:
         return Keeping(self._telling(), self._names)
 
     def _telling(self) -> Link:
-        if self._in is None:
-            raise _closed()
-        return self._in
-
-
-def _chosen(positions: Sequence[int] | None) -> frozenset[int] | None:
-    return None if positions is None else frozenset(positions)
-
-
-def _closed() -> BrokerUnavailable:
-    return BrokerUnavailable("the broker is not open: call `await broker.open()`")
+        return opened(self._in)

@@ -22,8 +22,13 @@ from redis.exceptions import (
     ResponseError,
 )
 
-from postroom.brokers.client import check_version
-from postroom.brokers.redis.mapping import named, readable
+from postroom.brokers.client import (
+    CLOSED,
+    check_version,
+    respond_within,
+)
+from postroom.brokers.mapping import decode_text
+from postroom.brokers.redis.mapping import named
 from postroom.brokers.redis.protocol import Reply, command, is_demoted, told
 from postroom.brokers.redis.scripts import Script
 from postroom.brokers.redis.url import RedisUrl
@@ -224,7 +229,7 @@ class Link:
 
     async def _connected(self) -> Wire:
         if self._closed:
-            raise BrokerUnavailable("the broker was closed")
+            raise BrokerUnavailable(CLOSED)
         if self._connection is not None and await _is_over(self._connection):
             await self.drop()
         if self._connection is None:
@@ -234,14 +239,10 @@ class Link:
     async def _connect(self) -> Wire:
         connection = _connection(self._options)
         try:
-            async with asyncio.timeout(self._options.patience):
+            async with respond_within(self.place, self._options.patience):
                 await connection.connect()
                 self._abort = _abort_of(connection)
                 await self._introduce(connection)
-        except TimeoutError as error:
-            await self._abandon(connection)
-            patience = self._options.patience
-            raise BrokerUnavailable(f"{self.place} did not answer within {patience:g} s") from error
         except (RedisError, OSError) as error:
             await self._abandon(connection)
             why = told(error) if isinstance(error, RedisError) else str(error)
@@ -271,10 +272,10 @@ class Link:
 async def _version(connection: Wire, info: Reply) -> str:
     """Return the version from INFO, else from HELLO, which needs no permission; empty if hidden."""
     if isinstance(info, bytes) and (match := _VERSION.search(info)):
-        return readable(match[1])
+        return decode_text(match[1])
     await connection.send_packed_command(command("HELLO", 2), check_health=False)
     hello = await _read(connection)
-    return readable(named(hello).get(b"version", b"")) if isinstance(hello, list) else ""
+    return decode_text(named(hello).get(b"version", b"")) if isinstance(hello, list) else ""
 
 
 def _connection(options: Options) -> Wire:

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from redis.exceptions import ResponseError
 
 from postroom.broker import APPLY
+from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Link
 from postroom.brokers.redis.mapping import Fields
@@ -120,7 +121,7 @@ class Member:
             return
         groups = [mapping.named(one)[b"name"] for one in reply]
         # If our group is missing, the server may have lost its data: keep the old roster.
-        if self.group in map(mapping.readable, groups):
+        if self.group in map(decode_text, groups):
             self._roster.note(topic, groups)
 
     async def restore(self, topic: str) -> None:

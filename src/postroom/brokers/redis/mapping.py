@@ -5,6 +5,7 @@ from datetime import datetime
 from functools import lru_cache
 
 from postroom._clock import nearest_moment, to_micros
+from postroom.brokers.mapping import decode_text, invalid_unicode
 from postroom.brokers.redis.protocol import bulk
 from postroom.cloudevents import SPECVERSION, Binding
 from postroom.codecs import received
@@ -50,9 +51,7 @@ def packed(message: Message, largest: int | None) -> tuple[int, bytes]:
         if SPECVERSION in message.headers:
             parts += (bulk(_EVENT_TYPE), bulk(message.content_type.encode()))
     except UnicodeEncodeError as error:
-        raise RefusedForGood(
-            "a field of it is not valid Unicode (an unpaired surrogate)"
-        ) from error
+        raise invalid_unicode() from error
     if message.version is not None:
         parts += (_VERSION, bulk(b"%d" % message.version))
     if message.deliver_at is not None:
@@ -99,12 +98,12 @@ def message_of(topic: str, fields: Fields) -> Message:
     content_type = found.get(CONTENT_TYPE) or theirs
     kind, key = found.get(TYPE), found.get(KEY)
     message = Message(
-        id=readable(found.get(ID, b"")),
-        type=topic if kind is None else readable(kind),
-        content_type=readable(content_type or b"application/octet-stream"),
+        id=decode_text(found.get(ID, b"")),
+        type=topic if kind is None else decode_text(kind),
+        content_type=decode_text(content_type or b"application/octet-stream"),
         payload=found.get(PAYLOAD, b""),
         topic=topic,
-        key=None if key is None else readable(key),
+        key=None if key is None else decode_text(key),
         version=number(found.get(VERSION)),
         headers=_headers(found),
         deliver_at=moment(found.get(DELIVER_AT)),
@@ -150,7 +149,7 @@ def _without(fields: Fields, names: frozenset[bytes]) -> list[bytes]:
 
 def _headers(found: Mapping[bytes, bytes]) -> Mapping[str, str]:
     mine = {
-        _header_of(name): readable(value)
+        _header_of(name): decode_text(value)
         for name, value in found.items()
         if name not in _OURS and name not in _ABOUT_DEATH and name != ONLY
     }
@@ -160,13 +159,8 @@ def _headers(found: Mapping[bytes, bytes]) -> Mapping[str, str]:
 @lru_cache(maxsize=4096)
 def _header_of(name: bytes) -> str:
     """Return the header name for a field name."""
-    text = readable(name)
+    text = decode_text(name)
     return _EVENTS.received(text) or text.removeprefix(HEADER.decode())
-
-
-def readable(data: bytes) -> str:
-    """Return bytes as text, with backslash escapes for invalid UTF-8."""
-    return data.decode("utf-8", "backslashreplace")
 
 
 def number(data: bytes | None) -> int | None:

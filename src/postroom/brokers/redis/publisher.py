@@ -14,7 +14,10 @@ from typing import NamedTuple
 from redis.exceptions import ResponseError
 
 from postroom.broker import APPLY
-from postroom.brokers.mapping import too_large
+from postroom.brokers.client import (
+    check_positive,
+)
+from postroom.brokers.mapping import invalid_unicode, too_large
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Broken, Link
 from postroom.brokers.redis.protocol import (
@@ -69,8 +72,7 @@ class Sending:
         """Raise ValueError for invalid options."""
         if not 1 <= self.limit <= _LARGEST:
             raise ValueError(f"max_message_bytes must be from 1 to {_LARGEST}")
-        if self.window < 1 or (self.maxlen is not None and self.maxlen < 1):
-            raise ValueError("max_in_flight and maxlen must be at least 1")
+        check_positive(max_in_flight=self.window, maxlen=self.maxlen)
         if self.replicas < 0:
             raise ValueError("replicas must be at least 0")
 
@@ -177,9 +179,7 @@ class Publishing:
         try:
             parts: list[bytes] = [b"XADD", self._names.stream(topic)]
         except UnicodeEncodeError as error:
-            raise RefusedForGood(
-                "its topic is not valid Unicode (an unpaired surrogate)"
-            ) from error
+            raise invalid_unicode("its topic") from error
         if not self._sending.create:
             parts.append(b"NOMKSTREAM")
         if self._sending.maxlen is not None:

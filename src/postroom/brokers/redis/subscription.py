@@ -1,16 +1,20 @@
-"""Run a Redis subscription: read entries, send heartbeats, claim and requeue entries."""
+"""Read and claim entries, send heartbeats, and acknowledge, retry, release or reject them."""
 
 import asyncio
 from bisect import insort
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from datetime import UTC, datetime, timedelta
 from typing import Any, Self
 
+from postroom._clock import LONGEST as LONGEST_SPAN
 from postroom._clock import SystemClock
+from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Link
-from postroom.brokers.redis.consumer import Acks, Entry, GroupGone, Member
-from postroom.brokers.redis.delivery import RedisDelivery
-from postroom.errors import BrokerUnavailable
+from postroom.brokers.redis.consumer import Acks, Entry, GroupGone, Member, Trimmed
+from postroom.brokers.subscription import BufferedSubscription
+from postroom.errors import BrokerUnavailable, DeliveryLost, printable
+from postroom.message import Message
 
 _BLOCK = 1.0
 """Seconds for which one read blocks."""
@@ -19,9 +23,10 @@ _LOOK = 1.0
 _FORGOTTEN = 20
 """Lease periods after which an idle consumer without pending entries is deleted."""
 _LEAST_FORGOTTEN = 300.0
+_MILLISECOND = timedelta(milliseconds=1)
 
 
-class Subscription:
+class Subscription(BufferedSubscription["RedisDelivery"]):
     """Iterates over deliveries; stops after `leave`, and raises if the broker is lost."""
 
     def __init__(
@@ -39,7 +44,8 @@ class Subscription:
 
         With `single`, receive only while this is the group's active consumer.
         """
-        self._member = member
+        super().__init__()
+        self.member = member
         self._reading = reading
         self._topics = tuple(dict.fromkeys(topics))
         self._prefetch = prefetch
@@ -50,39 +56,23 @@ class Subscription:
         self._to_sweep: set[str] = set()
         """Topics whose pending entries must be claimed after becoming the active consumer."""
         self._patience = patience
-        self._acks = Acks(member)
-        self._ready: list[RedisDelivery] = []
-        self._out: set[RedisDelivery] = set()
-        self._changed = asyncio.Event()
+        self.acks = Acks(member)
         self._room = asyncio.Event()
         self._wake = asyncio.Event()
         self._hurry = False
         """Whether to check for claimable entries immediately."""
         self._behind = True
         """Whether older entries may be claimable; no new entries are read until they are taken."""
-        self._failure: str | None = None
-        self._left = False
         self._tasks: list[asyncio.Task[None]] = []
-        self._moving: set[asyncio.Task[None]] = set()
         self._clock = SystemClock()
         self._lived_at = self._led_at = self._clock.elapsed()
         self._look_at = self._takeover_at = self._tidy_at = 0.0
-
-    @property
-    def out(self) -> int:
-        """The number of local deliveries: in flight or buffered."""
-        return len(self._out) + len(self._ready)
-
-    @property
-    def over(self) -> bool:
-        """Whether the subscription has ended, so that it no longer owns its deliveries."""
-        return self._left
 
     async def join(self) -> None:
         """Claim available entries and start reading. Raises BrokerUnavailable or GroupGone."""
         for topic in self._topics:
             # Requeue entries left by an earlier subscription of this name that was disconnected.
-            await self._member.give_back(topic)
+            await self.member.give_back(topic)
         await self._take(takeover=True)
         self._tasks = [
             asyncio.ensure_future(self._guarded(self._read)),
@@ -93,20 +83,19 @@ class Subscription:
 
     async def leave(self) -> None:
         """Stop, and requeue the pending entries immediately. Idempotent."""
-        if self._left:
+        if self.closed:
             return
-        if self._moving:
-            await asyncio.wait(self._moving, timeout=self._patience)
-        await self._acks.end(self._patience)
-        self._left = True
+        await self._wait_for_moves(self._patience)
+        await self.acks.end(self._patience)
+        self.closed = True
         self._changed.set()
         await self.freeze()
         await self._reading.close()
         try:
             for topic in self._topics:
-                await self._member.give_back(topic)
+                await self.member.give_back(topic)
             if self._leading:
-                await self._member.lead(end=True)
+                await self.member.lead(end=True)
         except (BrokerUnavailable, GroupGone):
             return  # other consumers claim the entries when the lease expires
 
@@ -118,98 +107,65 @@ class Subscription:
         if tasks:
             await asyncio.wait(tasks)
 
-    def fail(self, reason: str) -> None:
-        """Make the iterator raise BrokerUnavailable with this reason from now on."""
-        self._failure = self._failure or reason
-        self._changed.set()
-
-    def __aiter__(self) -> Self:
-        """Return itself."""
-        return self
-
-    async def __anext__(self) -> RedisDelivery:
-        """Wait for the next message."""
-        while True:
-            if self._failure is not None:
-                raise BrokerUnavailable(self._failure)
-            if self._left:
-                raise StopAsyncIteration
-            if (delivery := self._next()) is not None:
-                return delivery.hand_out()
-            self._changed.clear()
-            await self._changed.wait()
-
-    def _next(self) -> RedisDelivery | None:
-        while self._ready and len(self._out) < self._prefetch:
+    def _next(self) -> "RedisDelivery | None":
+        while self._ready and len(self._in_flight) < self._prefetch:
             if self._is_stale():
                 # No heartbeat for a whole lease: first check which entries we still own.
                 self._look_now()
                 return None
             delivery = self._ready.pop(0)
             if (burying := delivery.expired()) is None:
-                return delivery
-            self._move(burying)
+                return delivery.hand_out()
+            self._spawn(self._moves, burying)
         return None
 
     # Methods called by deliveries
 
-    def handed_out(self, delivery: RedisDelivery) -> None:
-        """Count the delivery as in flight."""
-        self._out.add(delivery)
-
-    def ended(self, delivery: RedisDelivery) -> None:
+    def untrack(self, delivery: "RedisDelivery") -> None:
         """Stop counting the delivery as in flight."""
-        self._out.discard(delivery)
+        self._in_flight.discard(delivery)
         self._freed()
 
-    async def give_back(self, delivery: RedisDelivery) -> bool:
+    async def give_back(self, delivery: "RedisDelivery") -> bool:
         """Requeue the delivery locally, ahead of later entries; return whether we own it."""
         entry = delivery.entry
-        if self._is_stale() and await self._member.hold(entry.topic, [entry.id]):
+        if self._is_stale() and await self.member.hold(entry.topic, [entry.id]):
             return False
         self._admit([delivery.again()])
         return True
 
-    async def ack(self, entry: Entry) -> bool:
-        """Acknowledge the entry; return whether we owned it."""
-        return await self._acks.ack(entry.topic, entry.id)
-
     async def delay(self, entry: Entry, attempt: int, milliseconds: int) -> bool:
         """Schedule the entry for a retry; return whether we owned it."""
-        ours = await self._member.delay(entry, attempt, milliseconds)
+        ours = await self.member.delay(entry, attempt, milliseconds)
         self._look_within(milliseconds / 1000)
         return ours
-
-    async def bury(self, entry: Entry, reason: str, attempts: int) -> bool:
-        """Move the entry to the dead letters; return whether we owned it."""
-        return await self._member.bury(entry, reason, attempts)
 
     # Reading
 
     async def _read(self) -> None:
         while True:
-            while self._behind or self.out >= self._prefetch or not self._may_read():
+            while self._behind or self.unacknowledged >= self._prefetch or not self._may_read():
                 self._room.clear()
                 await self._room.wait()
-            count = max(1, (self._prefetch - self.out) // len(self._topics))
-            wanted = self._member.read(self._topics, count, int(self._block * 1000))
+            count = max(1, (self._prefetch - self.unacknowledged) // len(self._topics))
+            wanted = self.member.read(self._topics, count, int(self._block * 1000))
             [reply] = await self._reading.run(wanted, timeout=self._block + self._patience)
-            await self._receive(self._member.arrived(self._topics, reply))
+            await self._receive(self.member.arrived(self._topics, reply))
 
     async def _receive(self, entries: Iterable[Entry]) -> None:
         """Buffer entries for delivery; acknowledge those that were replayed for another group."""
         mine, others = [], []
         for entry in entries:
             only = mapping.named(entry.fields).get(mapping.ONLY) if entry.fields else None
-            if only is None or mapping.readable(only) == self._member.group:
+            if only is None or decode_text(only) == self.member.group:
                 mine.append(RedisDelivery(self, entry))
             else:
                 others.append(entry)
         self._admit(mine)
         for entry in others:
-            await self._member.ack(entry.topic, [entry.id])
+            await self.member.ack(entry.topic, [entry.id])
 
-    def _admit(self, deliveries: Iterable[RedisDelivery]) -> None:
+    def _admit(self, deliveries: Iterable["RedisDelivery"]) -> None:
         for delivery in deliveries:
             insort(self._ready, delivery, key=lambda one: one.entry.place)
         self._changed.set()
@@ -237,22 +193,22 @@ class Subscription:
         """Send a heartbeat for our entries, and drop those that other consumers have claimed."""
         at = self._clock.elapsed()
         here: dict[str, dict[bytes, RedisDelivery]] = {topic: {} for topic in self._topics}
-        for delivery in (*self._ready, *self._out):
+        for delivery in (*self._ready, *self._in_flight):
             here[delivery.entry.topic][delivery.entry.id] = delivery
         for topic, mine in here.items():
             if mine:
-                for entry in await self._member.hold(topic, tuple(mine)):
+                for entry in await self.member.hold(topic, tuple(mine)):
                     mine[entry].lost = True
         self._ready = [one for one in self._ready if not one.lost]
-        self._out = {one for one in self._out if not one.lost}
+        self._in_flight = {one for one in self._in_flight if not one.lost}
         self._lived_at = at
         for topic in self._topics:
-            await self._member.look_around(topic)
+            await self.member.look_around(topic)
         now = asyncio.get_running_loop().time()
         if now >= self._tidy_at:
             self._tidy_at = now + self._lease * _FORGOTTEN
             for topic in self._topics:
-                await self._member.tidy(topic, max(self._lease * _FORGOTTEN, _LEAST_FORGOTTEN))
+                await self.member.tidy(topic, max(self._lease * _FORGOTTEN, _LEAST_FORGOTTEN))
 
     async def _take(self, *, takeover: bool) -> None:
         now = asyncio.get_running_loop().time()
@@ -264,12 +220,12 @@ class Subscription:
             return
         behind = False
         for topic in self._topics:
-            room = self._prefetch - self.out
+            room = self._prefetch - self.unacknowledged
             if room <= 0:
                 behind = True
                 break
             sweep = topic in self._to_sweep
-            taken = await self._member.take(
+            taken = await self.member.take(
                 topic, room, takeover=takeover or sweep, everything=sweep
             )
             self._to_sweep.discard(topic)
@@ -282,7 +238,7 @@ class Subscription:
 
     async def _lead(self) -> bool:
         at = self._clock.elapsed()
-        before, self._leading = self._leading, await self._member.lead()
+        before, self._leading = self._leading, await self.member.lead()
         self._led_at = at
         if self._leading and not before:
             self._to_sweep = set(self._topics)
@@ -295,7 +251,7 @@ class Subscription:
 
     def _freed(self) -> None:
         """If the prefetch has room, trigger a claim of older entries, or else a new read."""
-        if self.out < self._prefetch:
+        if self.unacknowledged < self._prefetch:
             if self._behind:
                 if self._leading or not self._single:
                     self._look_now()
@@ -332,22 +288,119 @@ class Subscription:
         """Recreate the groups of our streams, then fail the subscription to report the loss."""
         try:
             for topic in self._topics:
-                await self._member.restore(topic)
+                await self.member.restore(topic)
         except (BrokerUnavailable, GroupGone) as error:
             self.fail(str(error))
             return
         self.fail(
-            f"the group {self._member.group!r} or a stream of its was deleted or flushed, or a "
+            f"the group {self.member.group!r} or a stream of its was deleted or flushed, or a "
             "server took over that did not have it; it was made again and begins with the oldest "
             "entry that there is"
         )
 
-    def _move(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._moving.add(task)
-        task.add_done_callback(self._moved)
 
-    def _moved(self, task: "asyncio.Task[None]") -> None:
-        self._moving.discard(task)
-        if not task.cancelled() and isinstance(error := task.exception(), BrokerUnavailable):
-            self.fail(error.reason)
+class RedisDelivery:
+    """One message delivered to a consumer.
+
+    If `ack`, `retry`, `release` or `reject` raises BrokerUnavailable, the delivery is still open.
+    Call it again, or leave the subscription, which requeues the message.
+    """
+
+    def __init__(self, subscription: Subscription, entry: Entry) -> None:
+        """Convert the entry to a message."""
+        self.entry = entry
+        self.message: Message = mapping.message_of(entry.topic, entry.fields)
+        self.redelivered = entry.again
+        self.lost = False
+        """Whether another consumer is known to have claimed the entry."""
+        self._subscription = subscription
+        self._open = False
+
+    @property
+    def attempt(self) -> int | None:
+        """The attempt number: 1 plus the number of earlier `retry` calls."""
+        return self.entry.attempt
+
+    @property
+    def native_id(self) -> str | None:
+        """The topic and the entry id, which starts with a timestamp."""
+        return f"{self.entry.topic}/{self.entry.id.decode()}"
+
+    @property
+    def broker_position(self) -> str:
+        """The topic and the entry id in its stream."""
+        return f"topic {self.entry.topic}, entry {self.entry.id.decode()}"
+
+    def hand_out(self) -> Self:
+        """Mark the delivery as open and in flight, and return it."""
+        self._reopen()
+        return self
+
+    def again(self) -> "RedisDelivery":
+        """Return a redelivery of the same entry."""
+        other = RedisDelivery(self._subscription, self.entry)
+        other.redelivered = True
+        return other
+
+    def expired(self) -> Coroutine[Any, Any, None] | None:
+        """Return a coroutine that dead-letters the message if it has expired, otherwise None."""
+        moment = self.message.expires_at
+        if moment is None or moment > datetime.now(UTC):
+            return None
+        self._reopen()
+        return self._bury("expired", self.entry.attempt - 1)
+
+    async def ack(self) -> None:
+        """Acknowledge the message."""
+        await self._answer(lambda: self._subscription.acks.ack(self.entry.topic, self.entry.id))
+
+    async def retry(self, delay: timedelta, reason: str) -> None:
+        """Redeliver the message after the delay, and count a failed attempt."""
+        milliseconds = -(-max(min(delay, LONGEST_SPAN), timedelta(0)) // _MILLISECOND)
+
+        async def wait() -> bool:
+            attempt = self.entry.attempt + 1
+            try:
+                return await self._subscription.delay(self.entry, attempt, milliseconds)
+            except Trimmed:
+                why = f"trimmed or deleted before its retry; it had failed: {printable(reason)}"
+                return await self._subscription.member.bury(self.entry, why, self.entry.attempt)
+
+        await self._answer(wait)
+
+    async def release(self) -> None:
+        """Requeue the message within this consumer immediately, without counting an attempt."""
+        await self._answer(lambda: self._subscription.give_back(self))
+
+    async def reject(self, reason: str) -> None:
+        """Move the message to its group's dead letters, with the reason."""
+        await self._bury(printable(reason), self.entry.attempt)
+
+    async def _bury(self, reason: str, attempts: int) -> None:
+        await self._answer(lambda: self._subscription.member.bury(self.entry, reason, attempts))
+
+    async def _answer(self, tell: Callable[[], Awaitable[bool]]) -> None:
+        self._end()
+        try:
+            ours = await tell()
+        except GroupGone as error:
+            raise DeliveryLost("its stream or its group was deleted") from error
+        except BaseException:
+            self._reopen()
+            raise
+        if not ours:
+            raise _lost()
+
+    def _end(self) -> None:
+        if not self._open or self.lost or self._subscription.closed:
+            raise _lost()
+        self._open = False
+        self._subscription.untrack(self)
+
+    def _reopen(self) -> None:
+        self._open = True
+        self._subscription.track(self)
+
+
+def _lost() -> DeliveryLost:
+    return DeliveryLost("another consumer of the group has taken this delivery over")

@@ -7,6 +7,9 @@ from sqlite3 import Connection
 
 from postroom._clock import from_micros
 from postroom.broker import DeadLetter, QueueStatus
+from postroom.brokers.client import (
+    selection,
+)
 from postroom.brokers.sqlite.deliveries import free_keys
 from postroom.brokers.sqlite.mapping import COLUMNS, Row, from_row
 from postroom.brokers.sqlite.publisher import next_position
@@ -131,8 +134,8 @@ def _chosen(
     rows = connection.execute(
         "SELECT position FROM dead_letter WHERE grp = ? ORDER BY died_at, position", (group,)
     )
-    wanted = None if positions is None else frozenset(positions)
-    return [row[0] for row in rows if wanted is None or row[0] in wanted][:limit]
+    wanted = selection(positions)
+    return [row[0] for row in rows if wanted(row[0])][:limit]
 
 
 def _delete(connection: Connection, group: str, positions: Sequence[int]) -> None:

@@ -15,6 +15,9 @@ from uuid import uuid4
 
 from postroom._clock import LONGEST_PATIENCE, Clock, SystemClock, check_span, to_micros
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
+from postroom.brokers.client import (
+    check_positive,
+)
 from postroom.brokers.sqlite import admin, deliveries, publisher
 from postroom.brokers.sqlite.deliveries import Consumer
 from postroom.brokers.sqlite.file import SCHEMA_VERSION, check_library
@@ -157,8 +160,7 @@ class EmbeddedBroker:
 
         Entering and iterating raise BrokerUnavailable if the file cannot be used.
         """
-        if prefetch < 1:
-            raise ValueError("prefetch must be at least 1")
+        check_positive(prefetch=prefetch)
         consumer = Consumer(
             name=uuid4().hex,
             group=group,

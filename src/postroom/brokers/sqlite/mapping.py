@@ -5,7 +5,7 @@ from datetime import datetime
 from typing import Any
 
 from postroom._clock import from_micros, to_micros
-from postroom.brokers.mapping import too_large
+from postroom.brokers.mapping import invalid_unicode, too_large
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.message import NO_HEADERS, Message
@@ -31,7 +31,7 @@ def refusal(message: Message, limit: int) -> RefusedForGood | None:
     try:
         "".join(filter(None, (*texts, *message.headers, *message.headers.values()))).encode()
     except UnicodeEncodeError:
-        return RefusedForGood("a field of it is not valid Unicode (an unpaired surrogate)")
+        return invalid_unicode()
     return None
 
 
