@@ -13,14 +13,14 @@ from bench.brokers.publish import FETCH
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.headers import parsed
-from postroom.brokers.nats.mapping import packed
+from postroom.brokers.nats.mapping import encode
 from postroom.lab.servers.nats import any_server
 from postroom.message import Message
 
 
 def headers(message: Message, stream: str) -> dict[str, str]:
     """Return what the driver writes for this message, as nats-py takes it."""
-    rest = packed(message, stream=stream.encode(), limit=2**20).after.partition(b"\r\n")[2]
+    rest = encode(message, stream=stream.encode(), limit=2**20).after.partition(b"\r\n")[2]
     raw = rest[: rest.index(b"\r\n\r\n") + 4]
     return {decode_text(name): decode_text(value) for name, value in parsed(raw)}
 

@@ -12,9 +12,9 @@ from pamqp import body, commands, frame, header
 
 from bench.brokers.course import GROUP, TOPIC, WINDOW, Course, Stretch, serving
 from postroom.brokers.rabbitmq import RabbitmqBroker
-from postroom.brokers.rabbitmq.channel import Arrived, Channel, Closed
+from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
-from postroom.brokers.rabbitmq.publisher import Packer
+from postroom.brokers.rabbitmq.publisher import Encoder
 from postroom.brokers.rabbitmq.url import parse
 from postroom.lab.servers.rabbitmq import any_server
 from postroom.message import Message
@@ -42,7 +42,7 @@ class Counter:
         self.confirmed = tag if multiple else self.confirmed + 1
         self._more.set()
 
-    def arrived(self, content: Arrived) -> None:
+    def arrived(self, content: RawMessage) -> None:
         """Nothing may be returned."""
         raise AssertionError(content)
 
@@ -69,8 +69,8 @@ async def ceiling(stretch: Stretch) -> float:
     """Write frames that were made beforehand, in pieces, as confirms make room; nothing else."""
     counter = Counter()
     connection, channel = await confirming(stretch.url, counter)
-    packer = Packer(stretch.name, 2**20)
-    packed = packer.pack(stretch.batch, channel=channel.number, most=connection.frame_max)
+    packer = Encoder(stretch.name, 2**20)
+    packed = packer.pack(stretch.batch, channel=channel.number, frame_max=connection.frame_max)
     data = [getattr(one, "data", b"") for one in packed]
     pieces = [b"".join(data[at : at + _PIECE]) for at in range(0, len(data), _PIECE)]
     began, written = time.perf_counter(), 0

@@ -50,7 +50,7 @@ async def ceiling(stretch: Stretch) -> float:
     for part in stretch.parts():
         made = []
         for message in part:
-            count, fields = mapping.packed(message, None)
+            count, fields = mapping.encode(message, None)
             made.append(b"*%d\r\n%b%b%b" % (count + 3, bulk(b"XADD"), bulk(stream), bulk(b"*")))
             made.append(fields)
         parts.append((b"".join(made), len(part) * 2))

@@ -20,9 +20,9 @@ from weakref import WeakSet
 Place = tuple[int, int] | None
 """A file's device and inode; None if the path does not exist."""
 
-_PATIENCE = 6.0
+_TIMEOUT = 6.0
 """Seconds that a fork waits for running transactions: slightly longer than their lock timeout."""
-_BRIEFLY = 0.5
+_SHORT_TIMEOUT = 0.5
 
 
 def place_of(path: str | PathLike[str]) -> Place:
@@ -95,7 +95,7 @@ _Use = tuple[Forkable, int]
 """The owner of a connection in use, and the thread on which the use began."""
 
 
-class _Gate:
+class _ForkLock:
     """A lock that admits either transactions or a fork."""
 
     def __init__(self) -> None:
@@ -142,7 +142,7 @@ class _Gate:
         try:
             self.changed.wait_for(
                 lambda: all(thread == me for _, thread in self.uses),
-                _BRIEFLY if inside else _PATIENCE,
+                _SHORT_TIMEOUT if inside else _TIMEOUT,
             )
         finally:
             used = {one for one, _ in self.uses}
@@ -151,7 +151,7 @@ class _Gate:
                     one.let_go()
         if used:
             files = ", ".join(sorted({str(one.database) for one in used}))
-            warnings.warn(_advice(files), RuntimeWarning, stacklevel=2)
+            warnings.warn(_warning_text(files), RuntimeWarning, stacklevel=2)
 
     def open(self) -> None:
         """Resume in the parent."""
@@ -159,7 +159,7 @@ class _Gate:
         self.changed.notify_all()
         self.changed.release()
 
-    def begin_anew(self) -> None:
+    def reset_in_child(self) -> None:
         """Reset the state in the child, where the other threads do not exist."""
         used = {one for one, _ in self.uses}
         self.lost |= {place_of(one.database) for one in used} - {None}
@@ -169,15 +169,15 @@ class _Gate:
         self.changed = threading.Condition()
 
 
-def _advice(files: str) -> str:
+def _warning_text(files: str) -> str:
     return (
         f"forked while a transaction was open on {files}: the child cannot use this file; "
         "fork before the transaction, or after it"
     )
 
 
-_gate = _Gate()
+_gate = _ForkLock()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(
-        before=_gate.close, after_in_parent=_gate.open, after_in_child=_gate.begin_anew
+        before=_gate.close, after_in_parent=_gate.open, after_in_child=_gate.reset_in_child
     )

@@ -16,12 +16,12 @@ from typing import Any
 
 VERSION = "pragma data_version"
 """Returns a different number after each commit of another connection."""
-_SOON = 0.000_2
-"""Seconds from a write to the first poll; the interval then doubles, up to `_OFTEN`."""
-_OFTEN = 0.002
-_SELDOM = 0.1
-"""Seconds between polls: `_OFTEN` without write notifications, `_SELDOM` with them."""
-_WRITING = 0.05
+_FIRST_INTERVAL = 0.000_2
+"""Seconds from a write to the first poll; it then doubles, up to `_SHORT_INTERVAL`."""
+_SHORT_INTERVAL = 0.002
+_LONG_INTERVAL = 0.1
+"""Seconds between polls: short without write notifications, long with them."""
+_COMMIT_WINDOW = 0.05
 """Seconds after a write in which its commit may still appear, because it waits for the disk."""
 _MODIFY = 0x2
 _READ = 4096
@@ -36,66 +36,66 @@ class Notice:
 
     def __init__(self) -> None:
         """Start without watching any file."""
-        self._writes = _listener()
-        self._bell = -1 if self._writes < 0 else os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._announced = False
-        self._written = -_WRITING
-        self._pause = _OFTEN
+        self._inotify = _open_inotify()
+        self._wakeup = -1 if self._inotify < 0 else os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._notified = False
+        self._written = -_COMMIT_WINDOW
+        self._interval = _SHORT_INTERVAL
 
     def follow(self, path: Path) -> None:
         """Watch an open database and its WAL."""
-        self._announced = False
-        if self._writes >= 0:
+        self._notified = False
+        if self._inotify >= 0:
             for name in (path, f"{path}-wal"):
                 # A missing file produces no events, so polling stays frequent.
-                _libc.inotify_add_watch(self._writes, os.fsencode(name), _MODIFY)
+                _libc.inotify_add_watch(self._inotify, os.fsencode(name), _MODIFY)
 
     def committed(self) -> None:
         """Record whether a notification preceded the commit that was just detected."""
-        self._announced = self._writing
+        self._notified = self._writing
 
     def wait(self) -> None:
         """Block until the next poll is due, for at most 100 ms."""
-        if self._writes < 0 or self._writing:
-            time.sleep(self._pause)
-            self._pause = min(self._pause * 2, _OFTEN)
-            self._heard()
+        if self._inotify < 0 or self._writing:
+            time.sleep(self._interval)
+            self._interval = min(self._interval * 2, _SHORT_INTERVAL)
+            self._read_events()
             return
         poll = select.poll()
-        poll.register(self._bell, select.POLLIN)
-        poll.register(self._writes, select.POLLIN)
-        poll.poll(1000 * (_SELDOM if self._announced else _OFTEN))
+        poll.register(self._wakeup, select.POLLIN)
+        poll.register(self._inotify, select.POLLIN)
+        poll.poll(1000 * (_LONG_INTERVAL if self._notified else _SHORT_INTERVAL))
         with suppress(BlockingIOError):
-            os.eventfd_read(self._bell)
-        if self._heard():
-            self._pause = _SOON
+            os.eventfd_read(self._wakeup)
+        if self._read_events():
+            self._interval = _FIRST_INTERVAL
 
     def ring(self) -> None:
         """End the current wait, or the next one."""
-        if self._bell >= 0:
-            os.eventfd_write(self._bell, 1)
+        if self._wakeup >= 0:
+            os.eventfd_write(self._wakeup, 1)
 
     def close(self) -> None:
         """Stop watching; `wait` must not be running or be called again."""
-        for number in {self._writes, self._bell} - {-1}:
+        for number in {self._inotify, self._wakeup} - {-1}:
             os.close(number)
-        self._writes = self._bell = -1
+        self._inotify = self._wakeup = -1
 
     @property
     def _writing(self) -> bool:
-        return time.monotonic() - self._written < _WRITING
+        return time.monotonic() - self._written < _COMMIT_WINDOW
 
-    def _heard(self) -> bool:
+    def _read_events(self) -> bool:
         """Return whether a write was reported, and record the time."""
         try:
-            os.read(self._writes, _READ)
+            os.read(self._inotify, _READ)
         except OSError:
             return False
         self._written = time.monotonic()
         return True
 
 
-def _listener() -> int:
+def _open_inotify() -> int:
     """Return an inotify file descriptor, or -1 if inotify is unavailable or at its limit."""
     try:
         return int(_libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC))

@@ -204,7 +204,7 @@ _WITH_TLS = {
     "redis": "rediss",
     "valkey": "valkeys",
 }
-_NOT_YET = frozenset(
+_UNSUPPORTED = frozenset(
     {
         *("cockroachdb", "mysql", "mariadb", "mssql", "sqlserver"),
         *("oracle", "mongodb"),
@@ -270,7 +270,7 @@ def _make(what: str, own: Mapping[str, _Driver], url: str, options: Mapping[str,
         scheme = scheme.partition("+")[0]
     if scheme in own:
         return _build(what, own[scheme], f"{scheme}:{url.partition(':')[2]}", options)
-    raise SettingsError(_refusal(what, url, [*own, *others]))
+    raise SettingsError(_unknown_scheme(what, url, [*own, *others]))
 
 
 def _warn_if_plaintext(url: str, given: Mapping[str, object]) -> None:
@@ -293,7 +293,7 @@ def _build(what: str, driver: _Driver, url: str, options: Mapping[str, object]) 
 
 def _construct(what: str, driver: _Driver, url: str, options: Mapping[str, object]) -> Any:
     if driver.normalizer:
-        _imported(what, driver)  # explains a missing client library
+        _import_class(what, driver)  # explains a missing client library
         try:
             url = import_module(driver.normalizer).normalized(url.strip())
         except ValueError as error:
@@ -303,10 +303,10 @@ def _construct(what: str, driver: _Driver, url: str, options: Mapping[str, objec
         for one in _NEXT_URL.split(url):
             _check_server(what, one)
     rest, _, query = url.partition(":")[2].partition("?")
-    query, foreign = _divided(driver, query)
+    query, foreign = _split_query(driver, query)
     given = {**_query(what, driver, query), **options}
     _warn_if_plaintext(url, given)
-    make = _imported(what, driver)
+    make = _import_class(what, driver)
     arguments: tuple[str, ...] = ()
     if driver.path:
         arguments = (_path(what, rest),)
@@ -352,7 +352,7 @@ _SERVER = re.compile(
 )
 
 
-def _imported(what: str, driver: _Driver) -> Callable[..., Any]:
+def _import_class(what: str, driver: _Driver) -> Callable[..., Any]:
     try:
         return cast("Callable[..., Any]", getattr(import_module(driver.module), driver.name))
     except ModuleNotFoundError as error:
@@ -367,7 +367,7 @@ def _imported(what: str, driver: _Driver) -> Callable[..., Any]:
         ) from error
 
 
-def _divided(driver: _Driver, query: str) -> tuple[str, str]:
+def _split_query(driver: _Driver, query: str) -> tuple[str, str]:
     """Split the query into Postroom's options and those of the client library."""
     if not driver.client_options:
         return query, ""
@@ -420,7 +420,7 @@ def _load(what: str, point: EntryPoint) -> Callable[..., Any]:
         ) from error
 
 
-def _refusal(what: str, url: str, known: Iterable[str]) -> str:
+def _unknown_scheme(what: str, url: str, known: Iterable[str]) -> str:
     scheme = scheme_of(url)
     names = ", ".join(f"{name}:" for name in known)
     if not scheme or "/" in scheme:
@@ -431,6 +431,6 @@ def _refusal(what: str, url: str, known: Iterable[str]) -> str:
     if plain != scheme and plain in known:
         meant = redacted(f"{plain}:{url.partition(':')[2]}")
         return f"{what}: Postroom brings its own client: write {meant}, without '+...'"
-    if plain in _NOT_YET:
+    if plain in _UNSUPPORTED:
         return f"{what}: {scheme} is not supported by this version; known: {names}"
     return f"{what}: unknown scheme {scheme!r}; {suggestion(scheme, known)}"

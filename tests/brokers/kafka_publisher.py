@@ -12,7 +12,7 @@ from typing import Any
 from unittest.mock import patch
 
 from postroom.brokers.kafka import KafkaBroker
-from postroom.brokers.kafka.producer import Sender
+from postroom.brokers.kafka.producer import BatchProducer
 from postroom.message import Message
 
 
@@ -29,14 +29,14 @@ async def main() -> None:
 
     say(f"ready {await publish(['warm'])}")
     sys.stdin.readline()
-    queued, loop, give = asyncio.Event(), asyncio.get_running_loop(), Sender._give
+    queued, loop, give = asyncio.Event(), asyncio.get_running_loop(), BatchProducer._enqueue
 
-    def noted(sender: Sender, records: Sequence[Any], *more: Any) -> int:
+    def noted(sender: BatchProducer, records: Sequence[Any], *more: Any) -> int:
         given = give(sender, records, *more)
         loop.call_soon_threadsafe(queued.set)
         return given
 
-    with patch.object(Sender, "_give", noted):
+    with patch.object(BatchProducer, "_enqueue", noted):
         publishing = asyncio.create_task(publish([str(number) for number in range(int(count))]))
         await queued.wait()  # what is not in librdkafka's hands when we hang, is never sent
     say("queued")

@@ -14,9 +14,9 @@ from pamqp.base import Frame
 
 from postroom.broker import Delivery
 from postroom.brokers.rabbitmq import RabbitmqBroker, frames
-from postroom.brokers.rabbitmq.channel import Arrived, Channel, GetOk
+from postroom.brokers.rabbitmq.channel import Channel, GetOk, RawMessage
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
-from postroom.brokers.rabbitmq.publisher import Confirms, Outgoing
+from postroom.brokers.rabbitmq.publisher import Outgoing, Publisher
 from postroom.brokers.rabbitmq.topology import QueueType
 from postroom.brokers.rabbitmq.url import parse
 from postroom.errors import BrokerError
@@ -82,7 +82,7 @@ async def do(url: str, *methods: Frame) -> list[Frame]:
         return [await channel.begin(method) for method in methods]
 
 
-async def get(url: str, queue: str) -> Arrived | None:
+async def get(url: str, queue: str) -> RawMessage | None:
     """Take the next message out of a queue, whatever it is."""
     [answer] = await do(url, commands.Basic.Get(queue=queue, no_ack=True))
     return answer.content if isinstance(answer, GetOk) else None
@@ -108,7 +108,7 @@ async def put(
     flags, packed = frames.Properties(fields=fields or {}, headers=headers or {}).packed()
     async with raw(url) as channel:
         # Only the confirm shows that a quorum queue has the message; later replies overtake it.
-        confirms = Confirms(channel.connection, window=1)
+        confirms = Publisher(channel.connection, window=1)
         await confirms.open()
         data = frames.publish_method(confirms.number, exchange, routing_key, mandatory=False)
         data += frames.content_frames(confirms.number, packed, flags, body, 131_072)

@@ -226,7 +226,9 @@ async def test_a_full_disk_is_an_outage(path: Path) -> None:
 def _limit_pages(broker: EmbeddedBroker) -> None:
     worker = broker._worker
     assert worker is not None
-    pages = worker.read(lambda c: c.execute("PRAGMA max_page_count = 60").fetchone(), patience=5)
+    pages = worker.read(
+        lambda c: c.execute("PRAGMA max_page_count = 60").fetchone(), lock_timeout=5
+    )
     pages.result(5)
 
 

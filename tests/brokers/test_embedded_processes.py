@@ -165,7 +165,7 @@ async def test_a_short_time_out_is_kept_while_the_file_is_locked(path: Path) -> 
     async with opened(path, busy_timeout=NEVER) as broker:
         await broker.ping()
         async with party(path, "lock"):
-            worker = broker._working()
+            worker = broker._get_worker()
             # With the loop's timer paused, the writer thread has to give up by itself.
             with paused_loop_clock(), patch.object(worker, "write", wraps=worker.write) as write:
                 [result] = await broker.publish(messages(1), timeout=timedelta(seconds=0.2))

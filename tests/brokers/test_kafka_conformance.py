@@ -41,7 +41,7 @@ class Hooks(BrokerHooks):
         """Have its consumers hang: their threads stop to poll."""
         assert isinstance(broker, KafkaBroker)
         for subscription in broker._subscriptions:
-            subscription.listener.freeze()
+            subscription.poller.freeze()
 
     async def dead_letters(self, broker: Broker, group: str) -> Sequence[tuple[Message, str]]:
         """Read the topic of dead letters."""

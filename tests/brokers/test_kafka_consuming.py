@@ -257,7 +257,7 @@ async def test_a_missing_topic_is_said_at_once(broker: KafkaBroker, log: Ground)
 
 async def test_a_group_that_does_not_let_us_in_is_told(broker: KafkaBroker, topic: str) -> None:
     """The client alone would try for ever, without a word."""
-    broker._session = 0.5  # no server takes that
+    broker._session_timeout = 0.5  # no server takes that
 
     with pytest.raises(BrokerUnavailable, match="INVALID_SESSION_TIMEOUT"):
         async with broker.subscribe([topic], group="billing", prefetch=1) as box:
@@ -369,8 +369,8 @@ def _committed(log: Ground, topic: str) -> int | None:
 def _abandon(broker: KafkaBroker) -> None:
     """Let its consumers end as a killed process does: nothing more is committed."""
     for subscription in broker._subscriptions:
-        listener: Any = subscription.listener
-        listener._commit_for_good = lambda *_: None
+        listener: Any = subscription.poller
+        listener._commit_final = lambda *_: None
     with suppress(KeyError):
         broker._subscriptions.clear()
 
@@ -380,7 +380,7 @@ async def test_an_assignment_that_kafka_does_not_answer_for_is_told(
 ) -> None:
     """The client would swallow what its callback raises, and the consumer would seem to live."""
     with monkeypatch.context() as patch:
-        patch.setattr(poller, "_COMMIT_PATIENCE", 1e-6)
+        patch.setattr(poller, "_COMMIT_TIMEOUT", 1e-6)
         with pytest.raises(BrokerUnavailable):
             async with broker.subscribe([topic], group="billing", prefetch=20) as box:
                 await _next(box)

@@ -105,7 +105,9 @@ async def test_a_consumer_whose_wire_goes_dead_is_told_in_time(
     try:
         async with broker.subscribe([topic], group="silent", prefetch=1) as box:
             [subscription] = broker._subscriptions
-            subscription.listener._wire.noted = lambda _error: None  # only silence starts a probe
+            subscription.poller._state.record_error = lambda _error: (
+                None
+            )  # only silence starts a probe
             wire()
             with pytest.raises(BrokerUnavailable) as raised:
                 await _next(box)
@@ -135,7 +137,7 @@ async def test_who_is_cut_off_commits_nothing_over_the_new_owner(
                 for one in taken:
                     await one.ack()
                 await until(lambda: committed(own_kafka.servers, "cut", topic) == 3)
-                await until(lambda: not subscription.listener.partitions)
+                await until(lambda: not subscription.poller.partitions)
                 with pytest.raises(DeliveryLost):
                     await mine.ack()
 

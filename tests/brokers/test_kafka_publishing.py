@@ -11,7 +11,7 @@ from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 
 from postroom.brokers.kafka import KafkaBroker
-from postroom.brokers.kafka.producer import Sender
+from postroom.brokers.kafka.producer import BatchProducer
 from postroom.errors import (
     BrokerUnavailable,
     NotAttempted,
@@ -87,7 +87,7 @@ async def test_a_deleted_topic_is_refused_and_used_again_once_it_is_back(
 
     if hurried:
         await outcome(broker, message("b", topic=topic), timeout=SHORT)
-        assert topic not in broker._topics._known
+        assert topic not in broker._topics._cache
     results = await outcome(broker, message("b", topic=topic))
 
     assert kinds(results) == [RefusedForNow]
@@ -121,8 +121,8 @@ async def test_many_that_fit_are_not_made_one_that_does_not(
 
     assert await outcome(broker, *batch) == [None] * 100
     assert ids(log.servers, topic) == [str(n) for n in range(100)]
-    assert broker._producing is not None
-    assert not any(sender.careful for sender in broker._producing._idle)
+    assert broker._publisher is not None
+    assert not any(sender.unbatched for sender in broker._publisher._idle)
 
 
 @pytest.fixture
@@ -293,9 +293,9 @@ async def test_a_call_that_no_thread_takes_is_answered_in_time_and_sends_nothing
     broker: KafkaBroker, log: Ground, topic: str
 ) -> None:
     await outcome(broker, message("warm", topic=topic))
-    assert broker._producing is not None
+    assert broker._publisher is not None
     free = threading.Event()
-    taken = [broker._producing._threads.submit(free.wait, 20) for _ in range(64)]
+    taken = [broker._publisher._threads.submit(free.wait, 20) for _ in range(64)]
 
     results = await publish_in_time(broker, message("late", topic=topic), timeout=SHORT)
 
@@ -310,13 +310,13 @@ async def test_a_cancelled_call_leaves_the_next_one_alone(
     broker: KafkaBroker, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Wherever it was: before it knew the topic, or while a thread was sending for it."""
-    sending, send = threading.Event(), Sender.send
+    sending, send = threading.Event(), BatchProducer.send
 
-    def noted(sender: Sender, *given: Any, **more: Any) -> Any:
+    def noted(sender: BatchProducer, *given: Any, **more: Any) -> Any:
         sending.set()
         return send(sender, *given, **more)
 
-    monkeypatch.setattr(Sender, "send", noted)
+    monkeypatch.setattr(BatchProducer, "send", noted)
     batch = [message(str(number), topic=topic) for number in range(300)]
     for reached in (lambda: True, sending.is_set):
         call = asyncio.create_task(outcome(broker, *batch))
@@ -400,7 +400,7 @@ async def test_a_second_call_at_a_time_finds_a_producer_that_is_connected(
 ) -> None:
     """A relay overlaps its first two calls at any time, and a new producer takes up to a second."""
     await outcome(broker, message("first", topic=topic))
-    producing = broker._producing
+    producing = broker._publisher
     assert producing is not None
     await until(lambda: len(producing._idle) == 2)
     ready = set(producing._idle)

@@ -82,7 +82,7 @@ async def test_at_a_clean_hand_over_nothing_comes_twice_and_every_key_keeps_its_
     """Partitions move five times while messages flow; what is in hand is waited for."""
     topic = make_topic(log.servers, f"{log.prefix}wide", partitions=6)
     # A stall of the machine must end neither the wait for handlers nor the session.
-    monkeypatch.setattr("postroom.brokers.kafka.poller._HANDOVER", 30.0)
+    monkeypatch.setattr("postroom.brokers.kafka.poller._REVOKE_TIMEOUT", 30.0)
     crew = Crew(partial(kafka_client, session_timeout=timedelta(seconds=120)), topic)
 
     async with asyncio.timeout(90):

@@ -238,7 +238,7 @@ async def test_a_reset_wire_is_nobodys_fault(own_kafka: OwnKafka, topic: str) ->
     try:
         # Both producers are connected then: the next that goes over the wire is the batch.
         assert await outcome(broker, message("0", topic=topic)) == [None]
-        await until(lambda: len(getattr(broker._producing, "_idle", ())) == 2)
+        await until(lambda: len(getattr(broker._publisher, "_idle", ())) == 2)
         warm = [outcome(broker, message("0", topic=topic)) for _ in range(2)]
         assert await asyncio.gather(*warm) == [[None]] * 2
         before = proxy.passed

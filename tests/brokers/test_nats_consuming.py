@@ -29,8 +29,8 @@ async def nothing(box: AsyncIterator[Delivery], seconds: float) -> None:
 
 async def kept(delivery: Any, *, longer_than: float) -> None:
     """Wait until the server was told, so many seconds later, that it is still worked on."""
-    begun = delivery._heard_at
-    await until(lambda: delivery._heard_at > begun + longer_than)
+    begun = delivery._extended_at
+    await until(lambda: delivery._extended_at > begun + longer_than)
 
 
 # Retries and attempts

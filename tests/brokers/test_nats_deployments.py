@@ -110,7 +110,7 @@ async def test_consumer_limits_are_kept(client, server, limit):
     api = await broker._consuming().api()
     config = (await api.consumer("postroom", "billing"))["config"]
     await api.delete_consumer("postroom", "billing")
-    await api.make_consumer("postroom", config | limit)
+    await api.upsert_consumer("postroom", config | limit)
 
     await fills_its_prefetch(broker)
 
@@ -162,7 +162,7 @@ async def test_a_long_reason_gives_way_to_the_payload(client):
 async def test_a_letter_too_large_for_its_stream_is_replayed_from_the_original(client, server):
     broker = await opened(client(server.url))
     api = await broker._consuming().api()
-    await api.change_stream((await api.stream("postroom-dead"))["config"] | {"max_msg_size": 2000})
+    await api.update_stream((await api.stream("postroom-dead"))["config"] | {"max_msg_size": 2000})
     sent = message("a", topic=TOPIC, key="k", payload=bytes(3000), headers={"tenant": "7"})
     await outcome(broker, sent)
 

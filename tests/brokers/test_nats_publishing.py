@@ -10,7 +10,7 @@ import pytest
 from nats.js.errors import NotFoundError
 
 from postroom.brokers.nats import NatsBroker
-from postroom.brokers.nats.transport import Arrived
+from postroom.brokers.nats.transport import RawMessage
 from postroom.errors import (
     BrokerUnavailable,
     NotAttempted,
@@ -352,9 +352,9 @@ async def test_an_answer_that_breaks_the_reader_ends_the_connection(
 ) -> None:
     """A fault of ours must not leave a connection that looks alive and hears nothing."""
     await outcome(broker, message("a", topic=topic))
-    publishing = await broker._publishing().publishing()
+    publishing = await broker._publishing().publisher()
 
-    def broken(number: int, arrived: Arrived) -> None:
+    def broken(number: int, arrived: RawMessage) -> None:
         raise LookupError(number, arrived)
 
     monkeypatch.setattr(publishing, "answered", broken)

@@ -10,7 +10,7 @@ from pamqp import commands
 
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.rabbitmq.frames import text_value
-from postroom.brokers.rabbitmq.topology import LONGEST, UNIT, Names, QueueType, delay_route
+from postroom.brokers.rabbitmq.topology import MAX_DELAY, UNIT, Names, QueueType, delay_route
 from postroom.errors import BrokerUnavailable, DeliveryLost, RefusedForNow
 from postroom.lab.servers.proxy import Proxy
 from tests.brokers.rabbit import (
@@ -74,7 +74,7 @@ async def test_a_delay_beyond_the_longest_goes_round_again(
 ) -> None:
     """The longest pass is made short here; the message is handed out only when it is due."""
     longest = timedelta(milliseconds=200)
-    monkeypatch.setattr("postroom.brokers.rabbitmq.subscription.LONGEST", longest)
+    monkeypatch.setattr("postroom.brokers.rabbitmq.subscription.MAX_DELAY", longest)
     loop = asyncio.get_running_loop()
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
         await outcome(broker, message("a"))
@@ -86,7 +86,7 @@ async def test_a_delay_beyond_the_longest_goes_round_again(
         assert loop.time() - begun >= 0.68
         assert again.attempt == 2
         await again.ack()
-    assert longest < LONGEST
+    assert longest < MAX_DELAY
 
 
 async def test_giving_back_often_buries_nothing(broker: RabbitmqBroker) -> None:

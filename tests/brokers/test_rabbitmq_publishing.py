@@ -10,6 +10,7 @@ from uuid import uuid4
 import pytest
 from pamqp import commands
 
+from postroom.brokers.mapping import decode_text
 from postroom.brokers.rabbitmq import RabbitmqBroker, frames
 from postroom.errors import BrokerUnavailable, OutcomeUnknown, RefusedForGood, RefusedForNow
 from postroom.lab.servers.proxy import Proxy
@@ -372,7 +373,7 @@ async def test_native_fields_are_used(broker: RabbitmqBroker, rabbit: Ground, qu
         "postroom-version": 3,
         "postroom-deliver-at": int(moment.timestamp()) * 1_000_000,
     }
-    assert frames.readable(content.routing_key) == TOPIC
+    assert decode_text(content.routing_key) == TOPIC
 
 
 async def test_nothing_is_declared_unless_asked(client: Client, rabbit: Ground) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import signal
 from datetime import timedelta
 
-from postroom.brokers.redis.consumer import Member
+from postroom.brokers.redis.consumer import Consumer
 from postroom.errors import DeliveryLost
 from postroom.testing.conformance.broker_stage import drain
 from tests.brokers.streams import (
@@ -151,7 +151,7 @@ async def test_names_of_consumers_do_not_pile_up_and_take_nothing_with_them(
     client: Client, redis_url: str, prefix: str
 ) -> None:
     broker = await prepared(client, redis_url)
-    assert broker._in is not None
+    assert broker._consuming_client is not None
     for _ in range(5):
         async with billing(broker):
             pass
@@ -161,17 +161,17 @@ async def test_names_of_consumers_do_not_pile_up_and_take_nothing_with_them(
     for name in ("gone", "busy"):
         await ask(redis_url, "XGROUP", "CREATECONSUMER", stream, "billing", name)
     await ask(redis_url, "XREADGROUP", "GROUP", "billing", "busy", "STREAMS", stream, ">")
-    member = Member(
-        broker._in,
+    member = Consumer(
+        broker._consuming_client,
         broker._names,
-        broker._roster,
+        broker._known_groups,
         group="billing",
         name="me",
         lease=LEASE.seconds,
         delete=False,
     )
 
-    await member.tidy(TOPIC, 3600)
+    await member.delete_idle_consumers(TOPIC, 3600)
     assert await holders(redis_url, prefix) == {"gone": 0, "busy": 1}
 
     async def silent() -> bool:
@@ -179,7 +179,7 @@ async def test_names_of_consumers_do_not_pile_up_and_take_nothing_with_them(
         return all(one[one.index(b"idle") + 1] > 0 for one in found)
 
     await until(silent)
-    await member.tidy(TOPIC, 0)
+    await member.delete_idle_consumers(TOPIC, 0)
 
     assert await holders(redis_url, prefix) == {"busy": 1}
     async with billing(broker) as box:

@@ -168,7 +168,7 @@ async def test_a_group_that_was_dropped_stays_away_after_a_loss(
         else:
             await other.drop_group("shipping")
             [subscription] = broker._subscriptions
-            await subscription._live()
+            await subscription._heartbeat()
         await ask(server.url, "FLUSHALL")
         with pytest.raises(BrokerUnavailable, match="made again"):
             await receive(box)

@@ -52,7 +52,7 @@ async def test_the_rights_on_the_page_are_enough(client: Client, users: dict[str
         await (await anext(box)).retry(timedelta(milliseconds=10), "not yet")
         await (await anext(box)).reject("no stock")
         [subscription] = clerk._subscriptions
-        await subscription._live()
+        await subscription._heartbeat()
 
         async def waiting() -> bool:
             return any(one.ready + one.out == 2 for one in await boss.queues())

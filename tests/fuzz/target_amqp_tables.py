@@ -6,9 +6,9 @@ from contextlib import suppress
 from pamqp import commands, frame
 
 from postroom.brokers.rabbitmq import frames, mapping
-from postroom.brokers.rabbitmq.channel import Arrived, Channel
+from postroom.brokers.rabbitmq.channel import Channel, RawMessage
 from postroom.brokers.rabbitmq.connection import Connection
-from postroom.brokers.rabbitmq.dead_letters import Held
+from postroom.brokers.rabbitmq.dead_letters import FetchedLetter
 from postroom.brokers.rabbitmq.url import parse
 
 
@@ -46,8 +46,8 @@ def check(data: bytes) -> None:
         with suppress(frames.Malformed):
             message = mapping.message_of(frames.read_header(header)[1], b"queue", b"", ["queue"])
             assert sum(map(len, message.headers.values())) <= 10 * len(header)
-        content = Arrived(method=frames.GET_OK, routing_key=b"queue", header=header, body=b"")
-        held = Held(content, "group", ["queue"])
+        content = RawMessage(method=frames.GET_OK, routing_key=b"queue", header=header, body=b"")
+        held = FetchedLetter(content, "group", ["queue"])
         assert held.letter.died_at.tzinfo is not None
         assert list(held.copies())
     loop = asyncio.new_event_loop()

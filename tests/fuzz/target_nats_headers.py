@@ -1,8 +1,8 @@
 """Any NATS header block gives a message that survives a copy, and any text survives a header."""
 
-from postroom.brokers.nats.failures import joined
+from postroom.brokers.nats.failures import encode_lines
 from postroom.brokers.nats.headers import VERSION_LINE, quoted, unquoted
-from postroom.brokers.nats.mapping import TOPIC, Read
+from postroom.brokers.nats.mapping import TOPIC, ParsedMessage
 
 SEEDS = [
     b"Nats-Msg-Id: a\r\npostroom-type: t\r\npostroom-key: %20k\r\ntenant: 7\r\n\r\n{}",
@@ -18,9 +18,9 @@ SEEDS = [
 
 def check(data: bytes) -> None:
     lines, _, payload = data.partition(b"\r\n\r\n")
-    first = Read(b"subject", VERSION_LINE + lines + b"\r\n\r\n", payload)
-    kept = joined([*first.kept(), (TOPIC, quoted(first.message.topic))])
-    assert Read(b"dead", VERSION_LINE + kept + b"\r\n", payload).message == first.message
+    first = ParsedMessage(b"subject", VERSION_LINE + lines + b"\r\n\r\n", payload)
+    kept = encode_lines([*first.kept(), (TOPIC, quoted(first.message.topic))])
+    assert ParsedMessage(b"dead", VERSION_LINE + kept + b"\r\n", payload).message == first.message
 
     text = data.decode(errors="replace")
     written = quoted(text)

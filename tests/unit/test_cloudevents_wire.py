@@ -47,7 +47,7 @@ def test_kafka_has_prefixed_headers_and_the_content_type_beside_them() -> None:
 
 
 def test_nats_encodes_values_as_the_specification_shows() -> None:
-    found = nats.packed(EVENT, stream=b"s", limit=100_000).after.decode()
+    found = nats.encode(EVENT, stream=b"s", limit=100_000).after.decode()
 
     plain = {**ATTRIBUTES, "subject": "Euro%20%E2%82%AC%20%F0%9F%98%80"}
     for name, text in plain.items():
@@ -75,7 +75,7 @@ def _kafka(attributes: dict[str, str]) -> Message:
 def _nats(attributes: dict[str, str]) -> Message:
     lines = "".join(f"Ce-{name.title()}: {text}\r\n" for name, text in attributes.items())
     raw = f"NATS/1.0\r\n{lines}CE-DATACONTENTTYPE: text/x\r\n\r\n"
-    return nats.Read(b"t", raw.encode(), b"{}").message
+    return nats.ParsedMessage(b"t", raw.encode(), b"{}").message
 
 
 def _rabbitmq(prefix: str, attributes: dict[str, str]) -> Message:
@@ -149,7 +149,7 @@ def test_values_of_nats_are_decoded_once(written: bytes, text: str) -> None:
     """What is no UTF-8 cannot be told by its text, but stops nothing."""
     raw = b"NATS/1.0\r\nce-subject: %b\r\n\r\n" % written
 
-    assert nats.Read(b"t", raw, b"").message.headers == {"ce-subject": text}
+    assert nats.ParsedMessage(b"t", raw, b"").message.headers == {"ce-subject": text}
 
 
 @pytest.mark.parametrize("source", ["", "my shop", "a\nb"])

@@ -137,6 +137,8 @@ def test_another_format_is_left_to_the_handler() -> None:
 
 def test_on_nats_an_envelope_needs_no_header() -> None:
     """The released binding knows none."""
-    assert nats.Read(b"orders", b"", envelope(data=1)).message.id == KNOWN
-    plain = nats.Read(b"orders", b"NATS/1.0\r\nContent-Type: application/json\r\n\r\n", b"{}")
+    assert nats.ParsedMessage(b"orders", b"", envelope(data=1)).message.id == KNOWN
+    plain = nats.ParsedMessage(
+        b"orders", b"NATS/1.0\r\nContent-Type: application/json\r\n\r\n", b"{}"
+    )
     assert plain.message.content_type == "application/json"

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from confluent_kafka import KafkaError, KafkaException
 
-from postroom.brokers.kafka.topics import Topics
+from postroom.brokers.kafka.topics import TopicAdmin
 
 
 async def test_a_request_that_fails_while_it_is_cancelled_logs_nothing(caplog):
@@ -21,10 +21,10 @@ async def test_a_request_that_fails_while_it_is_cancelled_logs_nothing(caplog):
         if len(polls) == 2:
             raise asyncio.CancelledError
 
-    client = SimpleNamespace(wire=SimpleNamespace(told=0), poll=poll)
+    client = SimpleNamespace(state=SimpleNamespace(error_count=0), poll=poll)
 
     with pytest.raises(asyncio.CancelledError):
-        await Topics({}, "kafka")._ended(client, answer, 60)
+        await TopicAdmin({}, "kafka")._await_result(client, answer, 60)
     gc.collect()
 
     assert caplog.messages == []

@@ -3,7 +3,13 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom.brokers.kafka.partition import Partition, Received, note, noted, outlived
+from postroom.brokers.kafka.partition import (
+    Partition,
+    Received,
+    commit_metadata,
+    delivered_below,
+    is_stale_commit,
+)
 from postroom.message import Message
 
 
@@ -46,12 +52,12 @@ def test_nothing_is_handed_out_before_kafka_was_told() -> None:
     mine.receive(record(0))
 
     assert mine.take() is None
-    asked = mine.wanted()
+    asked = mine.desired()
     assert asked == (0, 11)
     mine.confirm(asked)
 
     assert mine.take() is not None
-    assert mine.wanted() is None
+    assert mine.desired() is None
 
 
 def test_at_the_end_kafka_is_told_exactly_what_was_handed_out() -> None:
@@ -63,7 +69,7 @@ def test_at_the_end_kafka_is_told_exactly_what_was_handed_out() -> None:
     assert second is not None
     mine.done(first)
 
-    assert mine.wanted(final=True) == (1, 2)
+    assert mine.desired(final=True) == (1, 2)
 
 
 def test_a_retry_holds_what_follows_in_its_key() -> None:
@@ -94,7 +100,7 @@ def test_a_released_record_keeps_its_place() -> None:
     mine.release(first)
 
     assert [one.offset for one in iter(mine.take, None)] == [0, 1, 2]
-    assert first.again
+    assert first.redelivered
 
 
 def test_offsets_that_begin_anew_are_taken() -> None:
@@ -108,15 +114,21 @@ def test_offsets_that_begin_anew_are_taken() -> None:
 
 
 def test_the_note_beside_an_offset() -> None:
-    assert noted(note(7, "id"), 5, prefetch=10) == 7
-    assert noted(note(3, ""), 5, prefetch=10) == 5
-    assert noted("postroom:1:7", 5, prefetch=10) == 7
+    assert delivered_below(commit_metadata(7, "id"), 5, prefetch=10) == 7
+    assert delivered_below(commit_metadata(3, ""), 5, prefetch=10) == 5
+    assert delivered_below("postroom:1:7", 5, prefetch=10) == 7
     for foreign in (None, "", "somebody's", "postroom:1:x"):
-        assert noted(foreign, 5, prefetch=10) == 15
+        assert delivered_below(foreign, 5, prefetch=10) == 15
 
 
 def test_an_offset_outlives_its_topic_only_where_both_ids_are_known() -> None:
-    assert outlived(note(7, "old"), "new")
-    for text in (note(7, "new"), note(7, ""), "postroom:1:7", "somebody's", None):
-        assert not outlived(text, "new")
-    assert not outlived(note(7, "old"), "")
+    assert is_stale_commit(commit_metadata(7, "old"), "new")
+    for text in (
+        commit_metadata(7, "new"),
+        commit_metadata(7, ""),
+        "postroom:1:7",
+        "somebody's",
+        None,
+    ):
+        assert not is_stale_commit(text, "new")
+    assert not is_stale_commit(commit_metadata(7, "old"), "")

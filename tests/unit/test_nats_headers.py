@@ -6,9 +6,9 @@ from hypothesis import strategies as st
 
 from postroom.brokers.nats.headers import parsed, quoted, unquoted
 from postroom.brokers.nats.jetstream import covers, moment
-from postroom.brokers.nats.mapping import Read, packed, place_of
+from postroom.brokers.nats.mapping import ParsedMessage, encode, parse_metadata
 from postroom.brokers.nats.topology import Names
-from postroom.brokers.nats.transport import Arrived
+from postroom.brokers.nats.transport import RawMessage
 from postroom.message import Message
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=30)
@@ -37,11 +37,11 @@ def test_a_quoted_text_is_one_line_and_comes_back(text: str) -> None:
     )
 )
 def test_a_message_comes_back_as_it_was(sent: Message) -> None:
-    line, _, rest = packed(sent, stream=b"s", limit=10**6).sent(b"reply").partition(b"\r\n")
+    line, _, rest = encode(sent, stream=b"s", limit=10**6).sent(b"reply").partition(b"\r\n")
     words = line.split(b" ")
     size, total = int(words[3]), int(words[4])
 
-    read = Read(words[1], rest[:size], rest[size:total]).message
+    read = ParsedMessage(words[1], rest[:size], rest[size:total]).message
 
     assert words[:3] == [b"HPUB", b"shop.order-placed", b"reply"]
     assert rest[total:] == b"\r\n"
@@ -52,7 +52,7 @@ def test_a_message_comes_back_as_it_was(sent: Message) -> None:
 def test_whatever_arrives_can_be_read_and_kept(subject: bytes, raw: bytes, body: bytes) -> None:
     headers = b"NATS/1.0" + raw
 
-    read = Read(subject, headers, body)
+    read = ParsedMessage(subject, headers, body)
 
     assert read.message.payload == body
     read.message.topic.encode()
@@ -62,7 +62,7 @@ def test_whatever_arrives_can_be_read_and_kept(subject: bytes, raw: bytes, body:
 
 @given(st.binary(max_size=80))
 def test_any_subject_of_an_acknowledgement_can_be_read(reply: bytes) -> None:
-    place = place_of(b"$JS.ACK." + reply)
+    place = parse_metadata(b"$JS.ACK." + reply)
 
     assert place is None or place.sequence is not None
 
@@ -80,7 +80,7 @@ def test_any_subject_of_an_acknowledgement_can_be_read(reply: bytes) -> None:
 def test_a_place_is_read_with_and_without_a_domain(
     reply: bytes, expected: tuple[str, int, int, str] | None
 ) -> None:
-    assert place_of(reply) == expected
+    assert parse_metadata(reply) == expected
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_a_place_is_read_with_and_without_a_domain(
     ],
 )
 def test_only_the_server_sends_a_status(headers: bytes, reply: bytes, status: int) -> None:
-    assert Arrived(b"a", reply, headers, b"").status == status
+    assert RawMessage(b"a", reply, headers, b"").status == status
 
 
 @pytest.mark.parametrize(

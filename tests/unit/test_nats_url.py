@@ -125,8 +125,8 @@ def test_options_in_the_address(tmp_path: Path) -> None:
 
     assert isinstance(broker, NatsBroker)
     assert broker.features.max_message_bytes == 2**20
-    assert broker._making.subjects == ("shop.>", "paid.*")
-    assert broker._making.replicas == 3
+    assert broker._topology.subjects == ("shop.>", "paid.*")
+    assert broker._topology.replicas == 3
     assert broker._options.inbox_prefix == "_INBOX_shop"
     assert broker._options.tls is not None
     assert not broker._options.tls.verify

@@ -100,7 +100,7 @@ def test_a_wait_is_ended(
     by: str,
 ) -> None:
     _learn(notice, database, tmp_path / "shop.db")
-    monkeypatch.setattr(_notice, "_SELDOM", 3600.0)
+    monkeypatch.setattr(_notice, "_LONG_INTERVAL", 3600.0)
     monkeypatch.setattr(_notice, "select", select)
     path = tmp_path / "shop.db"
     timer = threading.Timer(0.1, notice.ring if by == "a ring" else lambda: _insert(path))

@@ -10,7 +10,7 @@ from pamqp import body, commands, frame, header
 
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.frames import Malformed, Properties
-from postroom.brokers.rabbitmq.publisher import Packer
+from postroom.brokers.rabbitmq.publisher import Encoder
 from postroom.errors import RefusedForGood
 from postroom.message import Message
 
@@ -43,7 +43,7 @@ def unpacked(data: bytes) -> list[tuple[int, Any]]:
 
 @given(message=MESSAGES, most=st.integers(4096, 131_072))
 def test_a_message_is_what_pamqp_reads_and_what_we_read_back(message: Message, most: int) -> None:
-    [outgoing] = Packer("shop", 1000).pack([message], channel=7, most=most)
+    [outgoing] = Encoder("shop", 1000).pack([message], channel=7, frame_max=most)
     assert not isinstance(outgoing, RefusedForGood)
 
     (channel, method), (_, head), *pieces = unpacked(outgoing.data)

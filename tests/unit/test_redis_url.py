@@ -112,4 +112,5 @@ def test_options_come_from_the_address() -> None:
 
     assert isinstance(broker, RedisBroker)
     assert not broker.features.reports_unroutable
-    assert (broker._sending.maxlen, broker._sending.replicas, broker._sending.fsync) == (9, 2, True)
+    options = broker._publish_options
+    assert (options.maxlen, options.replicas, options.fsync) == (9, 2, True)

@@ -39,21 +39,21 @@ class Connection(Protocol):
 C = TypeVar("C", bound=Connection)
 
 
-class OnDemand(Generic[C]):
+class Reconnecting(Generic[C]):
     """Holds at most one connection; the first caller that needs one opens it."""
 
-    def __init__(self, connect: Callable[[], Awaitable[C]], *, patience: timedelta) -> None:
-        """Open connections with `connect`; `patience` is the timeout for closing one."""
+    def __init__(self, connect: Callable[[], Awaitable[C]], *, timeout: timedelta) -> None:
+        """Open connections with `connect`; `timeout` is the timeout for closing one."""
         self._connect = connect
-        self._patience = patience
-        self._turn = asyncio.Lock()
+        self._timeout = timeout
+        self._lock = asyncio.Lock()
         self._closed = False
         self.current: C | None = None
         """The most recent connection, if any."""
 
     async def connection(self) -> C:
         """Return the connection, opening one if needed. Raises BrokerUnavailable."""
-        async with self._turn:
+        async with self._lock:
             if self._closed:
                 raise BrokerUnavailable(CLOSED)
             if self.current is None or self.current.ended is not None:
@@ -67,7 +67,7 @@ class OnDemand(Generic[C]):
         connection, self.current = self.current, None
         if connection is not None:
             try:
-                async with asyncio.timeout(self._patience.total_seconds()):
+                async with asyncio.timeout(self._timeout.total_seconds()):
                     await connection.close()
             except TimeoutError:
                 connection.abort("the broker did not confirm the close in time")

@@ -22,15 +22,15 @@ from postroom.brokers.kafka.config import Security, checked, client_config, merg
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter
 from postroom.brokers.kafka.mapping import Record, dead_letter
 from postroom.brokers.kafka.partition import Partition, Received
-from postroom.brokers.kafka.publisher import Deadline, Producing
+from postroom.brokers.kafka.publisher import Deadline, Publisher
 from postroom.brokers.kafka.subscription import Subscription
-from postroom.brokers.kafka.topics import Topic, Topics
+from postroom.brokers.kafka.topics import Topic, TopicAdmin
 from postroom.brokers.kafka.url import parse
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, SettingsError
 from postroom.message import Message
 
-_LOOK = 5.0
+_CHECK_INTERVAL = 5.0
 """Seconds between checks whether a subscription's topics were recreated."""
 
 
@@ -114,13 +114,13 @@ class KafkaBroker:
         self._partitions = partitions
         self._replication = replication
         self._limit = max_message_bytes
-        self._session = session_timeout.total_seconds()
-        self._patience = connect_timeout.total_seconds()
-        self._topics: Topics | None = None
-        self._producing: Producing | None = None
-        self._dead: DeadLetterWriter | None = None
+        self._session_timeout = session_timeout.total_seconds()
+        self._timeout = connect_timeout.total_seconds()
+        self._topics: TopicAdmin | None = None
+        self._publisher: Publisher | None = None
+        self._dead_letters: DeadLetterWriter | None = None
         self._subscriptions: set[Subscription] = set()
-        self._made: set[str] = set()
+        self._declared: set[str] = set()
         """Topics that the option `declare` has created or found."""
 
     def __repr__(self) -> str:
@@ -147,27 +147,27 @@ class KafkaBroker:
     async def open(self) -> None:
         """Prepare for use; connections are opened on demand."""
         if self._topics is None:
-            self._topics = Topics(self._config, self.place)
-            self._producing = Producing(self._config, self._topics, limit=self._limit)
-            self._dead = DeadLetterWriter(self._config, self._topics, self._producing)
+            self._topics = TopicAdmin(self._config, self.place)
+            self._publisher = Publisher(self._config, self._topics, limit=self._limit)
+            self._dead_letters = DeadLetterWriter(self._config, self._topics, self._publisher)
 
     async def close(self) -> None:
         """Disconnect; unacknowledged messages go to other consumers of the group."""
         topics, self._topics = self._topics, None
-        producing, self._producing = self._producing, None
-        dead, self._dead = self._dead, None
+        publisher, self._publisher = self._publisher, None
+        dead, self._dead_letters = self._dead_letters, None
         for subscription in tuple(self._subscriptions):
             subscription.fail(CLOSED)
         if dead is not None:
             await dead.close()
-        if producing is not None:
-            await producing.close()
+        if publisher is not None:
+            await publisher.close()
         if topics is not None:
             await topics.close()
 
     async def ping(self) -> None:
         """Check that a broker responds and accepts the login. Raises BrokerUnavailable."""
-        await self._known().ping(self._patience)
+        await self._admin().ping(self._timeout)
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
@@ -179,15 +179,15 @@ class KafkaBroker:
         if not messages:
             return []
         deadline = Deadline.after(timeout.total_seconds())
-        producing = self._producing
-        if producing is None:
+        publisher = self._publisher
+        if publisher is None:
             return [BrokerUnavailable(NOT_OPEN)] * len(messages)
         if self._declare:
             # The publish below reports any failure for each message.
             with suppress(BrokerUnavailable, SettingsError, ValueError, TimeoutError):
                 async with asyncio.timeout(deadline.sending - time.monotonic()):
-                    await self._declared({message.topic for message in messages})
-        return await producing.publish(messages, deadline)
+                    await self._declare_topics({message.topic for message in messages})
+        return await publisher.publish(messages, deadline)
 
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
@@ -205,7 +205,7 @@ class KafkaBroker:
         """
         if repair or self._declare:
             return []
-        found = await self._known().look(topics, self._patience, to_read=True)
+        found = await self._admin().describe_topics(topics, self._timeout, to_read=True)
         return [
             Problem(
                 problem=f"the group {group!r} cannot subscribe: "
@@ -228,28 +228,30 @@ class KafkaBroker:
         Raises SettingsError if a topic's partition count differs from the option `partitions`, and
         leaves the topic unchanged.
         """
-        await self._make(groups, ())
+        await self._create_topics(groups, ())
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
         """Return the longest retention of these topics, or None if unlimited or unknown."""
-        return await self._known().kept_for(topics, self._patience)
+        return await self._admin().kept_for(topics, self._timeout)
 
     async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
         """Return those of the topics whose `cleanup.policy` includes `compact`."""
-        return await self._known().compacted(topics, self._patience)
+        return await self._admin().compacted(topics, self._timeout)
 
-    async def _declared(self, topics: set[str]) -> None:
-        if missing := topics - self._made:
-            await self._make({}, missing)
-            self._made |= missing
+    async def _declare_topics(self, topics: set[str]) -> None:
+        if missing := topics - self._declared:
+            await self._create_topics({}, missing)
+            self._declared |= missing
 
-    async def _make(self, groups: Mapping[str, Sequence[str]], topics: Iterable[str]) -> None:
-        await topology.make(
-            self._known(),
-            topology.wanted(self._names, groups, topics),
+    async def _create_topics(
+        self, groups: Mapping[str, Sequence[str]], topics: Iterable[str]
+    ) -> None:
+        await topology.create(
+            self._admin(),
+            topology.required_topics(self._names, groups, topics),
             partitions=self._partitions,
             replication=self._replication,
-            timeout=self._patience,
+            timeout=self._timeout,
         )
 
     @asynccontextmanager
@@ -257,14 +259,16 @@ class KafkaBroker:
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
         if self._declare:
-            await self._make({group: topics}, ())
+            await self._create_topics({group: topics}, ())
         ids = await self._ids(topics)
         subscription = Subscription(
             self._consumer_config(group, prefetch),
             ids,
             prefetch=prefetch,
-            patience=self._session,
-            bury=lambda partition, record, reason: self._bury(group, partition, record, reason),
+            session_timeout=self._session_timeout,
+            write_dead_letter=lambda partition, record, reason: self._write_dead_letter(
+                group, partition, record, reason
+            ),
             probe=self.ping,
         )
         self._subscriptions.add(subscription)
@@ -285,7 +289,7 @@ class KafkaBroker:
         topics.
         """
         ids = {}
-        found = await self._known().look(topics, self._patience, to_read=True)
+        found = await self._admin().describe_topics(topics, self._timeout, to_read=True)
         for name, answer in found.items():
             if isinstance(answer, BrokerError):
                 raise BrokerUnavailable(answer.reason)
@@ -298,9 +302,9 @@ class KafkaBroker:
         The client would continue at the old offset if the new topic already has that many records.
         """
         while True:
-            await asyncio.sleep(_LOOK)
+            await asyncio.sleep(_CHECK_INTERVAL)
             try:
-                found = await self._known().look(ids, self._patience, to_read=True)
+                found = await self._admin().describe_topics(ids, self._timeout, to_read=True)
             except BrokerUnavailable:
                 continue  # the subscription detects outages itself
             except Exception as error:  # noqa: BLE001 - it would be lost with this task
@@ -312,7 +316,7 @@ class KafkaBroker:
                     return
 
     def _consumer_config(self, group: str, prefetch: int) -> dict[str, Any]:
-        session = int(self._session * 1000)
+        session = int(self._session_timeout * 1000)
         return {
             "heartbeat.interval.ms": min(max(session // 10, 100), 500),
             "fetch.wait.max.ms": 500,
@@ -331,9 +335,11 @@ class KafkaBroker:
             "max.poll.interval.ms": session,
         }
 
-    async def _bury(self, group: str, partition: Partition, record: Received, reason: str) -> None:
+    async def _write_dead_letter(
+        self, group: str, partition: Partition, record: Received, reason: str
+    ) -> None:
         """Write a dead letter. Raises BrokerUnavailable if it was not confirmed."""
-        writer = opened(self._dead)
+        writer = opened(self._dead_letters)
         copy = dead_letter(
             Record(partition.topic, record.key, record.value, record.headers),
             topic=self._names.dead(group),
@@ -347,5 +353,5 @@ class KafkaBroker:
         if result is not None:
             raise BrokerUnavailable(f"the dead letter was not kept: {result.reason}")
 
-    def _known(self) -> Topics:
+    def _admin(self) -> TopicAdmin:
         return opened(self._topics)

@@ -153,10 +153,10 @@ def _check_known(name: str, value: object) -> None:
         # Properties are checked in order, and the last one fails before a client is created.
         Producer({name: str(value), _SENTINEL: ""})
     except (KafkaException, TypeError, ValueError) as error:
-        said = error_of(error).str()
-        if "No such configuration property" not in said:
+        reason = error_of(error).str()
+        if "No such configuration property" not in reason:
             raise ValueError(f"librdkafka does not support {name[:60]} with this value") from None
-        if _SENTINEL not in said:
+        if _SENTINEL not in reason:
             raise unknown from None
 
 

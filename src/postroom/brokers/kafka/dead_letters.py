@@ -6,9 +6,9 @@ from typing import Any
 from postroom.brokers.client import (
     CLOSED,
 )
-from postroom.brokers.kafka.mapping import OFFSET, OURS, PARTITION, TOPIC, Record
-from postroom.brokers.kafka.publisher import Deadline, Producing
-from postroom.brokers.kafka.topics import Topics
+from postroom.brokers.kafka.mapping import OFFSET, PARTITION, RESERVED, TOPIC, Record
+from postroom.brokers.kafka.publisher import Deadline, Publisher
+from postroom.brokers.kafka.topics import TopicAdmin
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
 
 PART, PARTS = "postroom-part", "postroom-parts"
@@ -23,11 +23,11 @@ _SHORT = 255
 class DeadLetterWriter:
     """Writes a record as it is, else compressed, else with its value split into parts."""
 
-    def __init__(self, config: Mapping[str, Any], topics: Topics, usual: Producing) -> None:
-        """Try `usual` first; the other producers connect when they are first needed."""
-        self._usual = usual
+    def __init__(self, config: Mapping[str, Any], topics: TopicAdmin, default: Publisher) -> None:
+        """Try `default` first; the other producers connect when they are first needed."""
+        self._default = default
         self._by_codec = {
-            codec: Producing({**config, "compression.type": codec}, topics, limit=None)
+            codec: Publisher({**config, "compression.type": codec}, topics, limit=None)
             for codec in ("gzip", "none")
         }
         self._closed = False
@@ -35,8 +35,8 @@ class DeadLetterWriter:
     async def close(self) -> None:
         """Disconnect."""
         self._closed = True
-        for producing in self._by_codec.values():
-            await producing.close()
+        for publisher in self._by_codec.values():
+            await publisher.close()
 
     async def write(self, letter: Record) -> BrokerError | None:
         """Return None once the whole letter is confirmed, else the error."""
@@ -55,23 +55,23 @@ class DeadLetterWriter:
         result = await self._whole(letter._replace(value=b"", headers=[*letter.headers, count]))
         if not isinstance(result, RefusedForGood):
             return result
-        ours = {name: data and data[:_SHORT] for name, data in letter.headers if name in OURS}
+        ours = {name: data and data[:_SHORT] for name, data in letter.headers if name in RESERVED}
         key = letter.key and letter.key[:_SHORT]
         return await self._whole(
             Record(letter.topic, key, b"", [*ours.items(), count, (TRUNCATED, b"1")])
         )
 
     async def _whole(self, record: Record) -> BrokerError | None:
-        result = await self._send(self._usual, [record])
+        result = await self._send(self._default, [record])
         if isinstance(result, RefusedForGood):
             return await self._send(self._by_codec["gzip"], [record])
         return result
 
-    async def _send(self, producing: Producing, records: Sequence[Record]) -> BrokerError | None:
+    async def _send(self, publisher: Publisher, records: Sequence[Record]) -> BrokerError | None:
         if self._closed:
             return BrokerUnavailable(CLOSED)
         # With one ordering key for all, nothing is sent after a refusal.
-        results = await producing.send(records, [""] * len(records), Deadline.after(_TIMEOUT))
+        results = await publisher.send(records, [""] * len(records), Deadline.after(_TIMEOUT))
         return next(filter(None, results), None)
 
 

@@ -6,7 +6,7 @@ from postroom._redact import redacted
 from postroom.brokers.kafka import codes
 from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
 
-_HOPELESS = frozenset(
+_FATAL = frozenset(
     {
         codes.AUTHENTICATION,
         codes.SSL,
@@ -16,7 +16,7 @@ _HOPELESS = frozenset(
     }
 )
 """Errors that an operator must fix; an immediate retry does not help."""
-_THIS_MESSAGE = frozenset(
+_REFUSALS = frozenset(
     {
         KafkaError.UNKNOWN_TOPIC_OR_PART,
         codes.UNKNOWN_TOPIC,
@@ -36,35 +36,35 @@ _THIS_MESSAGE = frozenset(
 """Errors that mean the records were refused and none of them was stored."""
 
 
-class Wire:
+class ConnectionState:
     """The connection state of one client, as reported to its `error_cb`."""
 
     def __init__(self) -> None:
         self.down = False
         """Whether the client has reported that all brokers are down."""
-        self.said = ""
+        self.last_error = ""
         """The text of the last error."""
-        self.told = 0
+        self.error_count = 0
         """The number of errors so far."""
-        self.hopeless = False
+        self.fatal = False
 
-    def noted(self, error: KafkaError) -> None:
+    def record_error(self, error: KafkaError) -> None:
         """Record an error that belongs to no request (`error_cb`)."""
-        self.told += 1
+        self.error_count += 1
         code = error.code()
         if code == codes.ALL_BROKERS_DOWN:
             self.down = True
         else:
-            self.said = redacted(error.str())
-        self.hopeless = self.hopeless or code in _HOPELESS
+            self.last_error = redacted(error.str())
+        self.fatal = self.fatal or code in _FATAL
 
-    def answered(self) -> None:
+    def reset(self) -> None:
         """Clear the error state, because a broker has responded."""
-        self.down = self.hopeless = False
+        self.down = self.fatal = False
 
     def unavailable(self, place: str, what: str = "cannot be reached") -> BrokerUnavailable:
         """Return a BrokerUnavailable that includes the last error."""
-        return BrokerUnavailable(f"{place} {what}{self.said and ': '}{self.said}")
+        return BrokerUnavailable(f"{place} {what}{self.last_error and ': '}{self.last_error}")
 
 
 def error_of(error: BaseException) -> KafkaError:
@@ -74,20 +74,20 @@ def error_of(error: BaseException) -> KafkaError:
     return KafkaError(codes.FAIL, repr(error))
 
 
-def refuses(error: KafkaError) -> bool:
+def is_refusal(error: KafkaError) -> bool:
     """Return whether the error means that the message was refused and not stored."""
-    return error.code() in _THIS_MESSAGE
+    return error.code() in _REFUSALS
 
 
-def told(error: KafkaError) -> str:
+def describe(error: KafkaError) -> str:
     """Return the error as text, with credentials redacted."""
     return redacted(f"{error.name()}: {error.str()}")
 
 
-def judged(error: KafkaError) -> BrokerError:
+def translate(error: KafkaError) -> BrokerError:
     """Map a message's delivery error to a BrokerError, by its code."""
-    if refuses(error):
-        return RefusedForNow(told(error))
-    if error.code() in _HOPELESS:
-        return BrokerUnavailable(told(error))
-    return OutcomeUnknown(told(error))
+    if is_refusal(error):
+        return RefusedForNow(describe(error))
+    if error.code() in _FATAL:
+        return BrokerUnavailable(describe(error))
+    return OutcomeUnknown(describe(error))

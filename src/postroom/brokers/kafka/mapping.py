@@ -21,7 +21,7 @@ DELIVER_AT, EXPIRES_AT = "postroom-deliver-at", "postroom-expires-at"
 TOPIC, PARTITION, OFFSET = "postroom-topic", "postroom-partition", "postroom-offset"
 REASON, DIED_AT, GROUP = "postroom-reason", "postroom-died-at", "postroom-group"
 
-OURS = frozenset(
+RESERVED = frozenset(
     {ID, TYPE, CONTENT_TYPE, VERSION, DELIVER_AT, EXPIRES_AT}
     | {TOPIC, PARTITION, OFFSET, REASON, DIED_AT, GROUP}
 )
@@ -31,7 +31,7 @@ _EVENTS = Binding("ce_")
 _EVENT_TYPE = "content-type"
 """The content type header of the CloudEvents binding and of many other producers."""
 _LONGEST_TOPIC = 249
-_TOPIC_SIGNS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-")
+_TOPIC_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-")
 
 Headers = list[tuple[str, bytes | None]]
 
@@ -53,13 +53,13 @@ class Record(NamedTuple):
     @property
     def size(self) -> int:
         """Bytes of a batch that holds this record alone, as the broker counts them."""
-        body = 3 + _counted(self.key) + _counted(self.value) + _varint(len(self.headers))
+        body = 3 + _field_size(self.key) + _field_size(self.value) + _varint(len(self.headers))
         for name, value in self.headers:
-            body += _counted(name.encode()) + _counted(value)
+            body += _field_size(name.encode()) + _field_size(value)
         return _BATCH + _varint(body) + body
 
 
-def _counted(data: bytes | None) -> int:
+def _field_size(data: bytes | None) -> int:
     return 1 if data is None else _varint(len(data)) + len(data)
 
 
@@ -73,12 +73,12 @@ def record_of(message: Message) -> Record:
     check_topic(message.topic)
     try:
         identity = message.id.encode()
-        kind, content_type, bound = _kinds(message.type, message.content_type)
+        kind, content_type, bound = _type_headers(message.type, message.content_type)
         headers: Headers = [(ID, identity), kind, content_type]
         bound += len(identity) + len(message.payload)
         for name, text in message.headers.items():
             data = text.encode()
-            headers.append((_named(name), data))
+            headers.append((_header_name(name), data))
             bound += _HEADER + _WIDEST * len(name) + len(data)
         if SPECVERSION in message.headers:
             headers.append((_EVENT_TYPE, content_type[1]))
@@ -106,7 +106,7 @@ def check_topic(topic: str) -> None:
         not topic
         or len(topic) > _LONGEST_TOPIC
         or topic in {".", ".."}
-        or set(topic) - _TOPIC_SIGNS
+        or set(topic) - _TOPIC_CHARACTERS
     ):
         raise RefusedForGood(
             f"{topic[:100]!r} cannot be a topic of Kafka: up to {_LONGEST_TOPIC} letters, digits "
@@ -115,25 +115,25 @@ def check_topic(topic: str) -> None:
 
 
 @lru_cache(maxsize=4096)
-def _kinds(kind: str, content_type: str) -> tuple[tuple[str, bytes], tuple[str, bytes], int]:
+def _type_headers(kind: str, content_type: str) -> tuple[tuple[str, bytes], tuple[str, bytes], int]:
     """Return the type and content type headers, and a size bound for all overhead but the id."""
     data, second = kind.encode(), content_type.encode()
-    bound = _BATCH + _MARGIN + len(data) + len(second) + _OURS
+    bound = _BATCH + _MARGIN + len(data) + len(second) + _RESERVED_BYTES
     return (TYPE, data), (CONTENT_TYPE, second), bound
 
 
-_OURS = sum(_HEADER + len(name) + len(str(2**63)) + 10 for name in OURS)
+_RESERVED_BYTES = sum(_HEADER + len(name) + len(str(2**63)) + 10 for name in RESERVED)
 
 
 @lru_cache(maxsize=4096)
-def _named(name: str) -> str:
+def _header_name(name: str) -> str:
     """Return a header's name in Kafka, escaped if it is reserved."""
     if "\0" in name:
         raise RefusedForGood("the name of a header has a NUL in it")
     name.encode()
     if (event := _EVENTS.sent(name)) is not None:
         return event
-    special = name in OURS or name.startswith(_ESCAPE) or _EVENTS.received(name)
+    special = name in RESERVED or name.startswith(_ESCAPE) or _EVENTS.received(name)
     return _ESCAPE + name if special else name
 
 
@@ -147,23 +147,25 @@ def message_of(
     omitted. A CloudEvent is read from its own attributes.
     """
     found = {name: data for name, data in dict(headers).items() if data is not None}
-    said = {name: found.pop(name) for name in OURS if name in found} if found else {}
+    reserved = {name: found.pop(name) for name in RESERVED if name in found} if found else {}
     theirs = found.get(_EVENT_TYPE)
     if theirs is not None and _SPECVERSION in found:
         del found[_EVENT_TYPE]
     message = Message(
-        id=decode_text(said.get(ID, b"")),
-        type=decode_text(said[TYPE]) if TYPE in said else topic,
-        content_type=decode_text(said.get(CONTENT_TYPE) or theirs or b"application/octet-stream"),
+        id=decode_text(reserved.get(ID, b"")),
+        type=decode_text(reserved[TYPE]) if TYPE in reserved else topic,
+        content_type=decode_text(
+            reserved.get(CONTENT_TYPE) or theirs or b"application/octet-stream"
+        ),
         payload=value or b"",
-        topic=decode_text(said[TOPIC]) if TOPIC in said else topic,
+        topic=decode_text(reserved[TOPIC]) if TOPIC in reserved else topic,
         key=None if key is None else decode_text(key),
-        version=_number(said.get(VERSION)),
+        version=_number(reserved.get(VERSION)),
         headers=_user_headers(found),
-        deliver_at=_moment(said.get(DELIVER_AT)),
-        expires_at=_moment(said.get(EXPIRES_AT)),
+        deliver_at=_moment(reserved.get(DELIVER_AT)),
+        expires_at=_moment(reserved.get(EXPIRES_AT)),
     )
-    return received(message, typed=TYPE in said)
+    return received(message, typed=TYPE in reserved)
 
 
 _SPECVERSION = _EVENTS.sent(SPECVERSION)
@@ -188,7 +190,7 @@ def dead_letter(
     at: datetime,
 ) -> Record:
     """Return a copy of the record for a dead-letter topic, with its origin and the reason."""
-    kept = [one for one in record.headers if one[0] not in _ABOUT_DEATH]
+    kept = [one for one in record.headers if one[0] not in _DEAD_LETTER_HEADERS]
     if not any(name == TOPIC for name, _ in kept):
         kept.append((TOPIC, record.topic.encode()))
     kept += [
@@ -201,7 +203,7 @@ def dead_letter(
     return Record(topic, record.key, record.value, kept)
 
 
-_ABOUT_DEATH = frozenset({PARTITION, OFFSET, GROUP, REASON, DIED_AT})
+_DEAD_LETTER_HEADERS = frozenset({PARTITION, OFFSET, GROUP, REASON, DIED_AT})
 
 
 def _user_headers(found: Mapping[str, bytes]) -> Mapping[str, str]:

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from postroom.brokers.kafka.mapping import Headers
 from postroom.message import Message
 
-_NOTE = re.compile(r"postroom:(?:1|2:(?P<topic>[^:]*)):(?P<reserve>\d+)")
+_METADATA = re.compile(r"postroom:(?:1|2:(?P<topic>[^:]*)):(?P<reserve>\d+)")
 """The metadata of a committed offset. Version 1 had no topic id."""
 
 
@@ -21,9 +21,9 @@ class Received:
     key: bytes | None
     value: bytes | None
     headers: Headers
-    stamp: int = 0
+    timestamp: int = 0
     """The record's timestamp, in milliseconds since 1970."""
-    again: bool = False
+    redelivered: bool = False
     """Whether it may have been delivered before."""
 
     @property
@@ -50,7 +50,7 @@ class Partition:
     ahead: int
     """How many records each commit reserves ahead of delivery."""
     lost: bool = False
-    leaving: bool = False
+    revoking: bool = False
     """Whether it is being revoked, so that no more records are delivered."""
     paused: bool = False
     size: int = 0
@@ -58,13 +58,13 @@ class Partition:
     """The unfinished records, by offset."""
     end: int | None = None
     """One more than the highest offset that arrived."""
-    handed: int = 0
+    delivered: int = 0
     """One more than the highest offset that was delivered."""
     reserved: int = 0
     """The reserve that Kafka has confirmed; only records below it may be delivered."""
     committed: tuple[int, int] | None = None
     """The last confirmed commit: position and reserve."""
-    out: set[int] = field(default_factory=set)
+    in_flight: set[int] = field(default_factory=set)
     """The offsets of the records in flight."""
     _free: list[int] = field(default_factory=list)
     _delayed: list[tuple[float, int]] = field(default_factory=list)
@@ -81,8 +81,8 @@ class Partition:
     def receive(self, record: Received) -> None:
         """Add a fetched record."""
         if self.end is not None and record.offset < self.end:
-            self._begin_again()
-        record.again = record.offset < self.seen
+            self._reset()
+        record.redelivered = record.offset < self.seen
         self.pending[record.offset] = record
         self.size += record.size
         self.end = record.offset + 1
@@ -90,11 +90,11 @@ class Partition:
 
     def take(self) -> Received | None:
         """Mark the next deliverable record as in flight and return it, or return None."""
-        if self.lost or self.leaving or not self._free or self._free[0] >= self.reserved:
+        if self.lost or self.revoking or not self._free or self._free[0] >= self.reserved:
             return None
         offset = heapq.heappop(self._free)
-        self.out.add(offset)
-        self.handed = max(self.handed, offset + 1)
+        self.in_flight.add(offset)
+        self.delivered = max(self.delivered, offset + 1)
         return self.pending[offset]
 
     def has(self, record: Received) -> bool:
@@ -103,32 +103,32 @@ class Partition:
 
     def done(self, record: Received) -> None:
         """Mark the record as done."""
-        self.out.discard(record.offset)
+        self.in_flight.discard(record.offset)
         del self.pending[record.offset]
         self.size -= record.size
 
     def release(self, record: Received) -> None:
         """Redeliver the record, ahead of all later ones."""
-        record.again = True
-        self.out.discard(record.offset)
+        record.redelivered = True
+        self.in_flight.discard(record.offset)
         self._queue(record)
 
     def retry(self, record: Received, due: float) -> None:
         """Redeliver the record at the monotonic time `due`, and hold its key until then."""
         offset = record.offset
-        self.out.discard(offset)
-        record.again = True
+        self.in_flight.discard(offset)
+        record.redelivered = True
         heapq.heappush(self._delayed, (due, offset))
         if record.key is None:
             return
         self._blockers.setdefault(record.key, set()).add(offset)
-        mine = [one for one in self._free if self.pending[one].key == record.key]
-        if mine:
-            moved = set(mine)
+        same_key = [one for one in self._free if self.pending[one].key == record.key]
+        if same_key:
+            moved = set(same_key)
             self._free = [one for one in self._free if one not in moved]
             heapq.heapify(self._free)
             held = self._held.setdefault(record.key, [])
-            held.extend(mine)
+            held.extend(same_key)
 
     def wake(self, now: float) -> None:
         """Make due retries deliverable, along with the records held behind them."""
@@ -160,11 +160,11 @@ class Partition:
         return next(iter(self.pending)) if self.pending else self.end
 
     @property
-    def starving(self) -> bool:
+    def needs_reserve(self) -> bool:
         """Whether the next record cannot be delivered until a higher reserve is committed."""
         return bool(self._free) and self._free[0] >= self.reserved
 
-    def wanted(self, *, final: bool = False) -> tuple[int, int] | None:
+    def desired(self, *, final: bool = False) -> tuple[int, int] | None:
         """Return the position and reserve to commit, or None if there is nothing new.
 
         With `final`, the reserve is exact and does not run ahead of delivery.
@@ -173,32 +173,32 @@ class Partition:
         if position is None:
             return None
         if final:
-            reserve = max(self.handed, position, self.seen)
+            reserve = max(self.delivered, position, self.seen)
         else:
             reserve = self.reserved
-            head = max(self.handed, self._free[0] + 1 if self._free else 0)
-            if self.starving or (self.handed and head + self.ahead // 2 > reserve):
+            head = max(self.delivered, self._free[0] + 1 if self._free else 0)
+            if self.needs_reserve or (self.delivered and head + self.ahead // 2 > reserve):
                 reserve = max(reserve, head + self.ahead)
-        asked = (position, reserve)
-        return None if asked == self.committed else asked
+        commit = (position, reserve)
+        return None if commit == self.committed else commit
 
-    def confirm(self, asked: tuple[int, int]) -> None:
+    def confirm(self, commit: tuple[int, int]) -> None:
         """Record a confirmed commit."""
-        self.committed = asked
-        self.reserved = max(self.reserved, asked[1])
+        self.committed = commit
+        self.reserved = max(self.reserved, commit[1])
 
-    def _begin_again(self) -> None:
+    def _reset(self) -> None:
         """Reset all state after the offsets restarted (a recreated topic or an offset reset)."""
         for collection in (
             self.pending,
-            self.out,
+            self.in_flight,
             self._free,
             self._delayed,
             self._blockers,
             self._held,
         ):
             collection.clear()
-        self.size = self.handed = 0
+        self.size = self.delivered = 0
         self.reserved = self.seen = 0
 
     def _queue(self, record: Received) -> None:
@@ -209,27 +209,27 @@ class Partition:
             heapq.heappush(self._free, record.offset)
 
 
-def note(reserve: int, topic_id: str) -> str:
+def commit_metadata(reserve: int, topic_id: str) -> str:
     """Return the metadata to commit with an offset."""
     return f"postroom:2:{topic_id}:{reserve}"
 
 
-def noted(text: str | None, committed: int, prefetch: int) -> int:
+def delivered_below(text: str | None, committed: int, prefetch: int) -> int:
     """Return the offset below which records may have been delivered.
 
     If another program made the commit, the next `prefetch` records count as delivered.
     """
-    reserve = told_reserve(text)
+    reserve = parse_reserve(text)
     return committed + prefetch if reserve is None else max(reserve, committed)
 
 
-def told_reserve(text: str | None) -> int | None:
+def parse_reserve(text: str | None) -> int | None:
     """Return the reserve in commit metadata, or None if Postroom did not write it."""
-    found = _NOTE.fullmatch(text or "")
+    found = _METADATA.fullmatch(text or "")
     return None if found is None else int(found["reserve"])
 
 
-def outlived(text: str | None, topic_id: str) -> bool:
+def is_stale_commit(text: str | None, topic_id: str) -> bool:
     """Return whether commit metadata belongs to an earlier topic of the same name."""
-    found = _NOTE.fullmatch(text or "")
+    found = _METADATA.fullmatch(text or "")
     return found is not None and bool(found["topic"] and topic_id) and found["topic"] != topic_id

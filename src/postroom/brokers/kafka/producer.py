@@ -10,7 +10,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka import Message as KafkaMessage
 
 from postroom.brokers.kafka import codes
-from postroom.brokers.kafka.errors import error_of, refuses, told
+from postroom.brokers.kafka.errors import describe, error_of, is_refusal
 from postroom.brokers.kafka.mapping import Record
 from postroom.errors import BrokerUnavailable
 
@@ -19,7 +19,7 @@ _DRAIN = 0.5
 """Seconds to wait for the other partitions' in-flight records after one partition has failed."""
 _BATCH = 1_000_000
 _BUFFER_KILOBYTES = 131_072
-_LARGEST = 1_000_000_000
+_MAX_MESSAGE_BYTES = 1_000_000_000
 
 
 class Unsent(Enum):
@@ -43,17 +43,17 @@ _Failures = dict[int, tuple[KafkaError, int | None]]
 """The error and partition of each failed record, by its index."""
 
 
-class Sender:
+class BatchProducer:
     """Sends records in order, and stores nothing in a partition after a refused record.
 
     By default, librdkafka skips a refused batch and sends the later ones. With
-    `enable.gapless.guarantee` it stops permanently instead, and this sender is `spent`. A `careful`
-    sender puts each record in its own batch and continues after a refusal, so its caller must pass
-    only one record per key at a time.
+    `enable.gapless.guarantee` it stops permanently instead, and this producer is `broken`. An
+    `unbatched` producer puts each record in its own batch and continues after a refusal, so its
+    caller must pass only one record per key at a time.
     """
 
     def __init__(
-        self, config: Mapping[str, Any], *, batch_bytes: int, lifetime: int, careful: bool
+        self, config: Mapping[str, Any], *, batch_bytes: int, lifetime: int, unbatched: bool
     ) -> None:
         """Connect in the background. Raises BrokerUnavailable.
 
@@ -62,10 +62,10 @@ class Sender:
         """
         self.batch_bytes = batch_bytes
         self.lifetime = lifetime
-        self.careful = careful
-        self.spent = False
-        """Whether this sender is unusable and must be replaced."""
-        self._whole = True
+        self.unbatched = unbatched
+        self.broken = False
+        """Whether this producer is unusable and must be replaced."""
+        self._reports_complete = True
         """Whether no delivery report was lost, so that a record without one is confirmed."""
         self._producer = _producer(
             {
@@ -81,10 +81,10 @@ class Sender:
                 # and that report may be lost. The delivery reports carry all needed errors.
                 "delivery.report.only.error": True,
                 "enable.idempotence": True,  # and so acks=all, and order within a partition
-                "enable.gapless.guarantee": not careful,
+                "enable.gapless.guarantee": not unbatched,
                 "batch.size": min(batch_bytes, int(config.get("batch.size", _BATCH))),
-                "batch.num.messages": 1 if careful else config.get("batch.num.messages", 10_000),
-                "message.max.bytes": _LARGEST,
+                "batch.num.messages": 1 if unbatched else config.get("batch.num.messages", 10_000),
+                "message.max.bytes": _MAX_MESSAGE_BYTES,
                 # Each call purges its unsent records; this covers a frozen process.
                 "delivery.timeout.ms": lifetime * 1000,
                 # At level 4, each producer warns that the gapless guarantee is experimental.
@@ -97,21 +97,21 @@ class Sender:
     ) -> list[Report]:
         """Send the records, and return a report for each by the monotonic time `until`."""
         failures: _Failures = {}
-        given = self._give(records, failures, until)
+        enqueued = self._enqueue(records, failures, until)
         self._wait(until, stopped)
         if len(self._producer):
             self._purge()
-        settled = self._whole and not len(self._producer)
-        if settled and not failures and given == len(records):
-            return [None] * given
-        return self._judge(len(records), given, failures, settled=settled)
+        settled = self._reports_complete and not len(self._producer)
+        if settled and not failures and enqueued == len(records):
+            return [None] * enqueued
+        return self._reports(len(records), enqueued, failures, settled=settled)
 
     def destroy(self) -> None:
         """Destroy the producer; blocks until its threads have ended."""
-        self.spent = True
+        self.broken = True
         del self._producer
 
-    def _give(self, records: Sequence[Record], failures: _Failures, until: float) -> int:
+    def _enqueue(self, records: Sequence[Record], failures: _Failures, until: float) -> int:
         """Queue the records in librdkafka; return how many were passed to it."""
         produce: Callable[..., None] = self._producer.produce
         for number, record in enumerate(records):
@@ -123,13 +123,13 @@ class Sender:
                 try:
                     produce(topic, value, key, on_delivery=report, headers=headers)
                 except BufferError:
-                    if self.spent:
+                    if self.broken:
                         return number
-                    self._serve(0.01)
+                    self._poll(0.01)
                 except KafkaException as error:
                     # The client does not always flag these codes as fatal.
-                    if error_of(error).fatal() or error_of(error).code() in _AT_AN_END:
-                        self.spent = True
+                    if error_of(error).fatal() or error_of(error).code() in _TERMINAL:
+                        self.broken = True
                         return number
                     failures[number] = (error_of(error), None)
                     break
@@ -143,13 +143,13 @@ class Sender:
             left = until - time.monotonic()
             if left <= 0:
                 return
-            if self.spent:
+            if self.broken:
                 until = min(until, time.monotonic() + _DRAIN)
             self._flush(min(left, _SLICE))
 
     def _purge(self) -> None:
-        """Discard the unconfirmed records, and mark the sender as spent."""
-        self.spent = True
+        """Discard the unconfirmed records, and mark the producer as broken."""
+        self.broken = True
         self._producer.purge()
         for _ in range(3):
             if not len(self._producer):
@@ -160,25 +160,27 @@ class Sender:
         try:
             self._producer.flush(seconds)
         except (KafkaException, SystemError):
-            self._broken()
+            self._mark_broken()
 
-    def _serve(self, seconds: float) -> None:
+    def _poll(self, seconds: float) -> None:
         try:
             self._producer.poll(seconds)
         except (KafkaException, SystemError):
-            self._broken()
+            self._mark_broken()
 
-    def _broken(self) -> None:
+    def _mark_broken(self) -> None:
         """Stop treating a missing report as a confirm, because one may have been lost."""
-        self.spent = True
-        self._whole = False
+        self.broken = True
+        self._reports_complete = False
 
-    def _judge(self, count: int, given: int, failures: _Failures, *, settled: bool) -> list[Report]:
+    def _reports(
+        self, count: int, enqueued: int, failures: _Failures, *, settled: bool
+    ) -> list[Report]:
         """Return a report per record. One without a failure is confirmed only if `settled`."""
-        failed = {partition for error, partition in failures.values() if refuses(error)}
+        failed = {partition for error, partition in failures.values() if is_refusal(error)}
         reports: list[Report] = []
         for number in range(count):
-            if number >= given:
+            if number >= enqueued:
                 reports.append(UNSENT)
                 continue
             if number not in failures:
@@ -186,10 +188,10 @@ class Sender:
                 continue
             error, partition = failures[number]
             code = error.code()
-            self.spent = self.spent or code in _AT_AN_END
+            self.broken = self.broken or code in _TERMINAL
             if code == codes.PURGE_QUEUE or (
                 # After a refused batch, the broker rejects later sequence numbers as out of order.
-                code in _NOT_KEPT and partition is not None and partition in failed
+                code in _NOT_STORED and partition is not None and partition in failed
             ):
                 reports.append(UNSENT)
             else:
@@ -201,7 +203,7 @@ def _producer(config: dict[str, Any]) -> Producer:
     try:
         return Producer(config)
     except KafkaException as error:
-        reason = told(error_of(error))
+        reason = describe(error_of(error))
         if "linger.ms" in reason:
             # librdkafka names a property that the user did not set and cannot change.
             reason = (
@@ -212,7 +214,7 @@ def _producer(config: dict[str, Any]) -> Producer:
 
 
 _NO_ANSWER = KafkaError(codes.PURGE_INFLIGHT)
-_NOT_KEPT = frozenset(
+_NOT_STORED = frozenset(
     {
         codes.PURGE_INFLIGHT,
         codes.GAPLESS_GUARANTEE,
@@ -222,7 +224,7 @@ _NOT_KEPT = frozenset(
 )
 
 
-_AT_AN_END = frozenset(
+_TERMINAL = frozenset(
     {
         codes.GAPLESS_GUARANTEE,
         codes.FATAL,

@@ -13,10 +13,10 @@ from typing import Any, NamedTuple, Self
 from confluent_kafka import KafkaError
 
 from postroom.brokers.kafka import codes
-from postroom.brokers.kafka.errors import judged, refuses, told
+from postroom.brokers.kafka.errors import describe, is_refusal, translate
 from postroom.brokers.kafka.mapping import Record, record_of
-from postroom.brokers.kafka.producer import UNSENT, Report, Sender
-from postroom.brokers.kafka.topics import Topic, Topics
+from postroom.brokers.kafka.producer import UNSENT, BatchProducer, Report
+from postroom.brokers.kafka.topics import Topic, TopicAdmin
 from postroom.brokers.mapping import too_large
 from postroom.errors import (
     BrokerError,
@@ -32,7 +32,7 @@ _UNLIMITED = 2**31
 _COMPRESSIBLE = 64 * 2**20
 """Larger records are not tried: Kafka closes the connection on a request over 100 MiB."""
 _TOO_LARGE = frozenset({KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE})
-_SENDING, _ANSWERING = 0.9, 0.97
+_SENDING, _RETURNING = 0.9, 0.97
 """The fractions of the timeout at which sending stops, and at which the call returns."""
 
 
@@ -41,7 +41,7 @@ class Deadline(NamedTuple):
 
     sending: float
     """Nothing is sent later."""
-    answering: float
+    returning: float
     """The call returns by then, even if librdkafka hangs."""
     span: float
     """The whole timeout, in seconds."""
@@ -50,7 +50,7 @@ class Deadline(NamedTuple):
     def after(cls, seconds: float) -> Self:
         """Return the deadlines of a call that starts now with this timeout."""
         now = time.monotonic()
-        return cls(now + _SENDING * seconds, now + _ANSWERING * seconds, seconds)
+        return cls(now + _SENDING * seconds, now + _RETURNING * seconds, seconds)
 
 
 class _Bounds(NamedTuple):
@@ -60,34 +60,34 @@ class _Bounds(NamedTuple):
 
 
 class _Item(NamedTuple):
-    place: int
+    position: int
     key: str | None
     record: Record
     oversized: bool = False
     """Whether it fits its topic only if it compresses well."""
 
 
-class Producing:
+class Publisher:
     """Publishes records, with a producer per call so that a stalled topic blocks no other call."""
 
-    def __init__(self, config: Mapping[str, Any], topics: Topics, *, limit: int | None) -> None:
+    def __init__(self, config: Mapping[str, Any], topics: TopicAdmin, *, limit: int | None) -> None:
         """Refuse payloads over `limit` bytes, and records over their topic's limit."""
         self._config = config
         self._topics = topics
         self._limit = limit
         self._compressed = config.get("compression.type", "none") != "none"
         self._threads = ThreadPoolExecutor(_THREADS, thread_name_prefix="postroom-kafka")
-        self._idle: list[Sender] = []
+        self._idle: list[BatchProducer] = []
         self._lock = threading.Lock()
         self._making_spare = False
         self._stopped = threading.Event()
-        self._doubtful = False
+        self._probe_first = False
         """Whether the last call had an unknown outcome, so that the next one probes first."""
 
     async def close(self) -> None:
         """Disconnect; messages in flight get OutcomeUnknown."""
         self._stopped.set()
-        await asyncio.to_thread(self._end)
+        await asyncio.to_thread(self._shut_down)
 
     async def publish(
         self, messages: Sequence[Message], deadline: Deadline
@@ -106,9 +106,9 @@ class Producing:
         """Send records that are already encoded; `keys` are their ordering keys."""
         names = {one.topic for one in records if isinstance(one, Record)}
         try:
-            if self._doubtful:
+            if self._probe_first:
                 await self._topics.ping(deadline.sending - time.monotonic())
-            topics = await self._topics.look(names, deadline.sending - time.monotonic())
+            topics = await self._topics.describe_topics(names, deadline.sending - time.monotonic())
         except BrokerUnavailable as error:
             return [error] * len(records)
         limits = {
@@ -116,15 +116,15 @@ class Producing:
             for name, topic in topics.items()
             if isinstance(topic, Topic)
         }
-        answers = _Answers(len(records))
+        results = _Results(len(records))
         todo = []
-        for place, (record, key) in enumerate(zip(records, keys, strict=True)):
-            if key in answers.blocked:
-                answers.behind(place)
+        for position, (record, key) in enumerate(zip(records, keys, strict=True)):
+            if key in results.blocked:
+                results.skip(position)
             elif isinstance(record, Record) and (
-                record.bound <= limits.get(record.topic, -1) or not _trouble(record, topics)
+                record.bound <= limits.get(record.topic, -1) or not _precheck(record, topics)
             ):
-                todo.append(_Item(place, key, record))
+                todo.append(_Item(position, key, record))
             elif (
                 self._compressed
                 and isinstance(record, Record)
@@ -132,39 +132,39 @@ class Producing:
                 and record.size <= _COMPRESSIBLE
             ):
                 # The limit applies to the compressed size, which only the broker learns.
-                todo.append(_Item(place, key, record, oversized=True))
+                todo.append(_Item(position, key, record, oversized=True))
             else:
-                answers.put(place, key, _trouble(record, topics))
+                results.put(position, key, _precheck(record, topics))
         # Messages that precede a refused one of their key are still sent.
-        answers.blocked.clear()
+        results.blocked.clear()
         if not todo:
-            return answers.found
-        found = await self._answered(todo, answers, deadline, min(limits.values()))
+            return results.found
+        found = await self._send_until(todo, results, deadline, min(limits.values()))
         for item in todo:
-            if isinstance(found[item.place], OutcomeUnknown):
+            if isinstance(found[item.position], OutcomeUnknown):
                 # The topic may have been deleted, and librdkafka would wait for it to reappear.
-                self._topics.forget(item.record.topic)
+                self._topics.invalidate(item.record.topic)
         return found
 
-    async def _answered(
-        self, todo: Sequence[_Item], answers: "_Answers", deadline: Deadline, batch_bytes: int
+    async def _send_until(
+        self, todo: Sequence[_Item], results: "_Results", deadline: Deadline, batch_bytes: int
     ) -> list[BrokerError | None]:
         """Send in a thread; return the results when it finishes or the deadline passes."""
         lifetime = max(math.ceil(deadline.span), 1)
         bounds = _Bounds(deadline.sending, lifetime, batch_bytes)
-        judged_before = answers.found.copy()
+        known = results.found.copy()
         loop = asyncio.get_running_loop()
-        sending = loop.run_in_executor(self._threads, self._deliver, todo, answers, bounds)
-        left = max(deadline.answering - time.monotonic(), 0)
+        sending = loop.run_in_executor(self._threads, self._deliver, todo, results, bounds)
+        left = max(deadline.returning - time.monotonic(), 0)
         if (await asyncio.wait((sending,), timeout=left))[0]:
             sending.result()
-            return answers.found
+            return results.found
         # No thread was free, or librdkafka hangs. A job that starts this late sends nothing.
         sending.cancel()
-        self._doubtful = True
+        self._probe_first = True
         for item in todo:
-            judged_before[item.place] = _late()
-        return judged_before
+            known[item.position] = _timed_out()
+        return known
 
     def _record(self, message: Message) -> Record | RefusedForGood:
         size = len(message.payload)
@@ -177,24 +177,24 @@ class Producing:
 
     # These run in the call's worker thread
 
-    def _deliver(self, todo: Sequence[_Item], answers: "_Answers", bounds: _Bounds) -> None:
+    def _deliver(self, todo: Sequence[_Item], results: "_Results", bounds: _Bounds) -> None:
         for oversized, items in groupby(todo, key=lambda item: item.oversized):
             if oversized:
                 # In a batch, a refusal would leave the outcome of other records unknown.
-                self._one_by_one([(item, UNSENT) for item in items], answers, bounds)
+                self._one_by_one([(item, UNSENT) for item in items], results, bounds)
             else:
-                self._in_batches(list(items), answers, bounds)
-        self._doubtful = answers.unknown
+                self._in_batches(list(items), results, bounds)
+        self._probe_first = results.unknown
 
-    def _in_batches(self, todo: Sequence[_Item], answers: "_Answers", bounds: _Bounds) -> None:
+    def _in_batches(self, todo: Sequence[_Item], results: "_Results", bounds: _Bounds) -> None:
         for part in _parts(todo):
             items = part
-            if answers.blocked:
-                items = [item for item in part if item.key not in answers.blocked]
+            if results.blocked:
+                items = [item for item in part if item.key not in results.blocked]
                 for item in part:
-                    if item.key in answers.blocked:
-                        answers.behind(item.place)
-            reports = self._reports(items, bounds, careful=False)
+                    if item.key in results.blocked:
+                        results.skip(item.position)
+            reports = self._reports(items, bounds, unbatched=False)
             if not any(reports):
                 continue
             left: list[tuple[_Item, Report]] = []
@@ -204,11 +204,11 @@ class Producing:
                     # Kafka refuses a whole batch, possibly because of another message.
                     left.append((item, report))
                 else:
-                    answers.put(item.place, item.key, _answer(report))
-            self._one_by_one(left, answers, bounds)
+                    results.put(item.position, item.key, _result(report))
+            self._one_by_one(left, results, bounds)
 
     def _one_by_one(
-        self, left: list[tuple[_Item, Report]], answers: "_Answers", bounds: _Bounds
+        self, left: list[tuple[_Item, Report]], results: "_Results", bounds: _Bounds
     ) -> None:
         """Send each record in its own batch, one per key at a time, to get individual results."""
         while left:
@@ -216,8 +216,8 @@ class Producing:
             later: list[tuple[_Item, Report]] = []
             seen = set()
             for item, report in left:
-                if item.key in answers.blocked:
-                    answers.behind(item.place)
+                if item.key in results.blocked:
+                    results.skip(item.position)
                 elif item.key in seen:
                     later.append((item, report))
                 else:
@@ -225,52 +225,54 @@ class Producing:
                     seen |= {item.key} - {None}
             if time.monotonic() >= bounds.until:
                 for item, report in left:
-                    refusal = isinstance(report, KafkaError) and item.key not in answers.blocked
-                    answers.put(
-                        item.place,
+                    refusal = isinstance(report, KafkaError) and item.key not in results.blocked
+                    results.put(
+                        item.position,
                         item.key,
-                        _answer(report) if refusal else NotAttempted("there was no time left"),
+                        _result(report) if refusal else NotAttempted("there was no time left"),
                     )
                 return
-            reports = self._reports(wave, bounds, careful=True)
+            reports = self._reports(wave, bounds, unbatched=True)
             for item, report in zip(wave, reports, strict=True):
-                self._forget_what_changed(item, report)
-                answers.put(item.place, item.key, _answer(report, alone=True))
+                self._invalidate_if_refused(item, report)
+                results.put(item.position, item.key, _result(report, alone=True))
             left = later
 
-    def _forget_what_changed(self, item: _Item, report: Report) -> None:
+    def _invalidate_if_refused(self, item: _Item, report: Report) -> None:
         if _refusal(report):
-            self._topics.forget(item.record.topic)
+            self._topics.invalidate(item.record.topic)
 
-    def _reports(self, items: Sequence[_Item], bounds: _Bounds, *, careful: bool) -> list[Report]:
+    def _reports(self, items: Sequence[_Item], bounds: _Bounds, *, unbatched: bool) -> list[Report]:
         if not items or time.monotonic() >= bounds.until:
             return [UNSENT] * len(items)
         try:
-            sender = self._take(bounds, careful=careful)
+            producer = self._acquire(bounds, unbatched=unbatched)
         except BrokerUnavailable as error:
             return [error] * len(items)
         try:
             records = [item.record for item in items]
-            return sender.send(records, until=bounds.until, stopped=self._stopped.is_set)
+            return producer.send(records, until=bounds.until, stopped=self._stopped.is_set)
         finally:
-            self._give_back(sender)
+            self._release(producer)
 
-    def _take(self, bounds: _Bounds, *, careful: bool) -> Sender:
+    def _acquire(self, bounds: _Bounds, *, unbatched: bool) -> BatchProducer:
         _, lifetime, batch_bytes = bounds
         with self._lock:
-            for number, sender in enumerate(self._idle):
+            for number, producer in enumerate(self._idle):
                 if (
-                    sender.careful == careful
-                    and sender.batch_bytes <= batch_bytes
-                    and lifetime <= sender.lifetime <= 2 * lifetime
+                    producer.unbatched == unbatched
+                    and producer.batch_bytes <= batch_bytes
+                    and lifetime <= producer.lifetime <= 2 * lifetime
                 ):
                     return self._idle.pop(number)
-            short = not (careful or self._making_spare)
+            short = not (unbatched or self._making_spare)
             self._making_spare = self._making_spare or short
         if short:
             with suppress(RuntimeError):  # closing
                 self._threads.submit(self._make_spare, bounds)
-        return Sender(self._config, batch_bytes=batch_bytes, lifetime=lifetime, careful=careful)
+        return BatchProducer(
+            self._config, batch_bytes=batch_bytes, lifetime=lifetime, unbatched=unbatched
+        )
 
     def _make_spare(self, bounds: _Bounds) -> None:
         """Create a spare producer in the background.
@@ -281,28 +283,30 @@ class Producing:
         _, lifetime, batch_bytes = bounds
         try:
             with suppress(BrokerUnavailable):  # reported by the next call that needs a producer
-                self._give_back(
-                    Sender(self._config, batch_bytes=batch_bytes, lifetime=lifetime, careful=False)
+                self._release(
+                    BatchProducer(
+                        self._config, batch_bytes=batch_bytes, lifetime=lifetime, unbatched=False
+                    )
                 )
         finally:
             self._making_spare = False
 
-    def _give_back(self, sender: Sender) -> None:
+    def _release(self, producer: BatchProducer) -> None:
         with self._lock:
-            if not sender.spent and not self._stopped.is_set():
-                self._idle.append(sender)
+            if not producer.broken and not self._stopped.is_set():
+                self._idle.append(producer)
                 return
         # Destroying a producer joins its threads, which must not delay the results.
         with suppress(RuntimeError):  # closing: `close` waits for this thread anyway
-            self._threads.submit(sender.destroy)
+            self._threads.submit(producer.destroy)
 
-    def _end(self) -> None:
+    def _shut_down(self) -> None:
         self._threads.shutdown(wait=True)
         with self._lock:
             self._idle.clear()
 
 
-class _Answers:
+class _Results:
     """The result of each message, and the keys that a failure has blocked."""
 
     def __init__(self, count: int) -> None:
@@ -310,17 +314,17 @@ class _Answers:
         self.blocked: set[str | None] = set()
         self.unknown = False
 
-    def put(self, place: int, key: str | None, answer: BrokerError | None) -> None:
-        self.found[place] = answer
-        if answer is not None and key is not None:
+    def put(self, position: int, key: str | None, result: BrokerError | None) -> None:
+        self.found[position] = result
+        if result is not None and key is not None:
             self.blocked.add(key)
-        self.unknown = self.unknown or isinstance(answer, OutcomeUnknown)
+        self.unknown = self.unknown or isinstance(result, OutcomeUnknown)
 
-    def behind(self, place: int) -> None:
-        self.found[place] = NotAttempted("an earlier message of its key was not confirmed")
+    def skip(self, position: int) -> None:
+        self.found[position] = NotAttempted("an earlier message of its key was not confirmed")
 
 
-def _trouble(
+def _precheck(
     record: Record | RefusedForGood, topics: Mapping[str, Topic | BrokerError]
 ) -> BrokerError | None:
     if isinstance(record, RefusedForGood):
@@ -354,20 +358,20 @@ def _parts(todo: Sequence[_Item]) -> Iterator[list[_Item]]:
 
 
 def _refusal(report: Report) -> bool:
-    return isinstance(report, KafkaError) and refuses(report)
+    return isinstance(report, KafkaError) and is_refusal(report)
 
 
-def _answer(report: Report, *, alone: bool = False) -> BrokerError | None:
+def _result(report: Report, *, alone: bool = False) -> BrokerError | None:
     if report is None or isinstance(report, BrokerUnavailable):
         return report
     if report is UNSENT or report.code() in _NO_ANSWER:
-        return _late()
+        return _timed_out()
     if alone and report.code() in _TOO_LARGE:
-        return RefusedForGood(told(report))
-    return judged(report)
+        return RefusedForGood(describe(report))
+    return translate(report)
 
 
-def _late() -> OutcomeUnknown:
+def _timed_out() -> OutcomeUnknown:
     return OutcomeUnknown("Kafka has not confirmed it in time", timed_out=True)
 
 

@@ -8,17 +8,17 @@ from typing import Any, Self
 
 from postroom._clock import LONGEST
 from postroom.brokers.kafka.partition import Partition, Received
-from postroom.brokers.kafka.poller import Listener
+from postroom.brokers.kafka.poller import Poller
 from postroom.errors import BrokerUnavailable, DeliveryLost, printable
 from postroom.message import Message
 
-_JOINING = 3.0
+_JOIN_TIMEOUT = 3.0
 """Seconds to wait for the first partitions; a group may have more consumers than partitions."""
-_LEAVING = 15.0
-_GIVING_UP = 0.5
+_LEAVE_TIMEOUT = 15.0
+_ABORT_TIMEOUT = 0.5
 """Seconds to wait for the thread to leave the group: normally, and after a failure."""
 
-Bury = Callable[[Partition, Received, str], Awaitable[None]]
+DeadLetterCallback = Callable[[Partition, Received, str], Awaitable[None]]
 Probe = Callable[[], Awaitable[None]]
 
 
@@ -31,62 +31,63 @@ class Subscription:
         topics: Mapping[str, str],
         *,
         prefetch: int,
-        patience: float,
-        bury: Bury,
+        session_timeout: float,
+        write_dead_letter: DeadLetterCallback,
         probe: Probe,
     ) -> None:
         """Prepare to consume `topics`, a mapping of names to topic ids.
 
-        `bury` writes a dead letter, and `probe` checks that a broker is reachable. Both raise
-        BrokerUnavailable.
+        `probe` checks that a broker is reachable. Both callbacks raise BrokerUnavailable.
         """
-        self.bury = bury
+        self.write_dead_letter = write_dead_letter
         self._probe = probe
         self._prefetch = prefetch
         self._loop = asyncio.get_running_loop()
         self._changed = asyncio.Event()
         self._joined = asyncio.Event()
-        self._over = asyncio.Event()
-        self._out: set[KafkaDelivery] = set()
-        self._left = False
+        self._stopped = asyncio.Event()
+        self._in_flight: set[KafkaDelivery] = set()
+        self._closed = False
         self._failure: str | None = None
         self._probing: asyncio.Task[None] | None = None
-        self.listener = Listener(config, topics, self, prefetch=prefetch, patience=patience)
+        self.poller = Poller(
+            config, topics, self, prefetch=prefetch, session_timeout=session_timeout
+        )
 
     @property
-    def out(self) -> int:
+    def in_flight(self) -> int:
         """The number of deliveries in flight."""
-        return len(self._out)
+        return len(self._in_flight)
 
     async def join(self) -> None:
         """Join the group, and wait briefly for partitions. Raises BrokerUnavailable."""
-        self.listener.start()
+        self.poller.start()
         joined = asyncio.ensure_future(self._joined.wait())
-        over = asyncio.ensure_future(self._over.wait())
+        stopped = asyncio.ensure_future(self._stopped.wait())
         try:
             await asyncio.wait(
-                (joined, over), timeout=_JOINING, return_when=asyncio.FIRST_COMPLETED
+                (joined, stopped), timeout=_JOIN_TIMEOUT, return_when=asyncio.FIRST_COMPLETED
             )
         finally:
             joined.cancel()
-            over.cancel()
+            stopped.cancel()
         if self._failure is not None:
             raise BrokerUnavailable(self._failure)
 
     async def leave(self) -> None:
         """Leave the group; unacknowledged messages go to other consumers."""
-        self._left = True
+        self._closed = True
         self._changed.set()
-        with self.listener.lock:
-            self._out.clear()
+        with self.poller.lock:
+            self._in_flight.clear()
         # Without a broker nothing can be committed, and librdkafka takes about 15 s to time out.
         # The thread then ends on its own.
-        here = self._failure is None
-        self.listener.stop(commit=here)
+        connected = self._failure is None
+        self.poller.stop(commit=connected)
         if self._probing is not None:
             self._probing.cancel()
-        ending = asyncio.ensure_future(self._over.wait())
-        await asyncio.wait((ending,), timeout=_LEAVING if here else _GIVING_UP)
+        ending = asyncio.ensure_future(self._stopped.wait())
+        await asyncio.wait((ending,), timeout=_LEAVE_TIMEOUT if connected else _ABORT_TIMEOUT)
         ending.cancel()
 
     def fail(self, reason: str) -> None:
@@ -103,7 +104,7 @@ class Subscription:
         while True:
             if self._failure is not None:
                 raise BrokerUnavailable(self._failure)
-            if self._left:
+            if self._closed:
                 raise StopAsyncIteration
             self._changed.clear()
             delivery, due = self._take()
@@ -119,77 +120,77 @@ class Subscription:
         """Return the next delivery, or the seconds until the next retry is due."""
         now = time.monotonic()
         due: float | None = None
-        with self.listener.lock:
-            self._out = {one for one in self._out if not one.partition.lost}
-            if len(self._out) >= self._prefetch:
+        with self.poller.lock:
+            self._in_flight = {one for one in self._in_flight if not one.partition.lost}
+            if len(self._in_flight) >= self._prefetch:
                 return None, None
-            partitions = self.listener.partitions
-            for place, partition in tuple(partitions.items()):
+            partitions = self.poller.partitions
+            for topic_partition, partition in tuple(partitions.items()):
                 partition.wake(now)
                 record = partition.take()
                 if record is not None:
                     # Round robin: move this partition to the end.
-                    partitions[place] = partitions.pop(place)
+                    partitions[topic_partition] = partitions.pop(topic_partition)
                     delivery = KafkaDelivery(self, partition, record)
-                    self._out.add(delivery)
+                    self._in_flight.add(delivery)
                     return delivery, None
                 if partition.next_due is not None:
                     due = min(due or partition.next_due, partition.next_due)
         return None, None if due is None else due - now
 
-    def end(self, delivery: "KafkaDelivery", how: Callable[[], None]) -> None:
-        """End a delivery by calling `how` under the lock. Raises DeliveryLost."""
-        with self.listener.lock:
+    def end(self, delivery: "KafkaDelivery", settle: Callable[[], None]) -> None:
+        """End a delivery by calling `settle` under the lock. Raises DeliveryLost."""
+        with self.poller.lock:
             self._check(delivery)
-            self._out.discard(delivery)
-            how()
-            self.listener.lock.notify_all()
+            self._in_flight.discard(delivery)
+            settle()
+            self.poller.lock.notify_all()
         self._changed.set()
 
     def check(self, delivery: "KafkaDelivery") -> None:
         """Raise DeliveryLost if this consumer no longer owns the delivery."""
-        with self.listener.lock:
+        with self.poller.lock:
             self._check(delivery)
 
     def _check(self, delivery: "KafkaDelivery") -> None:
-        held = delivery in self._out and delivery.partition.has(delivery.record)
-        if self._left or not held or self.listener.expelled:
+        held = delivery in self._in_flight and delivery.partition.has(delivery.record)
+        if self._closed or not held or self.poller.evicted:
             raise DeliveryLost("the group has given this delivery to another consumer")
 
     # Callbacks from the polling thread
 
     def changed(self) -> None:
         """Wake the iterator."""
-        self._tell(self._changed.set)
+        self._call_in_loop(self._changed.set)
 
     def assigned(self) -> None:
         """Wake `join`, because partitions were assigned."""
-        self._tell(self._joined.set)
+        self._call_in_loop(self._joined.set)
 
     def failed(self, reason: str) -> None:
         """Fail the subscription."""
-        self._tell(lambda: self.fail(reason))
-        self._tell(self._joined.set)
+        self._call_in_loop(lambda: self.fail(reason))
+        self._call_in_loop(self._joined.set)
 
-    def doubtful(self) -> None:
+    def suspect_outage(self) -> None:
         """Probe the cluster, which may be unreachable."""
-        self._tell(self._ask)
+        self._call_in_loop(self._start_probe)
 
     def ended(self) -> None:
         """Record that the thread has ended."""
-        self._tell(self._over.set)
+        self._call_in_loop(self._stopped.set)
 
-    def _tell(self, what: Callable[[], object]) -> None:
+    def _call_in_loop(self, what: Callable[[], object]) -> None:
         try:
             self._loop.call_soon_threadsafe(what)
         except RuntimeError:
             return  # the event loop is closed
 
-    def _ask(self) -> None:
-        if not self._left and (self._probing is None or self._probing.done()):
-            self._probing = asyncio.ensure_future(self._ask_whether_it_is_there())
+    def _start_probe(self) -> None:
+        if not self._closed and (self._probing is None or self._probing.done()):
+            self._probing = asyncio.ensure_future(self._run_probe())
 
-    async def _ask_whether_it_is_there(self) -> None:
+    async def _run_probe(self) -> None:
         try:
             await self._probe()
         except BrokerUnavailable as error:
@@ -207,20 +208,20 @@ class KafkaDelivery:
         self.partition = partition
         self.record = record
         self.message: Message = record.message
-        self.redelivered = record.again
+        self.redelivered = record.redelivered
         self._subscription = subscription
 
     @property
     def native_id(self) -> str | None:
         """The topic, partition and offset, plus the timestamp in case the topic is recreated."""
-        place, record = self.partition, self.record
-        return f"{place.topic}/{place.number}/{record.offset}@{record.stamp}"
+        partition, record = self.partition, self.record
+        return f"{partition.topic}/{partition.number}/{record.offset}@{record.timestamp}"
 
     @property
     def broker_position(self) -> str:
         """The topic, partition and offset."""
-        place = self.partition
-        return f"topic {place.topic}, partition {place.number}, offset {self.record.offset}"
+        partition = self.partition
+        return f"topic {partition.topic}, partition {partition.number}, offset {self.record.offset}"
 
     async def ack(self) -> None:
         """Mark the message as done; the offset is committed once earlier ones are done too."""
@@ -239,5 +240,5 @@ class KafkaDelivery:
     async def reject(self, reason: str) -> None:
         """Copy the message to its group's dead-letter topic, then mark it as done."""
         self._subscription.check(self)
-        await self._subscription.bury(self.partition, self.record, printable(reason))
+        await self._subscription.write_dead_letter(self.partition, self.record, printable(reason))
         self._subscription.end(self, lambda: self.partition.done(self.record))

@@ -19,7 +19,7 @@ from confluent_kafka.admin import (
 )
 
 from postroom.broker import APPLY
-from postroom.brokers.kafka.errors import Wire, error_of, told
+from postroom.brokers.kafka.errors import ConnectionState, describe, error_of
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForNow
 
 T = TypeVar("T")
@@ -27,10 +27,10 @@ T = TypeVar("T")
 _SLICE = 0.05
 _ANY_TOPIC = "__consumer_offsets"
 """The topic that `ping` asks about. Any reply will do, even if it is missing or forbidden."""
-_LARGEST = "max.message.bytes"
-_FRESH = 60.0
+_MAX_MESSAGE_BYTES = "max.message.bytes"
+_CACHE_TTL = 60.0
 """Seconds for which topic metadata is cached."""
-_DEAF = 3.0
+_UNRESPONSIVE_AFTER = 3.0
 """Seconds without a reply after which the admin client is replaced.
 
 If no broker was ready for a moment, as after a restart, librdkafka may forget all brokers and never
@@ -58,16 +58,16 @@ class _Client:
     """An admin client and the state of its connections."""
 
     def __init__(self, config: Mapping[str, Any]) -> None:
-        self.wire = Wire()
-        self.deaf_since: float | None = None
+        self.state = ConnectionState()
+        self.failing_since: float | None = None
         """The time of its first failure since the last reply."""
         self._fetches_tokens = "oauth_cb" in config
         self._polling: asyncio.Task[None] | None = None
-        heard: dict[str, Any] = {**config, "error_cb": self.wire.noted}
+        settings: dict[str, Any] = {**config, "error_cb": self.state.record_error}
         try:
-            self.admin = AdminClient(heard)
+            self.admin = AdminClient(settings)
         except KafkaException as error:
-            raise BrokerUnavailable(told(error_of(error))) from error
+            raise BrokerUnavailable(describe(error_of(error))) from error
 
     async def poll(self, until: float) -> None:
         """Run the client's callbacks; in a thread if one of them may wait for a token."""
@@ -87,18 +87,21 @@ class _Client:
             self.admin.poll(0)
 
     @property
-    def deaf(self) -> bool:
-        return self.deaf_since is not None and time.monotonic() - self.deaf_since > _DEAF
+    def unresponsive(self) -> bool:
+        return (
+            self.failing_since is not None
+            and time.monotonic() - self.failing_since > _UNRESPONSIVE_AFTER
+        )
 
-    def answered(self) -> None:
-        self.deaf_since = None
-        self.wire.answered()
+    def reset(self) -> None:
+        self.failing_since = None
+        self.state.reset()
 
     def failed(self) -> None:
-        self.deaf_since = self.deaf_since or time.monotonic()
+        self.failing_since = self.failing_since or time.monotonic()
 
 
-class Topics:
+class TopicAdmin:
     """Queries the cluster for topic metadata, and caches it."""
 
     def __init__(self, config: Mapping[str, Any], place: str) -> None:
@@ -107,23 +110,23 @@ class Topics:
         self._config = config
         self._client: _Client | None = None
         self._starting: asyncio.Task[str] | None = None
-        self._ending: set[asyncio.Task[None]] = set()
-        self._known: dict[str, Topic] = {}
+        self._closing: set[asyncio.Task[None]] = set()
+        self._cache: dict[str, Topic] = {}
 
     async def close(self) -> None:
         """Disconnect."""
-        self._known.clear()
+        self._cache.clear()
         if self._starting is not None:
             await self._starting
         self._drop()
-        await asyncio.gather(*self._ending)
+        await asyncio.gather(*self._closing)
 
     async def ping(self, timeout: float) -> None:
         """Return once a broker responds. Raises BrokerUnavailable."""
         # Avoid `describe_cluster`: librdkafka crashes the process on it if no broker is ready.
-        await self._ask([_ANY_TOPIC], timeout, to_read=True)
+        await self._fetch([_ANY_TOPIC], timeout, to_read=True)
 
-    async def look(
+    async def describe_topics(
         self, names: Iterable[str], timeout: float, *, to_read: bool = False
     ) -> dict[str, Topic | BrokerError]:
         """Return the metadata of these topics, from the cache or the cluster.
@@ -135,19 +138,19 @@ class Topics:
         found: dict[str, Topic | BrokerError] = {}
         wanted = []
         for name in names:
-            known = None if to_read else self._known.get(name)
-            if known is not None and now < known.until:
-                found[name] = known
+            cached = None if to_read else self._cache.get(name)
+            if cached is not None and now < cached.until:
+                found[name] = cached
             else:
                 wanted.append(name)
         if wanted:
-            found |= await self._ask(wanted, timeout, to_read=to_read)
+            found |= await self._fetch(wanted, timeout, to_read=to_read)
         return found
 
     async def kept_for(self, names: Iterable[str], timeout: float) -> timedelta | None:
         """Return the longest retention of these topics, or None if unlimited or unknown."""
         until = time.monotonic() + timeout
-        found = await self._settings(await self._hearing(timeout), names, "retention.ms", until)
+        found = await self._settings(await self._get_client(timeout), names, "retention.ms", until)
         times = [int(value) for value in found.values()]
         if not times or min(times) < 0:
             return None
@@ -156,20 +159,24 @@ class Topics:
     async def compacted(self, names: Iterable[str], timeout: float) -> list[str]:
         """Return the compacted topics among those whose configuration can be read."""
         until = time.monotonic() + timeout
-        found = await self._settings(await self._hearing(timeout), names, "cleanup.policy", until)
+        found = await self._settings(
+            await self._get_client(timeout), names, "cleanup.policy", until
+        )
         return sorted(name for name, value in found.items() if "compact" in value)
 
-    async def largest(self, names: Sequence[str], timeout: float) -> int:
+    async def max_message_bytes(self, names: Sequence[str], timeout: float) -> int:
         """Return the highest `max.message.bytes` of these topics; 0 if unknown."""
         if not names:
             return 0
         until = time.monotonic() + timeout
-        found = await self._settings(await self._hearing(timeout), names, _LARGEST, until)
+        found = await self._settings(
+            await self._get_client(timeout), names, _MAX_MESSAGE_BYTES, until
+        )
         return max(map(int, found.values()), default=0)
 
-    def forget(self, name: str) -> None:
+    def invalidate(self, name: str) -> None:
         """Remove a topic from the cache."""
-        self._known.pop(name, None)
+        self._cache.pop(name, None)
 
     async def create(
         self, names: Mapping[str, Mapping[str, str]], *, partitions: int, replication: int
@@ -177,7 +184,7 @@ class Topics:
         """Create these topics with their settings; return the error, or None, for each."""
         if not names:
             return {}
-        client = await self._hearing(10)
+        client = await self._get_client(10)
         wanted = [
             NewTopic(
                 name, num_partitions=partitions, replication_factor=replication, config=dict(how)
@@ -185,19 +192,19 @@ class Topics:
             for name, how in names.items()
         ]
         made = {}
-        futures: dict[str, Future[Any]] = await self._begun(
+        futures: dict[str, Future[Any]] = await self._submit(
             lambda: client.admin.create_topics(wanted, operation_timeout=10, request_timeout=10)
         )
         for name, future in futures.items():
-            made[name] = await self._ended(client, future, 12)
+            made[name] = await self._await_result(client, future, 12)
         return made
 
-    async def _ask(
+    async def _fetch(
         self, names: Sequence[str], timeout: float, *, to_read: bool
     ) -> dict[str, Topic | BrokerError]:
         until = time.monotonic() + timeout
-        client = await self._hearing(timeout)
-        described: dict[str, Future[Any]] = await self._begun(
+        client = await self._get_client(timeout)
+        described: dict[str, Future[Any]] = await self._submit(
             lambda: client.admin.describe_topics(
                 TopicCollection(list(names)),
                 include_authorized_operations=True,
@@ -205,20 +212,20 @@ class Topics:
             )
         )
         found: dict[str, Topic | BrokerError] = {}
-        there = {}
+        existing = {}
         for name, future in described.items():
-            error = await self._ended(client, future, until - time.monotonic())
+            error = await self._await_result(client, future, until - time.monotonic())
             if error is None:
-                there[name] = future.result()
+                existing[name] = future.result()
             elif error.code() in _MISSING | _FORBIDDEN:
                 found[name] = RefusedForNow(_missing(name, error))
             else:
-                raise client.wire.unavailable(self._place, f"does not answer ({told(error)})")
+                raise client.state.unavailable(self._place, f"does not answer ({describe(error)})")
         limits = {}
-        if there and not to_read:
-            limits = await self._settings(client, there, _LARGEST, until)
+        if existing and not to_read:
+            limits = await self._settings(client, existing, _MAX_MESSAGE_BYTES, until)
         needed = AclOperation.READ if to_read else AclOperation.WRITE
-        for name, description in there.items():
+        for name, description in existing.items():
             operations = description.authorized_operations
             if operations and needed not in operations:
                 verb = "read from" if to_read else "write to"
@@ -229,10 +236,10 @@ class Topics:
                 id=str(description.topic_id).replace(_NO_ID, ""),
                 partitions=len(description.partitions),
                 limit=int(limits[name]) if name in limits else None,
-                until=time.monotonic() + _FRESH,
+                until=time.monotonic() + _CACHE_TTL,
             )
         if not to_read:
-            self._known |= {name: one for name, one in found.items() if isinstance(one, Topic)}
+            self._cache |= {name: one for name, one in found.items() if isinstance(one, Topic)}
         return found
 
     async def _settings(
@@ -240,22 +247,22 @@ class Topics:
     ) -> dict[str, str]:
         """Return one setting by topic name, omitting topics for which it cannot be read."""
         resources = [ConfigResource(ResourceType.TOPIC, name) for name in names]
-        futures: dict[ConfigResource, Future[Any]] = await self._begun(
+        futures: dict[ConfigResource, Future[Any]] = await self._submit(
             lambda: client.admin.describe_configs(
                 resources, request_timeout=max(until - time.monotonic(), _SLICE)
             )
         )
         found = {}
         for resource, future in futures.items():
-            if await self._ended(client, future, until - time.monotonic()) is None:
+            if await self._await_result(client, future, until - time.monotonic()) is None:
                 entry = future.result().get(setting)
                 if entry is not None and entry.value:
                     found[str(resource.name)] = str(entry.value)
         return found
 
-    async def _hearing(self, timeout: float) -> _Client:
+    async def _get_client(self, timeout: float) -> _Client:
         """Return the admin client, replacing it first if it has been unresponsive for too long."""
-        if self._client is not None and self._client.deaf:
+        if self._client is not None and self._client.unresponsive:
             self._drop()
         if self._client is None and "oauth_cb" not in self._config:
             self._client = _Client(self._config)
@@ -285,40 +292,40 @@ class Topics:
             return
         clients, self._client = [self._client], None
         # Dropping the last reference joins the client's threads, so do it off the event loop.
-        ending = asyncio.ensure_future(asyncio.to_thread(clients.clear))
-        self._ending.add(ending)
-        ending.add_done_callback(self._ending.discard)
+        closing = asyncio.ensure_future(asyncio.to_thread(clients.clear))
+        self._closing.add(closing)
+        closing.add_done_callback(self._closing.discard)
 
-    async def _begun(self, call: Callable[[], T]) -> T:
+    async def _submit(self, call: Callable[[], T]) -> T:
         try:
             return call()
         except (KafkaException, ValueError, RuntimeError) as error:
-            raise BrokerUnavailable(told(error_of(error))) from error
+            raise BrokerUnavailable(describe(error_of(error))) from error
 
-    async def _ended(
+    async def _await_result(
         self, client: _Client, future: "Future[Any]", timeout: float
     ) -> KafkaError | None:
         """Wait for an admin request; return its error, or None if it succeeded.
 
         Raises BrokerUnavailable on timeout, or as soon as no broker is known to be reachable.
         """
-        wire = client.wire
+        state = client.state
         until = time.monotonic() + timeout
         await client.poll(until)  # drain errors from before this request
-        told_before = wire.told
+        errors_before = state.error_count
         waiting = asyncio.wrap_future(future)
         try:
             while not waiting.done():
                 left = until - time.monotonic()
                 if left <= 0:
                     client.failed()
-                    raise wire.unavailable(self._place, "did not answer in time")
+                    raise state.unavailable(self._place, "did not answer in time")
                 await asyncio.wait((waiting,), timeout=min(_SLICE, left))
                 await client.poll(until)
-                fresh = wire.told > told_before
-                if not waiting.done() and (wire.hopeless or (wire.down and fresh)):
+                fresh = state.error_count > errors_before
+                if not waiting.done() and (state.fatal or (state.down and fresh)):
                     client.failed()
-                    raise wire.unavailable(self._place)
+                    raise state.unavailable(self._place)
         finally:
             if not waiting.done():
                 waiting.cancel()
@@ -327,7 +334,7 @@ class Topics:
         failure = waiting.exception()
         error = None if failure is None else error_of(failure)
         if error is None or error.code() > 0:  # negative codes are client-side, not replies
-            client.answered()
+            client.reset()
         else:
             client.failed()
         return error
@@ -335,5 +342,5 @@ class Topics:
 
 def _missing(name: str, error: KafkaError) -> str:
     if error.code() in _FORBIDDEN:
-        return f"we are not allowed to use the topic {name}: {told(error)}"
+        return f"we are not allowed to use the topic {name}: {describe(error)}"
     return f"there is no topic {name}; {APPLY}"

@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from confluent_kafka import KafkaError
 
 from postroom.broker import TopologyPart
-from postroom.brokers.kafka.errors import told
+from postroom.brokers.kafka.errors import describe
 from postroom.brokers.kafka.mapping import check_topic
-from postroom.brokers.kafka.topics import Topics
+from postroom.brokers.kafka.topics import TopicAdmin
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, SettingsError
 
 _ROOM_FOR_REASON = 65_536
 """Extra bytes that a dead letter may need for its reason and other headers."""
 _LIMIT = 1_048_588
 """Kafka's default `max.message.bytes`."""
-_PARTITIONS_OF_DEAD = 1
-_LOOK = 0.02
+_DEAD_LETTER_PARTITIONS = 1
+_CHECK_INTERVAL = 0.02
 
 Wanted = Mapping[str, Mapping[str, str]]
 """Topics with their settings."""
@@ -39,7 +39,7 @@ class Names:
         return f"{self.prefix}{group}.dead"
 
 
-def wanted(
+def required_topics(
     names: Names, groups: Mapping[str, Sequence[str]], topics: Iterable[str] = ()
 ) -> dict[str, Mapping[str, str]]:
     """Return `topics` and those that the groups need. Raises ValueError for an invalid name."""
@@ -69,8 +69,8 @@ def parts(
     """Return the topics that these groups need, described for display."""
     dead = {names.dead(group) for group in groups}
     found = []
-    for name, settings in wanted(names, groups).items():
-        count = _PARTITIONS_OF_DEAD if name in dead else partitions
+    for name, settings in required_topics(names, groups).items():
+        count = _DEAD_LETTER_PARTITIONS if name in dead else partitions
         how = [
             f"{count} partitions" if count else "the broker's number of partitions",
             f"{replication} replicas" if replication else "its number of replicas",
@@ -80,19 +80,19 @@ def parts(
     return found
 
 
-async def make(
-    topics: Topics,
-    wanted: Wanted,
+async def create(
+    topics: TopicAdmin,
+    required: Wanted,
     *,
     partitions: int | None,
     replication: int | None,
     timeout: float,
 ) -> None:
     """Create the missing topics. Raises SettingsError or BrokerUnavailable."""
-    there = await topics.look(wanted, timeout, to_read=True)
+    existing = await topics.describe_topics(required, timeout, to_read=True)
     missing = {}
-    for name, settings in wanted.items():
-        answer = there[name]
+    for name, settings in required.items():
+        answer = existing[name]
         if isinstance(answer, BrokerError):
             missing[name] = settings
         elif not settings and partitions not in {None, answer.partitions}:
@@ -103,28 +103,32 @@ async def make(
     for dead in (False, True):
         some = {name: how for name, how in missing.items() if bool(how) is dead}
         if dead and some:
-            largest = await topics.largest([name for name in wanted if not wanted[name]], timeout)
-            limit = str(max(largest, _LIMIT + _ROOM_FOR_REASON))
+            highest = await topics.max_message_bytes(
+                [name for name in required if not required[name]], timeout
+            )
+            limit = str(max(highest, _LIMIT + _ROOM_FOR_REASON))
             some = {name: {**how, "max.message.bytes": limit} for name, how in some.items()}
         made = await topics.create(
             some,
-            partitions=_PARTITIONS_OF_DEAD if dead else partitions or -1,
+            partitions=_DEAD_LETTER_PARTITIONS if dead else partitions or -1,
             replication=replication or -1,
         )
         for name, error in made.items():
             if error is not None and error.code() != KafkaError.TOPIC_ALREADY_EXISTS:
-                raise BrokerUnavailable(f"the topic {name} was not made: {told(error)}")
-        await _visible(topics, some, timeout)
+                raise BrokerUnavailable(f"the topic {name} was not made: {describe(error)}")
+        await _wait_until_visible(topics, some, timeout)
 
 
-async def _visible(topics: Topics, names: Iterable[str], timeout: float) -> None:
+async def _wait_until_visible(topics: TopicAdmin, names: Iterable[str], timeout: float) -> None:
     """Wait until these topics appear in the metadata, which lags behind their creation."""
     until = time.monotonic() + timeout
     left = list(names)
     while left:
-        answers = await topics.look(left, max(until - time.monotonic(), _LOOK), to_read=True)
+        answers = await topics.describe_topics(
+            left, max(until - time.monotonic(), _CHECK_INTERVAL), to_read=True
+        )
         left = [name for name in left if isinstance(answers[name], BrokerError)]
         if left and time.monotonic() > until:
             raise BrokerUnavailable(f"the topic {left[0]} was made and cannot be seen yet")
         if left:
-            await asyncio.sleep(_LOOK)
+            await asyncio.sleep(_CHECK_INTERVAL)

@@ -105,7 +105,7 @@ class MemoryBroker:
         deliveries raises DeliveryLost.
         """
         for subscription in list(self._subscriptions):
-            subscription.give_back()
+            subscription.requeue()
 
     async def queues(self) -> Sequence[QueueStatus]:
         """Return the status of topics without a group, then that of each group by topic."""

@@ -11,7 +11,7 @@ from postroom.broker import DeadLetter, QueueStatus
 from postroom.message import Message
 
 
-class Place(Enum):
+class State(Enum):
     """The state of a pending message; all but the first of a key are BEHIND."""
 
     BEHIND = auto()
@@ -27,9 +27,9 @@ class Pending:
     position: int
     message: Message
     published_at: datetime
-    place: Place = Place.BEHIND
+    state: State = State.BEHIND
     failed: int = 0
-    handed_out: int = 0
+    deliveries: int = 0
 
 
 class Group:
@@ -52,9 +52,9 @@ class Group:
         if key is None:
             self._make_ready(pending)
             return
-        line = self._keys.setdefault(key, deque())
-        line.append(pending)
-        if len(line) == 1:
+        queue = self._keys.setdefault(key, deque())
+        queue.append(pending)
+        if len(queue) == 1:
             self._make_ready(pending)
 
     def take(self, topics: Collection[str], *, now: datetime, elapsed: int) -> Pending | None:
@@ -63,10 +63,10 @@ class Group:
         while (pending := self._first(topics)) is not None:
             expires_at = pending.message.expires_at
             if expires_at is None or expires_at > now:
-                pending.place = Place.OUT
-                pending.handed_out += 1
+                pending.state = State.OUT
+                pending.deliveries += 1
                 return pending
-            self.bury(pending, "expired", now)
+            self.dead_letter(pending, "expired", now)
         return None
 
     def next_delay(self) -> int | None:
@@ -83,14 +83,14 @@ class Group:
         key = pending.message.key
         if key is None:
             return
-        line = self._keys[key]
-        line.remove(pending)
-        if not line:
+        queue = self._keys[key]
+        queue.remove(pending)
+        if not queue:
             del self._keys[key]
-        elif line[0].place is Place.BEHIND:
-            self._make_ready(line[0])
+        elif queue[0].state is State.BEHIND:
+            self._make_ready(queue[0])
 
-    def give_back(self, pending: Pending) -> None:
+    def requeue(self, pending: Pending) -> None:
         """Requeue the message at its original position."""
         if self.has(pending):
             self._make_ready(pending)
@@ -98,10 +98,10 @@ class Group:
     def delay(self, pending: Pending, due: int) -> None:
         """Count a failure, and block the message and its key until `elapsed` reaches `due`."""
         pending.failed += 1
-        pending.place = Place.DELAYED
+        pending.state = State.DELAYED
         heapq.heappush(self._delayed, (due, pending.position))
 
-    def bury(self, pending: Pending, reason: str, now: datetime) -> None:
+    def dead_letter(self, pending: Pending, reason: str, now: datetime) -> None:
         """Move the message to the dead letters."""
         letter = DeadLetter(
             group=self.name,
@@ -117,30 +117,30 @@ class Group:
     def drop(self, topics: Collection[str]) -> int:
         """Remove these topics with their messages and dead letters; return how many there were."""
         self.topics.difference_update(topics)
-        doomed = [one for one in self._pending.values() if one.message.topic in topics]
-        for pending in doomed:
+        removed = [one for one in self._pending.values() if one.message.topic in topics]
+        for pending in removed:
             self.finish(pending)
         kept = [letter for letter in self.dead if letter.message.topic not in topics]
-        dropped = len(doomed) + len(self.dead) - len(kept)
+        dropped = len(removed) + len(self.dead) - len(kept)
         self.dead = kept
         return dropped
 
     def status(self, topic: str) -> QueueStatus:
         """Return the message counts of one topic."""
         mine = [one for one in self._pending.values() if one.message.topic == topic]
-        places = Counter(one.place for one in mine)
+        states = Counter(one.state for one in mine)
         return QueueStatus(
             group=self.name,
             topic=topic,
-            ready=places[Place.READY] + places[Place.BEHIND],
-            out=places[Place.OUT],
-            delayed=places[Place.DELAYED],
+            ready=states[State.READY] + states[State.BEHIND],
+            out=states[State.OUT],
+            delayed=states[State.DELAYED],
             dead=sum(letter.message.topic == topic for letter in self.dead),
             oldest_at=min((one.published_at for one in mine), default=None),
         )
 
     def _make_ready(self, pending: Pending) -> None:
-        pending.place = Place.READY
+        pending.state = State.READY
         heapq.heappush(self._ready.setdefault(pending.message.topic, []), pending.position)
 
     def _first(self, topics: Collection[str]) -> Pending | None:
@@ -148,7 +148,7 @@ class Group:
         while heads:
             heap = min(heads)
             pending = self._pending.get(heapq.heappop(heap))
-            if pending is not None and pending.place is Place.READY:
+            if pending is not None and pending.state is State.READY:
                 return pending
             heads = [heap for heap in heads if heap]
         return None
@@ -156,5 +156,5 @@ class Group:
     def _end_delays(self, elapsed: int) -> None:
         while self._delayed and self._delayed[0][0] <= elapsed:
             pending = self._pending.get(heapq.heappop(self._delayed)[1])
-            if pending is not None and pending.place is Place.DELAYED:
+            if pending is not None and pending.state is State.DELAYED:
                 self._make_ready(pending)

@@ -30,10 +30,10 @@ class Subscription:
         self._topics = topics
         self._prefetch = prefetch
         self._changed = changed
-        self._out: dict[MemoryDelivery, Pending] = {}
+        self._in_flight: dict[MemoryDelivery, Pending] = {}
         self._lost: set[MemoryDelivery] = set()
         self._woken = asyncio.Event()
-        self._left = False
+        self._closed = False
         self._failure: BrokerUnavailable | None = None
 
     def __aiter__(self) -> Self:
@@ -45,7 +45,7 @@ class Subscription:
         while True:
             if self._failure is not None:
                 raise self._failure
-            if self._left:
+            if self._closed:
                 raise StopAsyncIteration
             self._woken.clear()
             if (delivery := self._take()) is not None:
@@ -59,26 +59,26 @@ class Subscription:
     def fail(self, failure: BrokerUnavailable) -> None:
         """Requeue the deliveries in flight, and raise `failure` from now on."""
         self._failure = failure
-        self.give_back()
+        self.requeue()
         self.wake()
 
     def leave(self) -> None:
         """Requeue the deliveries in flight, and stop the iteration."""
-        self._left = True
-        self.give_back()
+        self._closed = True
+        self.requeue()
         self.wake()
 
-    def give_back(self) -> None:
+    def requeue(self) -> None:
         """Requeue the deliveries in flight; ending one of them later raises DeliveryLost."""
-        lost, self._out = self._out, {}
+        lost, self._in_flight = self._in_flight, {}
         self._lost.update(lost)
         for pending in lost.values():
-            self.group.give_back(pending)
+            self.group.requeue(pending)
         self._changed()
 
     def end(self, delivery: "MemoryDelivery") -> Pending:
         """End the delivery; raise DeliveryLost if this consumer no longer owns it."""
-        pending = self._out.pop(delivery, None)
+        pending = self._in_flight.pop(delivery, None)
         self._lost.discard(delivery)
         self._changed()
         if pending is None or not self.group.has(pending):
@@ -86,13 +86,13 @@ class Subscription:
         return pending
 
     def _take(self) -> "MemoryDelivery | None":
-        if len(self._out) + len(self._lost) >= self._prefetch:
+        if len(self._in_flight) + len(self._lost) >= self._prefetch:
             return None
         pending = self.group.take(self._topics, now=self.clock.now(), elapsed=micros(self.clock))
         if pending is None:
             return None
         delivery = MemoryDelivery(self, pending)
-        self._out[delivery] = pending
+        self._in_flight[delivery] = pending
         return delivery
 
     async def _wait(self) -> None:
@@ -125,7 +125,7 @@ class MemoryDelivery:
         self._subscription = subscription
         self.message: Message = received(pending.message, typed=bool(pending.message.id))
         self.attempt: int | None = pending.failed + 1
-        self.redelivered = pending.handed_out > 1
+        self.redelivered = pending.deliveries > 1
         self.native_id: str | None = f"{pending.position}@{to_micros(pending.published_at)}"
 
     async def ack(self) -> None:
@@ -143,10 +143,10 @@ class MemoryDelivery:
     async def release(self) -> None:
         """Requeue the message immediately, without counting an attempt."""
         pending = self._subscription.end(self)
-        self._subscription.group.give_back(pending)
+        self._subscription.group.requeue(pending)
 
     async def reject(self, reason: str) -> None:
         """Move the message to its group's dead letters, with the reason."""
         pending = self._subscription.end(self)
         pending.failed += 1
-        self._subscription.group.bury(pending, reason, self._subscription.clock.now())
+        self._subscription.group.dead_letter(pending, reason, self._subscription.clock.now())

@@ -11,10 +11,10 @@ from postroom.brokers.client import (
     take,
 )
 from postroom.brokers.nats import mapping
-from postroom.brokers.nats.failures import joined
+from postroom.brokers.nats.failures import encode_lines
 from postroom.brokers.nats.headers import Lines, quoted
-from postroom.brokers.nats.jetstream import Api, Stored
-from postroom.brokers.nats.mapping import Read, around, to_subject
+from postroom.brokers.nats.jetstream import JetStream, StoredMessage
+from postroom.brokers.nats.mapping import ParsedMessage, encode_raw, to_subject
 from postroom.brokers.nats.topology import Names, filters
 from postroom.errors import RefusedForGood
 
@@ -27,13 +27,13 @@ class _UnreplayableError(Exception):
     """One dead letter cannot be replayed; the others can."""
 
 
-class Letter(NamedTuple):
+class StoredLetter(NamedTuple):
     """A dead letter as stored in its stream."""
 
-    stored: Stored
-    read: Read
+    stored: StoredMessage
+    read: ParsedMessage
 
-    def told(self) -> DeadLetter:
+    def dead_letter(self) -> DeadLetter:
         """Convert it to a `DeadLetter`."""
         reason = self.read.text(mapping.REASON) or "unknown"
         if (left_out := self.read.number(mapping.LEFT_OUT)) is not None:
@@ -49,23 +49,23 @@ class Letter(NamedTuple):
         )
 
 
-class Keeping:
+class Admin:
     """Administers the groups and dead letters of one stream."""
 
-    def __init__(self, names: Names, reach: Callable[[], Awaitable[Api]]) -> None:
-        """Get API clients from `reach`, which raises BrokerUnavailable."""
+    def __init__(self, names: Names, connect: Callable[[], Awaitable[JetStream]]) -> None:
+        """Get API clients from `connect`, which raises BrokerUnavailable."""
         self._names = names
-        self._reach = reach
+        self._connect = connect
 
     async def queues(self) -> list[QueueStatus]:
         """Return the queue status of each group, with all its topics counted together."""
-        api = await self._reach()
-        dead = await self._dead(api)
+        api = await self._connect()
+        dead = await self._dead_counts(api)
         found = []
         for info in await api.consumers(self._names.stream):
             name = str(info["name"])
             group = self._names.group(name)
-            if self._names.again(group) not in filters(info["config"]):
+            if self._names.replay_subject(group) not in filters(info["config"]):
                 continue  # not a Postroom consumer
             status = QueueStatus(
                 group=group,
@@ -73,13 +73,13 @@ class Keeping:
                 ready=int(info["num_pending"]),
                 out=int(info["num_ack_pending"]),
                 delayed=0,  # what waits for a retry counts as out
-                dead=dead.get(self._names.letters(group), 0),
+                dead=dead.get(self._names.dead_subject(group), 0),
                 oldest_at=await self._oldest(api, info),
             )
             found.append(status)
         return found
 
-    async def _oldest(self, api: Api, info: Mapping[str, Any]) -> datetime | None:
+    async def _oldest(self, api: JetStream, info: Mapping[str, Any]) -> datetime | None:
         """Return when the consumer's oldest unacknowledged message was stored."""
         if not info["num_pending"] and not info["num_ack_pending"]:
             return None
@@ -90,22 +90,22 @@ class Keeping:
         ]
         return min((first.at for first in firsts if first is not None), default=None)
 
-    async def letters(self, group: str | None, limit: int) -> list[DeadLetter]:
+    async def dead_letters(self, group: str | None, limit: int) -> list[DeadLetter]:
         """Return dead letters, the oldest first."""
-        letters = self._each(await self._reach(), group)
-        return [letter.told() for letter in await take(letters, limit)]
+        found = self._iterate(await self._connect(), group)
+        return [letter.dead_letter() for letter in await take(found, limit)]
 
     async def replay(self, group: str, positions: Sequence[int] | None, limit: int) -> int:
         """Republish dead letters to their group, skipping unreplayable ones; return how many."""
-        api = await self._reach()
-        subject, wanted, done = self._names.again(group), selection(positions), 0
-        async for letter in self._each(api, group):
+        api = await self._connect()
+        subject, wanted, done = self._names.replay_subject(group), selection(positions), 0
+        async for letter in self._iterate(api, group):
             if done >= limit:
                 break
             if not wanted(letter.stored.sequence):
                 continue
             try:
-                await self._put_back(api, letter, subject)
+                await self._republish(api, letter, subject)
             except _UnreplayableError as error:
                 _log.warning(
                     "message %r of %s stays dead: %s", letter.read.message.id, group, error
@@ -123,9 +123,9 @@ class Keeping:
         topics: Sequence[str] | None = None,
     ) -> int:
         """Delete dead letters."""
-        api, done = await self._reach(), 0
+        api, done = await self._connect(), 0
         wanted, of_topics = selection(positions), selection(topics)
-        async for letter in self._each(api, group):
+        async for letter in self._iterate(api, group):
             if done >= limit:
                 break
             if wanted(letter.stored.sequence) and of_topics(letter.read.message.topic):
@@ -134,24 +134,26 @@ class Keeping:
 
     async def drop(self, group: str, topics: Sequence[str] | None) -> int:
         """Delete a group, or only its filters and dead letters for these topics."""
-        api = await self._reach()
+        api = await self._connect()
         name = self._names.consumer(group)
         info = await api.consumer(self._names.stream, name)
         if topics is not None:
             if info is not None:
-                await self._narrow(api, info["config"], frozenset(topics))
+                await self._remove_filters(api, info["config"], frozenset(topics))
             return await self.discard(group, None, _ALL, topics)
         waiting = 0 if info is None else int(info["num_pending"]) + int(info["num_ack_pending"])
         await api.delete_consumer(self._names.stream, name)
-        await api.purge(self._names.tries, f"{self._names.tries}.{name}.>")
-        return waiting + await api.purge(self._names.dead, self._names.letters(group))
+        await api.purge(self._names.attempts, f"{self._names.attempts}.{name}.>")
+        return waiting + await api.purge(self._names.dead, self._names.dead_subject(group))
 
-    async def _narrow(self, api: Api, config: dict[str, Any], without: frozenset[str]) -> None:
+    async def _remove_filters(
+        self, api: JetStream, config: dict[str, Any], without: frozenset[str]
+    ) -> None:
         left = [each for each in filters(config) if each not in without]
         kept = {name: value for name, value in config.items() if name != "filter_subject"}
-        await api.make_consumer(self._names.stream, {**kept, "filter_subjects": left})
+        await api.upsert_consumer(self._names.stream, {**kept, "filter_subjects": left})
 
-    async def _put_back(self, api: Api, letter: Letter, subject: str) -> None:
+    async def _republish(self, api: JetStream, letter: StoredLetter, subject: str) -> None:
         read, payload = letter.read, letter.stored.data
         name = f"dead letter {letter.stored.sequence}"
         if read.number(mapping.LEFT_OUT) is not None:
@@ -160,36 +162,39 @@ class Keeping:
             # A recreated stream reuses sequence numbers.
             if original is None or original.at > letter.stored.at:
                 raise _UnreplayableError(f"{name} is no longer in the stream: discard the letter")
-            read, payload = Read(original.subject, original.headers, original.data), original.data
+            read, payload = (
+                ParsedMessage(original.subject, original.headers, original.data),
+                original.data,
+            )
         # Lets the server deduplicate a repeated replay after a lost PubAck.
         native = f"{self._names.dead}.{letter.stored.sequence}.{letter.stored.at.timestamp()}"
         extra: Lines = [
             (mapping.NATIVE_ID, native.encode()),
             (mapping.TOPIC, quoted(read.message.topic)),
         ]
-        lines = joined([*read.kept(), *extra])
+        lines = encode_lines([*read.kept(), *extra])
         limit = api.connection.max_payload
         try:
-            packed = around(to_subject(subject), subject, lines, payload, limit=limit)
+            encoded = encode_raw(to_subject(subject), subject, lines, payload, limit=limit)
         except RefusedForGood as error:
             raise _UnreplayableError(
                 f"{name} is too large to replay: {error.reason}; raise the server's max_payload, "
                 "or discard the letter"
             ) from error
-        await api.store(packed, self._names.stream)
+        await api.store(encoded, self._names.stream)
 
-    async def _each(self, api: Api, group: str | None) -> AsyncIterator[Letter]:
-        subject, at = self._names.letters(group), 1
+    async def _iterate(self, api: JetStream, group: str | None) -> AsyncIterator[StoredLetter]:
+        subject, at = self._names.dead_subject(group), 1
         while True:
-            question = {"seq": at, "next_by_subj": subject}
-            stored = await api.message(self._names.dead, question)
+            body = {"seq": at, "next_by_subj": subject}
+            stored = await api.message(self._names.dead, body)
             if stored is None:
                 return
-            yield Letter(stored, Read(stored.subject, stored.headers, stored.data))
+            yield StoredLetter(stored, ParsedMessage(stored.subject, stored.headers, stored.data))
             at = stored.sequence + 1
 
-    async def _dead(self, api: Api) -> dict[str, int]:
-        info = await api.stream(self._names.dead, subjects=self._names.letters(None))
+    async def _dead_counts(self, api: JetStream) -> dict[str, int]:
+        info = await api.stream(self._names.dead, subjects=self._names.dead_subject(None))
         if info is None:
             return {}
         return {

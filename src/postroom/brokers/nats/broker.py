@@ -15,20 +15,20 @@ from postroom.brokers.client import (
 )
 from postroom.brokers.mapping import too_large
 from postroom.brokers.nats import admin, diagnostics, topology
-from postroom.brokers.nats.client import Link, PublishingLink
+from postroom.brokers.nats.client import Client, PublishingClient
 from postroom.brokers.nats.connection import Options
-from postroom.brokers.nats.jetstream import Api, taken
-from postroom.brokers.nats.mapping import Packed, packed
+from postroom.brokers.nats.jetstream import JetStream, any_covers
+from postroom.brokers.nats.mapping import EncodedMessage, encode
 from postroom.brokers.nats.publisher import Outgoing, Unrouted
 from postroom.brokers.nats.subscription import Subscription
-from postroom.brokers.nats.topology import Making, Names, check_stream_name
+from postroom.brokers.nats.topology import Names, TopologyOptions, check_stream_name
 from postroom.brokers.nats.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, RefusedForNow
 from postroom.message import Message
 
-_ROOM = 8192
+_REASON_BYTES = 8192
 """Bytes of `max_payload` reserved for a dead letter's reason."""
 
 
@@ -86,7 +86,7 @@ class NatsBroker:
             raise ValueError("certificates and tls_first need a tls:// address")
         self.place = parsed.place
         self._names = Names(stream=stream)
-        self._making = Making(
+        self._topology = TopologyOptions(
             replicas=replicas,
             max_age=max_age,
             max_bytes=max_bytes,
@@ -106,10 +106,10 @@ class NatsBroker:
         self._declare = declare
         self._limit = max_message_bytes
         self._window = max_in_flight
-        self._out: PublishingLink | None = None
-        self._in: Link | None = None
+        self._publishing_client: PublishingClient | None = None
+        self._consuming_client: Client | None = None
         self._subscriptions: set[Subscription] = set()
-        self._keeping = admin.Keeping(self._names, lambda: self._consuming().api())
+        self._admin = admin.Admin(self._names, lambda: self._consuming().api())
 
     def __repr__(self) -> str:
         """Return the servers and the stream, without credentials."""
@@ -133,9 +133,9 @@ class NatsBroker:
 
     async def open(self) -> None:
         """Prepare for use; connections are opened on demand."""
-        if self._in is None:
-            self._in = Link(self._options, "postroom consumer")
-            self._out = PublishingLink(
+        if self._consuming_client is None:
+            self._consuming_client = Client(self._options, "postroom consumer")
+            self._publishing_client = PublishingClient(
                 self._options,
                 "postroom publisher",
                 stream=self._names.stream,
@@ -145,20 +145,20 @@ class NatsBroker:
 
     async def close(self) -> None:
         """Return unacknowledged deliveries to the server, and disconnect."""
-        incoming, self._in = self._in, None
-        outgoing, self._out = self._out, None
+        incoming, self._consuming_client = self._consuming_client, None
+        outgoing, self._publishing_client = self._publishing_client, None
         for subscription in tuple(self._subscriptions):
             subscription.fail(CLOSED)
             await subscription.leave()
-        for link in (incoming, outgoing):
-            if link is not None:
-                await link.close()
+        for client in (incoming, outgoing):
+            if client is not None:
+                await client.close()
 
     async def ping(self) -> None:
         """Check that JetStream responds and the stream exists. Raises BrokerUnavailable."""
-        link = self._publishing()
+        client = self._publishing()
         async with respond_within(self.place, self._options.connect_timeout.total_seconds() * 2):
-            await link.probe()
+            await client.probe()
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
@@ -167,15 +167,15 @@ class NatsBroker:
 
         A key's next message is written only after the previous one is confirmed.
         """
-        return await self._published(messages, [each.key for each in messages], timeout)
+        return await self._publish(messages, [each.key for each in messages], timeout)
 
     async def publish_pipelined(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
         """Publish like `publish`, in order, but without waiting between messages of a key."""
-        return await self._published(messages, [None] * len(messages), timeout)
+        return await self._publish(messages, [None] * len(messages), timeout)
 
-    async def _published(
+    async def _publish(
         self, messages: Sequence[Message], keys: Sequence[str | None], timeout: timedelta
     ) -> Sequence[BrokerError | None]:
         """Publish the messages, one at a time for each of the given keys."""
@@ -183,18 +183,18 @@ class NatsBroker:
             return []
         until = publish_deadline(timeout, 0.95)
         try:
-            link = self._publishing()
+            client = self._publishing()
             async with respond_by(self.place, until):
-                publishing = await link.publishing()
+                publisher = await client.publisher()
         except BrokerError as error:
             return [error] * len(messages)
-        limit = publishing.connection.max_payload
+        limit = publisher.connection.max_payload
         outgoing: list[Outgoing] = [
-            (self._packed(each, limit), key) for each, key in zip(messages, keys, strict=True)
+            (self._encode(each, limit), key) for each, key in zip(messages, keys, strict=True)
         ]
-        results = await publishing.publish(outgoing, until=until)
+        results = await publisher.publish(outgoing, until=until)
         if any(isinstance(each, Unrouted) for each in results):
-            return await self._explained(results, link, until)
+            return await self._classify(results, client, until)
         return results
 
     def subscribe(
@@ -221,14 +221,14 @@ class NatsBroker:
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the streams and consumers that these groups and their topics need."""
-        return topology.parts(self._names, self._making, groups)
+        return topology.parts(self._names, self._topology, groups)
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing streams and consumers; add missing subjects, and remove none.
 
         Raises SettingsError if one exists with different settings, and leaves it unchanged.
         """
-        await topology.make(await self._consuming().api(), self._names, self._making, groups)
+        await topology.create(await self._consuming().api(), self._names, self._topology, groups)
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:  # noqa: ARG002 - one stream
         """Return the stream's `max_age`, or None if it has none."""
@@ -241,25 +241,25 @@ class NatsBroker:
 
         JetStream counts messages that wait for a retry as in flight (`out`).
         """
-        return await self._keeping.queues()
+        return await self._admin.queues()
 
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
         """Return the dead letters of one group, or of all groups, oldest first."""
-        return await self._keeping.letters(group, limit)
+        return await self._admin.dead_letters(group, limit)
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Republish dead letters to their group with attempts reset; return how many."""
-        return await self._keeping.replay(group, positions, limit)
+        return await self._admin.replay(group, positions, limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Delete dead letters permanently; return how many."""
-        return await self._keeping.discard(group, positions, limit)
+        return await self._admin.discard(group, positions, limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Delete a group's consumer and dead letters, or only these topics' filters and letters.
@@ -267,17 +267,17 @@ class NatsBroker:
         Returns the number of deleted dead letters, plus the group's unfinished messages if `topics`
         is None. The messages themselves stay in the stream.
         """
-        return await self._keeping.drop(group, topics)
+        return await self._admin.drop(group, topics)
 
     @asynccontextmanager
     async def _subscribe(
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
-        link = self._consuming()
+        client = self._consuming()
         if self._declare:
             await self.apply_topology({group: topics})
         subscription = Subscription(
-            link,
+            client,
             self._names,
             group,
             prefetch=prefetch,
@@ -291,53 +291,55 @@ class NatsBroker:
             self._subscriptions.discard(subscription)
             await subscription.leave()
 
-    def _packed(self, message: Message, limit: int) -> Packed | RefusedForGood:
+    def _encode(self, message: Message, limit: int) -> EncodedMessage | RefusedForGood:
         size = len(message.payload)
         if self._limit is not None and size > self._limit:
             return too_large(size, self._limit)
         try:
-            return packed(message, stream=self._stream, limit=limit - min(_ROOM, limit // 8))
+            return encode(
+                message, stream=self._stream, limit=limit - min(_REASON_BYTES, limit // 8)
+            )
         except RefusedForGood as error:
             return error
 
-    async def _explained(
-        self, results: Sequence[BrokerError | None], link: PublishingLink, until: float
+    async def _classify(
+        self, results: Sequence[BrokerError | None], client: PublishingClient, until: float
     ) -> Sequence[BrokerError | None]:
         """Classify *no responders* results: an unavailable stream is not the message's fault."""
-        away: BrokerUnavailable | None = None
+        outage: BrokerUnavailable | None = None
         subjects: list[str] = []
         try:
             async with respond_by(self.place, until, "in time whether its stream exists"):
-                subjects = await link.look(await link.api())
+                subjects = await client.subjects(await client.api())
         except BrokerUnavailable as error:
-            away = error
+            outage = error
         return [
-            _judged(each, away, subjects) if isinstance(each, Unrouted) else each
+            _classify_unrouted(each, outage, subjects) if isinstance(each, Unrouted) else each
             for each in results
         ]
 
-    async def _prepare(self, api: Api) -> None:
+    async def _prepare(self, api: JetStream) -> None:
         """Create the streams if the option `declare` is set; called once per connection."""
         if self._declare:
-            await topology.make(api, self._names, self._making, {})
+            await topology.create(api, self._names, self._topology, {})
 
     @property
     def _stream(self) -> bytes:
         return self._names.stream.encode()
 
-    def _publishing(self) -> PublishingLink:
-        return opened(self._out)
+    def _publishing(self) -> PublishingClient:
+        return opened(self._publishing_client)
 
-    def _consuming(self) -> Link:
-        return opened(self._in)
+    def _consuming(self) -> Client:
+        return opened(self._consuming_client)
 
 
-def _judged(
-    unrouted: Unrouted, away: BrokerUnavailable | None, subjects: Sequence[str]
+def _classify_unrouted(
+    unrouted: Unrouted, outage: BrokerUnavailable | None, subjects: Sequence[str]
 ) -> BrokerError:
-    if away is not None:
-        return away
-    if taken(subjects, unrouted.subject):
+    if outage is not None:
+        return outage
+    if any_covers(subjects, unrouted.subject):
         return BrokerUnavailable(
             f"nobody took {unrouted.subject!r}, though the stream does: it has no leader now"
         )

@@ -4,28 +4,28 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from postroom.broker import APPLY
-from postroom.brokers.client import OnDemand
+from postroom.brokers.client import Reconnecting
 from postroom.brokers.nats.connection import Connection, Options, open_connection
-from postroom.brokers.nats.jetstream import Api
-from postroom.brokers.nats.publisher import Answers, Publishing
+from postroom.brokers.nats.jetstream import JetStream
+from postroom.brokers.nats.publisher import PubAckParser, Publisher
 from postroom.errors import TopologyMissing
 
 
-class Link(OnDemand[Connection]):
+class Client(Reconnecting[Connection]):
     """A connection to JetStream that is opened on demand."""
 
     def __init__(self, options: Options, name: str) -> None:
         """Connect with these options; `name` is the connection name shown by the server."""
-        super().__init__(lambda: open_connection(options, name), patience=options.connect_timeout)
+        super().__init__(lambda: open_connection(options, name), timeout=options.connect_timeout)
         self._options = options
 
-    async def api(self) -> Api:
+    async def api(self) -> JetStream:
         """Return a JetStream API client. Raises BrokerUnavailable."""
-        patience = self._options.connect_timeout.total_seconds()
-        return Api(await self.connection(), timeout=patience)
+        timeout = self._options.connect_timeout.total_seconds()
+        return JetStream(await self.connection(), timeout=timeout)
 
 
-class PublishingLink(Link):
+class PublishingClient(Client):
     """A connection used only for publishing, so that a batch never delays acknowledgements."""
 
     def __init__(
@@ -35,7 +35,7 @@ class PublishingLink(Link):
         *,
         stream: str,
         window: int,
-        prepare: Callable[[Api], Awaitable[None]],
+        prepare: Callable[[JetStream], Awaitable[None]],
     ) -> None:
         """Publish to `stream`, with at most `window` unconfirmed messages.
 
@@ -46,30 +46,30 @@ class PublishingLink(Link):
         self._window = window
         self._prepare = prepare
         self._opening = asyncio.Lock()
-        self._publishing: Publishing | None = None
+        self._publisher: Publisher | None = None
 
-    async def publishing(self) -> Publishing:
+    async def publisher(self) -> Publisher:
         """Return the publisher, checking the stream once per connection.
 
         Raises BrokerUnavailable.
         """
         connection = await self.connection()
         async with self._opening:
-            found = self._publishing
+            found = self._publisher
             if found is None or found.connection is not connection:
                 api = await self.api()
                 await self._prepare(api)
-                await self.look(api)
-                found = Publishing(connection, Answers(self._stream), window=self._window)
-                self._publishing = found
+                await self.subjects(api)
+                found = Publisher(connection, PubAckParser(self._stream), window=self._window)
+                self._publisher = found
             return found
 
     async def probe(self) -> None:
         """Check that JetStream responds and the stream exists. Raises BrokerUnavailable."""
-        await self.publishing()
-        await self.look(await self.api())
+        await self.publisher()
+        await self.subjects(await self.api())
 
-    async def look(self, api: Api) -> list[str]:
+    async def subjects(self, api: JetStream) -> list[str]:
         """Return the stream's subjects. Raises TopologyMissing if the stream does not exist."""
         found = await api.stream(self._stream)
         if found is None:

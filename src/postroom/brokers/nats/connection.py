@@ -22,8 +22,8 @@ from postroom.brokers.client import (
     check_version,
     respond_within,
 )
-from postroom.brokers.nats.mapping import Packed, is_subject
-from postroom.brokers.nats.transport import NO_TLS, Arrived, RawClient, Wire
+from postroom.brokers.nats.mapping import EncodedMessage, is_subject
+from postroom.brokers.nats.transport import NO_TLS, RawClient, RawMessage, SocketTransport
 from postroom.brokers.nats.url import NatsUrl
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable, printable
@@ -32,7 +32,7 @@ NO_RESPONDERS = 503
 _DENIED = re.compile(r'permissions violation for (publish|subscription) to "([^"]*)"')
 _MINIMUM = (2, 10)
 """Older servers ignore `filter_subjects`, so every group would receive every topic."""
-_ASKED = b"r"
+_REQUEST = b"r"
 _HOUR = timedelta(hours=1)
 _JWT = re.compile(r"BEGIN NATS USER JWT-+\s+([\w.=-]+)", re.ASCII)
 _SEED = re.compile(r"(?<!\S)SU[A-Z2-7]{56}(?!\S)")
@@ -67,7 +67,7 @@ class Closed:
     reason: str
     error_reply: str | None = None
     """The server's error text, if something that was sent caused the close."""
-    silent: bool = False
+    timed_out: bool = False
     """Whether the client closed it because the server stopped responding."""
 
 
@@ -80,7 +80,7 @@ class ConnectionLost(BrokerUnavailable):
         self.closed = closed
 
 
-class NobodyAnswers(BrokerUnavailable):
+class NoResponders(BrokerUnavailable):
     """A request got *no responders*: the stream or consumer is missing, or has no leader."""
 
 
@@ -91,7 +91,7 @@ class NotPermitted(BrokerUnavailable):
 class Listener(Protocol):
     """Receives the results of numbered publishes."""
 
-    def answered(self, number: int, arrived: Arrived) -> None:
+    def answered(self, number: int, arrived: RawMessage) -> None:
         """Handle the reply to a message."""
 
     def denied(self, subject: str) -> None:
@@ -112,14 +112,14 @@ class Connection:
         self._options = options
         self._name = name
         self._loop = asyncio.get_running_loop()
-        self._wire = Wire(secure=options.tls is not None)
-        self._client = RawClient(self._wire, arrived=self._arrived, said=self._said)
+        self._socket = SocketTransport(secure=options.tls is not None)
+        self._client = RawClient(self._socket, arrived=self._arrived, on_error=self._on_error)
         self._inbox = f"{options.inbox_prefix}.{uuid4().hex}.".encode()
-        self._listeners: dict[int, Callable[[Arrived], None]] = {1: self._answered}
+        self._listeners: dict[int, Callable[[RawMessage], None]] = {1: self._answered}
         self._last_sid = 1
-        self._asked: dict[bytes, tuple[str, asyncio.Future[Arrived]]] = {}
-        self._last_asked = 0
-        self._trouble: str | None = None
+        self._requests: dict[bytes, tuple[str, asyncio.Future[RawMessage]]] = {}
+        self._last_request = 0
+        self._last_error: str | None = None
         self._reply: str | None = None
         self.listener: Listener | None = None
         self.ended: Closed | None = None
@@ -142,22 +142,22 @@ class Connection:
         return limit if limit > 0 else self._client.max_payload
 
     @property
-    def heard_at(self) -> float:
+    def last_read_at(self) -> float:
         """The event loop time at which data was last received."""
-        return self._wire.heard_at
+        return self._socket.last_read_at
 
     async def open(self, server: str) -> None:
         """Connect and log in. The caller sets the timeout. Raises BrokerUnavailable."""
         try:
             await self._connect(server)
         except (errors.Error, OSError, ValueError, TimeoutError) as error:
-            self._wire.abort()
-            reason = self._trouble if isinstance(error, errors.NoServersError) else None
+            self._socket.abort()
+            reason = self._last_error if isinstance(error, errors.NoServersError) else None
             raise BrokerUnavailable(
-                f"cannot connect to {server}: {reason or _told(error)}"
+                f"cannot connect to {server}: {reason or _describe(error)}"
             ) from error
         except BaseException:
-            self._wire.abort()
+            self._socket.abort()
             raise
         try:
             check_version(server, "NATS", str(self._client.info.get("version")), _MINIMUM)
@@ -168,12 +168,12 @@ class Connection:
 
     async def _connect(self, server: str) -> None:
         url, tls = self._options.url, self._options.tls
-        patience = self._options.connect_timeout.total_seconds()
+        timeout = self._options.connect_timeout.total_seconds()
         # Read for each connection, so that a rotated file is picked up.
         login = login_options(self._options.creds) if self._options.creds else {}
         # nats-py annotates these as int, but passes them to asyncio unchanged, so floats work.
         times: dict[str, Any] = {
-            "connect_timeout": patience,
+            "connect_timeout": timeout,
             "ping_interval": self._options.heartbeat.total_seconds(),
             "reconnect_time_wait": 0,
         }
@@ -198,23 +198,25 @@ class Connection:
         """Send bytes. Raises ConnectionLost."""
         if self.ended is not None:
             raise ConnectionLost(self.ended)
-        self._wire.write(data)
+        self._socket.write(data)
 
-    async def request(self, subject: str, data: bytes = b"", *, timeout: float) -> Arrived:
+    async def request(self, subject: str, data: bytes = b"", *, timeout: float) -> RawMessage:
         """Send a request and return its reply.
 
         Raises NobodyAnswers, NotPermitted, ConnectionLost, or BrokerUnavailable on timeout.
         """
         after = b" %d\r\n%b\r\n" % (len(data), data)
-        return await self.deliver(Packed(b"PUB %b " % subject.encode(), after, subject), timeout)
+        return await self.deliver(
+            EncodedMessage(b"PUB %b " % subject.encode(), after, subject), timeout
+        )
 
-    async def deliver(self, message: Packed, timeout: float) -> Arrived:
+    async def deliver(self, message: EncodedMessage, timeout: float) -> RawMessage:
         """Publish an encoded message and return its reply; raises as `request` does."""
-        self._last_asked += 1
-        token = _ASKED + str(self._last_asked).encode()
-        future: asyncio.Future[Arrived] = self._loop.create_future()
+        self._last_request += 1
+        token = _REQUEST + str(self._last_request).encode()
+        future: asyncio.Future[RawMessage] = self._loop.create_future()
         self.write(message.sent(self._inbox + token))
-        self._asked[token] = message.subject, future
+        self._requests[token] = message.subject, future
         try:
             async with asyncio.timeout(timeout):
                 arrived = await future
@@ -223,27 +225,27 @@ class Connection:
                 f"{self.place} did not answer {message.subject} within {timeout:g} s"
             ) from error
         finally:
-            del self._asked[token]
+            del self._requests[token]
         if arrived.status == NO_RESPONDERS:
-            raise NobodyAnswers(f"nobody answers to {message.subject}")
+            raise NoResponders(f"nobody answers to {message.subject}")
         return arrived
 
-    def listen(self, subject: bytes, handler: Callable[[Arrived], None]) -> int:
-        """Subscribe, and return the subscription id for `unlisten`. Raises ConnectionLost."""
+    def subscribe(self, subject: bytes, handler: Callable[[RawMessage], None]) -> int:
+        """Subscribe, and return the subscription id for `unsubscribe`. Raises ConnectionLost."""
         self._last_sid += 1
         self.write(b"SUB %b %d\r\n" % (subject, self._last_sid))
         self._listeners[self._last_sid] = handler
         return self._last_sid
 
-    def unlisten(self, sid: int) -> None:
+    def unsubscribe(self, sid: int) -> None:
         """Unsubscribe; messages that the server has already sent still arrive."""
         if self.ended is None:
-            self._wire.write(b"UNSUB %d\r\n" % sid)
+            self._socket.write(b"UNSUB %d\r\n" % sid)
 
-    def abort(self, reason: str, *, silent: bool = False) -> None:
+    def abort(self, reason: str, *, timed_out: bool = False) -> None:
         """Close immediately, discarding unsent data."""
-        self._end(Closed(reason=reason, silent=silent))
-        self._wire.abort()
+        self._end(Closed(reason=reason, timed_out=timed_out))
+        self._socket.abort()
 
     async def close(self) -> None:
         """Flush and disconnect. The caller sets the timeout."""
@@ -253,7 +255,7 @@ class Connection:
 
     # Client callbacks
 
-    def _arrived(self, sid: int, arrived: Arrived) -> None:
+    def _arrived(self, sid: int, arrived: RawMessage) -> None:
         listener = self._listeners.get(sid)
         if listener is None or self.ended is not None:
             return
@@ -262,50 +264,50 @@ class Connection:
         except Exception as error:  # noqa: BLE001 - it would end the client's read loop
             self.abort(f"what came cannot be understood: {printable(repr(error))}")
 
-    def _answered(self, arrived: Arrived) -> None:
+    def _answered(self, arrived: RawMessage) -> None:
         token = arrived.subject[len(self._inbox) :]
-        if token.startswith(_ASKED):
-            _, future = self._asked.get(token, (None, None))
+        if token.startswith(_REQUEST):
+            _, future = self._requests.get(token, (None, None))
             if future is not None and not future.done():
                 future.set_result(arrived)
         elif self.listener is not None and token.isdigit():
             self.listener.answered(int(token), arrived)
 
-    def _said(self, words: str) -> None:
-        match = _DENIED.search(words)
+    def _on_error(self, text: str) -> None:
+        match = _DENIED.search(text)
         if match is None:
-            self._reply = words
+            self._reply = text
         elif match[1] == "subscription":
-            self.abort(f"no permission to subscribe: {words}")
+            self.abort(f"no permission to subscribe: {text}")
         else:
-            self._denied(match[2], words)
+            self._denied(match[2], text)
 
-    def _denied(self, subject: str, words: str) -> None:
-        for asked, future in self._asked.values():
-            if asked.lower() == subject and not future.done():
-                future.set_exception(NotPermitted(f"no permission: {words}"))
+    def _denied(self, subject: str, text: str) -> None:
+        for requested, future in self._requests.values():
+            if requested.lower() == subject and not future.done():
+                future.set_exception(NotPermitted(f"no permission: {text}"))
                 return
         if self.listener is not None:
             self.listener.denied(subject)
 
     async def _failed(self, error: Exception) -> None:
-        self._trouble = _told(error)
+        self._last_error = _describe(error)
 
     async def _closed(self) -> None:
         error = self._client.last_error
         stale = isinstance(error, errors.StaleConnectionError)
         if self._reply is not None:
-            self._end(Closed(reason=self._reply, error_reply=_blame(self._reply)))
+            self._end(Closed(reason=self._reply, error_reply=_message_error(self._reply)))
         elif stale and not isinstance(error, errors.UnexpectedEOF):
-            self._end(Closed(reason="no sign of life from the server", silent=True))
+            self._end(Closed(reason="no sign of life from the server", timed_out=True))
         else:
-            self._end(Closed(reason=f"connection lost: {_told(error)}"))
+            self._end(Closed(reason=f"connection lost: {_describe(error)}"))
 
     def _end(self, how: Closed) -> None:
         if self.ended is not None:
             return
         self.ended = how
-        for _, future in self._asked.values():
+        for _, future in self._requests.values():
             if not future.done():
                 future.set_exception(ConnectionLost(how))
         if self.listener is not None:
@@ -320,9 +322,9 @@ async def open_connection(options: Options, name: str) -> Connection:
     until = loop.time() + options.connect_timeout.total_seconds()
     reasons = []
     cause: Exception | None = None
-    for tried, server in enumerate(servers):
+    for attempts_subject, server in enumerate(servers):
         connection = Connection(options, name)
-        timeout = max(round((until - loop.time()) / (len(servers) - tried), 1), 0.1)
+        timeout = max(round((until - loop.time()) / (len(servers) - attempts_subject), 1), 0.1)
         try:
             async with respond_within(server, timeout):
                 await connection.open(server)
@@ -334,12 +336,12 @@ async def open_connection(options: Options, name: str) -> Connection:
     raise BrokerUnavailable("; ".join(sorted(reasons))) from cause
 
 
-def _blame(words: str) -> str | None:
+def _message_error(text: str) -> str | None:
     """Return the server's error text if a message may have caused it, else None."""
-    return words if any(each in words for each in ("maximum", "parser", "protocol")) else None
+    return text if any(each in text for each in ("maximum", "parser", "protocol")) else None
 
 
-def _told(error: BaseException | None) -> str:
+def _describe(error: BaseException | None) -> str:
     """Return a client error's text, without the `nats: ` prefix and with secrets redacted."""
     if error is None or isinstance(error, errors.UnexpectedEOF):
         return "the server has ended it"

@@ -6,7 +6,7 @@ from typing import Any
 
 from postroom.broker import APPLY
 from postroom.brokers.nats.connection import NotPermitted
-from postroom.brokers.nats.jetstream import Api, taken
+from postroom.brokers.nats.jetstream import JetStream, any_covers
 from postroom.brokers.nats.mapping import is_subject
 from postroom.brokers.nats.topology import Names, add_filters, add_subjects, filters
 from postroom.diagnostics import Problem
@@ -22,7 +22,7 @@ _NEARLY_FULL = 0.8
 
 
 async def check_subscription(
-    api: Api, names: Names, group: str, topics: Sequence[str], *, repair: bool
+    api: JetStream, names: Names, group: str, topics: Sequence[str], *, repair: bool
 ) -> list[Problem]:
     """Report topics that the group's filter or the stream lacks; with `repair`, add them first."""
     repairs, cause = _REPAIRS if repair else 0, ""
@@ -33,7 +33,9 @@ async def check_subscription(
             return []
         unstored = [topic for topic in topics if not _stores(stream["config"], topic)]
         received = filters(consumer["config"])
-        missing = [topic for topic in topics if topic in unstored or not taken(received, topic)]
+        missing = [
+            topic for topic in topics if topic in unstored or not any_covers(received, topic)
+        ]
         if not missing:
             return []
         valid = [topic for topic in missing if is_subject(topic)]
@@ -50,7 +52,7 @@ async def check_subscription(
             await asyncio.sleep(_SETTLE)
 
 
-async def _stream(api: Api, names: Names) -> Mapping[str, Any] | None:
+async def _stream(api: JetStream, names: Names) -> Mapping[str, Any] | None:
     try:
         return await api.stream(names.stream)
     except NotPermitted:
@@ -61,10 +63,10 @@ async def _stream(api: Api, names: Names) -> Mapping[str, Any] | None:
 def _stores(config: Mapping[str, Any], topic: str) -> bool:
     # These can put any subject into the stream.
     indirect = any(config.get(name) for name in ("mirror", "sources", "subject_transform"))
-    return indirect or taken(config.get("subjects") or [], topic)
+    return indirect or any_covers(config.get("subjects") or [], topic)
 
 
-async def check_space(api: Api, names: Names) -> list[Problem]:
+async def check_space(api: JetStream, names: Names) -> list[Problem]:
     """Report streams that will soon refuse messages because of `max_bytes`."""
     problems = []
     for name, fix in (

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from postroom._clock import to_micros
 from postroom.brokers.nats import mapping
 from postroom.brokers.nats.headers import Lines, line, quoted
-from postroom.brokers.nats.jetstream import Api
-from postroom.brokers.nats.mapping import Place, Read, around, to_subject
+from postroom.brokers.nats.jetstream import JetStream
+from postroom.brokers.nats.mapping import Metadata, ParsedMessage, encode_raw, to_subject
 from postroom.brokers.nats.topology import Names
 from postroom.errors import BrokerUnavailable, RefusedForGood
 
@@ -16,72 +16,84 @@ _LONGEST_NAME = 1024
 _SHORT = 100
 """Characters kept of a reason that does not fit."""
 
-Reach = Callable[[], Awaitable[Api]]
+ApiFactory = Callable[[], Awaitable[JetStream]]
 """Returns an API client; raises BrokerUnavailable."""
 
 
-class Ledger:
+class FailureStore:
     """The failed attempts and dead letters of one group.
 
     JetStream's delivery count also includes releases and consumer crashes, which are not failures.
     So failures are recorded in a stream, and looked up when a message is redelivered.
     """
 
-    def __init__(self, names: Names, group: str, reach: Reach) -> None:
+    def __init__(self, names: Names, group: str, connect: ApiFactory) -> None:
         """Keep the records of `group`."""
         self._names = names
         self._group = group
-        self._reach = reach
+        self._connect = connect
 
     async def failed_sequences(self) -> set[int]:
         """Return the stream sequences that have failed attempts. Raises BrokerUnavailable."""
-        api = await self._reach()
-        info = await api.stream(self._names.tries, subjects=self._names.tried(self._group, None))
+        api = await self._connect()
+        info = await api.stream(
+            self._names.attempts, subjects=self._names.attempts_subject(self._group, None)
+        )
         subjects = (info or {}).get("state", {}).get("subjects") or ()
         tokens = (subject.rpartition(".")[2] for subject in subjects)
         return {int(token) for token in tokens if token.isdecimal()}
 
-    async def failures(self, place: Place) -> int:
+    async def failures(self, metadata: Metadata) -> int:
         """Return how many attempts at this message have failed. Raises BrokerUnavailable."""
-        api = await self._reach()
-        subject = self._names.tried(self._group, place.sequence)
-        found = await api.message(self._names.tries, {"last_by_subj": subject})
+        api = await self._connect()
+        subject = self._names.attempts_subject(self._group, metadata.sequence)
+        found = await api.message(self._names.attempts, {"last_by_subj": subject})
         try:
-            noted = json.loads(found.data) if found is not None else {}
+            record = json.loads(found.data) if found is not None else {}
             # A recreated stream reuses sequence numbers.
-            same = noted.get("stamp") == place.stamp
-            return max(int(noted["failed"]), 0) if same else 0
+            same = record.get("stamp") == metadata.timestamp
+            return max(int(record["failed"]), 0) if same else 0
         except (ValueError, TypeError, KeyError, AttributeError):
             return 0
 
-    async def failed(self, place: Place, message_id: str, failures: int, reason: str) -> None:
+    async def record_failure(
+        self, metadata: Metadata, message_id: str, failures: int, reason: str
+    ) -> None:
         """Record a failed attempt. Raises BrokerUnavailable."""
-        note = {
-            "stamp": place.stamp,
+        record = {
+            "stamp": metadata.timestamp,
             "id": message_id,
             "failed": failures,
             "reason": reason,
         }
-        subject = self._names.tried(self._group, place.sequence)
-        data = json.dumps(note).encode()
-        api = await self._reach()
+        subject = self._names.attempts_subject(self._group, metadata.sequence)
+        data = json.dumps(record).encode()
+        api = await self._connect()
         if len(data) > api.connection.max_payload // 2:
-            data = json.dumps({"stamp": place.stamp, "failed": failures}).encode()
-        packed = around(to_subject(subject), subject, b"", data, limit=api.connection.max_payload)
-        await api.store(packed, self._names.tries)
+            data = json.dumps({"stamp": metadata.timestamp, "failed": failures}).encode()
+        encoded = encode_raw(
+            to_subject(subject), subject, b"", data, limit=api.connection.max_payload
+        )
+        await api.store(encoded, self._names.attempts)
 
-    async def forget(self, place: Place) -> None:
+    async def clear(self, metadata: Metadata) -> None:
         """Delete the record of failed attempts. Raises BrokerUnavailable."""
-        api = await self._reach()
-        await api.purge(self._names.tries, self._names.tried(self._group, place.sequence))
+        api = await self._connect()
+        await api.purge(
+            self._names.attempts, self._names.attempts_subject(self._group, metadata.sequence)
+        )
 
-    async def bury(self, place: Place, read: Read, data: bytes, failures: int, reason: str) -> None:
+    async def dead_letter(
+        self, metadata: Metadata, read: ParsedMessage, data: bytes, failures: int, reason: str
+    ) -> None:
         """Store a dead letter in the first form that fits. Raises BrokerUnavailable."""
-        api = await self._reach()
-        subject, limit = self._names.letters(self._group), api.connection.max_payload
-        for lines, payload in self._letters(place, read, data, failures, reason):
+        api = await self._connect()
+        subject, limit = self._names.dead_subject(self._group), api.connection.max_payload
+        for lines, payload in self._candidates(metadata, read, data, failures, reason):
             try:
-                letter = around(to_subject(subject), subject, joined(lines), payload, limit=limit)
+                letter = encode_raw(
+                    to_subject(subject), subject, encode_lines(lines), payload, limit=limit
+                )
                 await api.store(letter, self._names.dead)
             except RefusedForGood:
                 continue
@@ -95,18 +107,18 @@ class Ledger:
             "max_payload or the stream's max_msg_size"
         )
 
-    def _letters(
-        self, place: Place, read: Read, payload: bytes, failures: int, reason: str
+    def _candidates(
+        self, metadata: Metadata, read: ParsedMessage, payload: bytes, failures: int, reason: str
     ) -> Iterator[tuple[Lines, bytes]]:
         """Yield successively smaller forms of the dead letter, as headers and payload."""
         message, kept = read.message, read.kept()
-        name = f"{self._names.consumer(self._group)}.{place.sequence}"
+        name = f"{self._names.consumer(self._group)}.{metadata.sequence}"
         extra = {
             # Lets the server deduplicate a resend after a lost PubAck.
-            mapping.NATIVE_ID: f"{name}.{place.stamp}".encode(),
+            mapping.NATIVE_ID: f"{name}.{metadata.timestamp}".encode(),
             mapping.TOPIC: quoted(message.topic),
             mapping.GROUP: quoted(self._group),
-            mapping.SEQUENCE: b"%d" % place.sequence,
+            mapping.SEQUENCE: b"%d" % metadata.sequence,
             mapping.REASON: quoted(reason),
             mapping.DIED_AT: b"%d" % to_micros(datetime.now(UTC)),
             mapping.ATTEMPTS: b"%d" % failures,
@@ -121,6 +133,6 @@ class Ledger:
         yield list(extra.items()), b""
 
 
-def joined(lines: Lines) -> bytes:
+def encode_lines(lines: Lines) -> bytes:
     """Encode header lines."""
     return b"".join(line(name, value) for name, value in lines)

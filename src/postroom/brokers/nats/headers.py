@@ -13,18 +13,18 @@ from postroom.cloudevents import Binding
 from postroom.errors import RefusedForGood
 
 VERSION_LINE = b"NATS/1.0\r\n"
-LARGEST = 65_535
+MAX_BYTES = 65_535
 """JetStream's limit on the total size of a message's headers, in bytes."""
 
-_TOKEN_SIGNS = "!#$&'*+-.^_`|~"  # noqa: S105 - the "token" characters of RFC 9110
+_TOKEN_CHARACTERS = "!#$&'*+-.^_`|~"  # noqa: S105 - the "token" characters of RFC 9110
 _PLAIN_NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+")
 _PLAIN_VALUE = re.compile(r"(?:[^\x00-\x20\x7f](?:[^\x00-\x1f\x7f]*[^\x00-\x20\x7f])?)?")
-_AWKWARD = re.compile(rb"[\x00-\x1f\x7f%]|^ +|(?<! ) +$")  # the lookbehind keeps it linear
+_NEEDS_ESCAPE = re.compile(rb"[\x00-\x1f\x7f%]|^ +|(?<! ) +$")  # the lookbehind keeps it linear
 
-OWN = "postroom-header-"
+ESCAPE_PREFIX = "postroom-header-"
 """Prefix for a header whose name or value NATS cannot carry; both are then escaped as %XX."""
 _EVENTS = Binding("ce-")
-_SPECIAL = (OWN, "nats-", "ce-")
+_SPECIAL = (ESCAPE_PREFIX, "nats-", "ce-")
 _STATUS = frozenset({"status", "description"})
 """Header names that clients use for the server's status line."""
 
@@ -32,7 +32,7 @@ _STATUS = frozenset({"status", "description"})
 def quoted(text: str) -> bytes:
     """Encode a value as UTF-8, with %XX for control characters, `%` and surrounding spaces."""
     data = text.encode()
-    return data if _is_plain(text) and "%" not in text else _AWKWARD.sub(_escaped, data)
+    return data if _is_plain(text) and "%" not in text else _NEEDS_ESCAPE.sub(_escaped, data)
 
 
 def _is_plain(text: str) -> bool:
@@ -56,11 +56,13 @@ def user_line(name: str, value: str, reserved: frozenset[str]) -> bytes:
     CloudEvents attributes are encoded as the CloudEvents NATS binding specifies.
     """
     if _EVENTS.sent(name) is not None:
-        return line(name.encode(), quote(value, safe=_EVENT_SIGNS).encode())
+        return line(name.encode(), quote(value, safe=_EVENT_CHARACTERS).encode())
     start = _plain(name, reserved)
     if start is not None and (_is_plain(value) or _PLAIN_VALUE.fullmatch(value)):
         return b"%b: %b\r\n" % (start, value.encode())
-    return line(OWN.encode() + quote(name, safe=_TOKEN_SIGNS).encode(), quoted(value))
+    return line(
+        ESCAPE_PREFIX.encode() + quote(name, safe=_TOKEN_CHARACTERS).encode(), quoted(value)
+    )
 
 
 @lru_cache(maxsize=4096)
@@ -73,11 +75,11 @@ def _plain(name: str, reserved: frozenset[str]) -> bytes | None:
 
 def user_name(name: bytes) -> str | None:
     """Return the original name of an escaped header, or None for any other header."""
-    start = OWN.encode()
+    start = ESCAPE_PREFIX.encode()
     return unquoted(name.removeprefix(start)) if name.startswith(start) else None
 
 
-_EVENT_SIGNS = "".join(sign for sign in map(chr, range(0x21, 0x7F)) if sign not in '"%')
+_EVENT_CHARACTERS = "".join(sign for sign in map(chr, range(0x21, 0x7F)) if sign not in '"%')
 
 
 def event_attribute(name: bytes, value: bytes) -> tuple[str, str] | None:
@@ -112,8 +114,8 @@ def parsed(raw: bytes) -> Lines:
 def block(lines: bytes) -> bytes:
     """Return the header block for these lines. Raises RefusedForGood if it is too large."""
     whole = VERSION_LINE + lines + b"\r\n"
-    if len(whole) > LARGEST:
-        raise RefusedForGood(f"its headers have {len(whole)} bytes, JetStream takes {LARGEST}")
+    if len(whole) > MAX_BYTES:
+        raise RefusedForGood(f"its headers have {len(whole)} bytes, JetStream takes {MAX_BYTES}")
     return whole
 
 

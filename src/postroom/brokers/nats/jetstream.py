@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from postroom.broker import APPLY
-from postroom.brokers.nats.connection import Connection, NobodyAnswers
-from postroom.brokers.nats.mapping import Packed
-from postroom.brokers.nats.publisher import Answers
+from postroom.brokers.nats.connection import Connection, NoResponders
+from postroom.brokers.nats.mapping import EncodedMessage
+from postroom.brokers.nats.publisher import PubAckParser
 from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing, printable
 
 NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
@@ -18,18 +18,18 @@ MAX_BYTES_REQUIRED = 10113
 _BAD_REQUEST = 400
 
 
-class Refused(BrokerUnavailable):
+class ApiError(BrokerUnavailable):
     """JetStream replied with an error."""
 
     def __init__(self, what: str, error: Mapping[str, Any]) -> None:
         """Keep JetStream's `err_code` as `number`, and its status as `code`."""
         self.number = error.get("err_code")
         self.code = error.get("code")
-        words = printable(str(error.get("description")))
-        super().__init__(f"{what}: {words} ({self.code}, {self.number})")
+        text = printable(str(error.get("description")))
+        super().__init__(f"{what}: {text} ({self.code}, {self.number})")
 
 
-class Stored(NamedTuple):
+class StoredMessage(NamedTuple):
     """A message as stored in a stream."""
 
     subject: bytes
@@ -39,7 +39,7 @@ class Stored(NamedTuple):
     at: datetime
 
 
-class Api:
+class JetStream:
     """A JetStream API client on one connection."""
 
     def __init__(self, connection: Connection, *, timeout: float) -> None:
@@ -47,13 +47,13 @@ class Api:
         self.connection = connection
         self._timeout = timeout
 
-    async def ask(self, what: str, question: object = None) -> dict[str, Any]:
+    async def request(self, what: str, body: object = None) -> dict[str, Any]:
         """Send an API request and return its reply. Raises Refused or BrokerUnavailable."""
-        data = b"" if question is None else json.dumps(question).encode()
+        data = b"" if body is None else json.dumps(body).encode()
         subject = f"$JS.API.{what}"
         try:
             arrived = await self.connection.request(subject, data, timeout=self._timeout)
-        except NobodyAnswers as error:
+        except NoResponders as error:
             raise BrokerUnavailable(
                 "JetStream does not answer: it is not enabled for this account, or has no leader"
             ) from error
@@ -63,17 +63,17 @@ class Api:
             raise BrokerUnavailable(f"the answer to {subject} is no JSON") from error
         if not isinstance(answer, dict):
             raise BrokerUnavailable(f"the answer to {subject} is no object")
-        if isinstance(told := answer.get("error"), dict):
-            raise Refused(what, told)
+        if isinstance(details := answer.get("error"), dict):
+            raise ApiError(what, details)
         return answer
 
-    async def store(self, message: Packed, stream: str) -> None:
+    async def store(self, message: EncodedMessage, stream: str) -> None:
         """Publish one message. Raises BrokerUnavailable unless `stream` confirms it."""
         try:
             arrived = await self.connection.deliver(message, self._timeout)
-        except NobodyAnswers as error:
+        except NoResponders as error:
             raise TopologyMissing(f"no stream takes {message.subject!r}; {APPLY}") from error
-        refusal = Answers(stream).read(arrived, message.subject)
+        refusal = PubAckParser(stream).read(arrived, message.subject)
         if refusal is not None:
             raise BrokerUnavailable(refusal.reason) from refusal
 
@@ -82,33 +82,35 @@ class Api:
 
         With `subjects`, the state includes the message count of each matching subject.
         """
-        question = None if subjects is None else {"subjects_filter": subjects}
-        return await self._known(f"STREAM.INFO.{name}", question, NO_STREAM)
+        body = None if subjects is None else {"subjects_filter": subjects}
+        return await self._request_optional(f"STREAM.INFO.{name}", body, NO_STREAM)
 
-    async def make_stream(self, config: Mapping[str, Any]) -> None:
+    async def create_stream(self, config: Mapping[str, Any]) -> None:
         """Create a stream. Raises SettingsError if the server refuses the configuration."""
-        await self._make(f"STREAM.CREATE.{config['name']}", config, "stream", config["name"])
+        await self._configure(f"STREAM.CREATE.{config['name']}", config, "stream", config["name"])
 
-    async def change_stream(self, config: Mapping[str, Any]) -> None:
+    async def update_stream(self, config: Mapping[str, Any]) -> None:
         """Update a stream. Raises SettingsError if the server refuses the configuration."""
-        await self._make(f"STREAM.UPDATE.{config['name']}", config, "stream", config["name"])
+        await self._configure(f"STREAM.UPDATE.{config['name']}", config, "stream", config["name"])
 
     async def consumer(self, stream: str, name: str) -> dict[str, Any] | None:
         """Return a consumer's configuration and state, or None if it does not exist."""
-        return await self._known(f"CONSUMER.INFO.{stream}.{name}", None, NO_CONSUMER, NO_STREAM)
+        return await self._request_optional(
+            f"CONSUMER.INFO.{stream}.{name}", None, NO_CONSUMER, NO_STREAM
+        )
 
-    async def make_consumer(self, stream: str, config: Mapping[str, Any]) -> None:
+    async def upsert_consumer(self, stream: str, config: Mapping[str, Any]) -> None:
         """Create or update a durable consumer. Raises SettingsError."""
         name = config["durable_name"]
-        question = {"stream_name": stream, "config": {**config, "name": name}}
-        await self._make(f"CONSUMER.CREATE.{stream}.{name}", question, "consumer", name)
+        body = {"stream_name": stream, "config": {**config, "name": name}}
+        await self._configure(f"CONSUMER.CREATE.{stream}.{name}", body, "consumer", name)
 
     async def consumers(self, stream: str) -> list[dict[str, Any]]:
         """Return a stream's consumers sorted by name; empty if the stream does not exist."""
         found: list[dict[str, Any]] = []
         while True:
-            question = {"offset": len(found)}
-            page = await self._known(f"CONSUMER.LIST.{stream}", question, NO_STREAM)
+            body = {"offset": len(found)}
+            page = await self._request_optional(f"CONSUMER.LIST.{stream}", body, NO_STREAM)
             more = (page or {}).get("consumers") or []
             found += more
             if not more or len(found) >= (page or {}).get("total", 0):
@@ -116,33 +118,35 @@ class Api:
 
     async def delete_consumer(self, stream: str, name: str) -> None:
         """Delete a consumer, if it exists."""
-        await self._known(f"CONSUMER.DELETE.{stream}.{name}", None, NO_CONSUMER, NO_STREAM)
+        await self._request_optional(
+            f"CONSUMER.DELETE.{stream}.{name}", None, NO_CONSUMER, NO_STREAM
+        )
 
-    async def message(self, stream: str, question: Mapping[str, object]) -> Stored | None:
+    async def message(self, stream: str, body: Mapping[str, object]) -> StoredMessage | None:
         """Return a stored message, or None if it or the stream does not exist.
 
-        `question` holds `seq`, `seq` with `next_by_subj`, or `last_by_subj`.
+        `body` holds `seq`, `seq` with `next_by_subj`, or `last_by_subj`.
         """
         what = f"STREAM.MSG.GET.{stream}"
-        answer = await self._known(what, dict(question), NO_MESSAGE, NO_STREAM)
+        answer = await self._request_optional(what, dict(body), NO_MESSAGE, NO_STREAM)
         if answer is None:
             return None
-        told = answer["message"]
-        return Stored(
-            subject=str(told["subject"]).encode(),
-            sequence=int(told["seq"]),
-            headers=b64decode(told.get("hdrs") or ""),
-            data=b64decode(told.get("data") or ""),
-            at=moment(str(told["time"])),
+        details = answer["message"]
+        return StoredMessage(
+            subject=str(details["subject"]).encode(),
+            sequence=int(details["seq"]),
+            headers=b64decode(details.get("hdrs") or ""),
+            data=b64decode(details.get("data") or ""),
+            at=moment(str(details["time"])),
         )
 
     async def delete_message(self, stream: str, sequence: int) -> bool:
         """Delete one message; return False if it did not exist."""
         what = f"STREAM.MSG.DELETE.{stream}"
-        question = {"seq": sequence, "no_erase": True}
+        body = {"seq": sequence, "no_erase": True}
         try:
-            await self.ask(what, question)
-        except Refused as refused:
+            await self.request(what, body)
+        except ApiError as refused:
             if refused.number in {NO_MESSAGE, NO_STREAM} or refused.code == _BAD_REQUEST:
                 return False
             raise
@@ -150,21 +154,25 @@ class Api:
 
     async def purge(self, stream: str, subject: str) -> int:
         """Delete a subject's messages from a stream; return how many."""
-        answer = await self._known(f"STREAM.PURGE.{stream}", {"filter": subject}, NO_STREAM)
+        answer = await self._request_optional(
+            f"STREAM.PURGE.{stream}", {"filter": subject}, NO_STREAM
+        )
         return int((answer or {}).get("purged", 0))
 
-    async def _known(self, what: str, question: object, *numbers: int) -> dict[str, Any] | None:
+    async def _request_optional(
+        self, what: str, body: object, *numbers: int
+    ) -> dict[str, Any] | None:
         try:
-            return await self.ask(what, question)
-        except Refused as refused:
+            return await self.request(what, body)
+        except ApiError as refused:
             if refused.number in numbers:
                 return None
             raise
 
-    async def _make(self, what: str, question: object, kind: str, name: object) -> None:
+    async def _configure(self, what: str, body: object, kind: str, name: object) -> None:
         try:
-            await self.ask(what, question)
-        except Refused as refused:
+            await self.request(what, body)
+        except ApiError as refused:
             if refused.code == _BAD_REQUEST:
                 raise SettingsError(
                     f"{kind} {name!r} cannot be made: {refused.reason}"
@@ -181,16 +189,16 @@ def moment(text: str) -> datetime:
 def covers(pattern: str, subject: str) -> bool:
     """Whether `pattern` matches everything that `subject`, which may have wildcards, matches."""
     ours, theirs = pattern.split("."), subject.split(".")
-    for place, word in enumerate(ours):
+    for index, word in enumerate(ours):
         if word == ">":
-            return len(theirs) > place
-        if place >= len(theirs) or theirs[place] == ">":
+            return len(theirs) > index
+        if index >= len(theirs) or theirs[index] == ">":
             return False
-        if word not in {"*", theirs[place]}:
+        if word not in {"*", theirs[index]}:
             return False
     return len(ours) == len(theirs)
 
 
-def taken(patterns: Sequence[str], subject: str) -> bool:
+def any_covers(patterns: Sequence[str], subject: str) -> bool:
     """Whether any of the patterns covers the subject."""
     return any(covers(pattern, subject) for pattern in patterns)

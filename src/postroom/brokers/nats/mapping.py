@@ -35,17 +35,17 @@ ADDED = frozenset({TOPIC, GROUP, SEQUENCE, REASON, DIED_AT, ATTEMPTS, LEFT_OUT})
 _EVENT_TYPE = "ce-datacontenttype"
 _PLAIN_TYPE = b"content-type"
 _UNKNOWN = "application/octet-stream"
-_OURS = frozenset({ID, TYPE, CONTENT_TYPE, KEY, VERSION, DELIVER_AT, EXPIRES_AT}) | ADDED
-_RESERVED = frozenset(name.decode() for name in _OURS)
-_SERVERS = b"nats-"
+_DRIVER_HEADERS = frozenset({ID, TYPE, CONTENT_TYPE, KEY, VERSION, DELIVER_AT, EXPIRES_AT}) | ADDED
+_RESERVED = frozenset(name.decode() for name in _DRIVER_HEADERS)
+_SERVER_PREFIX = b"nats-"
 _SUBJECT = re.compile(r"[^\s\x00-\x20\x7f.*>]+(?:\.[^\s\x00-\x20\x7f.*>]+)*")
 _LONGEST_SUBJECT = 1024
-_TAKEN = ("$JS.", "$SYS.", "$KV.", "$O.", "_INBOX.")
-_LARGEST = 2**63
+_SYSTEM_PREFIXES = ("$JS.", "$SYS.", "$KV.", "$O.", "_INBOX.")
+_INT64_LIMIT = 2**63
 _TOKENS, _LONG_TOKENS = 9, 11
 
 
-class Packed(NamedTuple):  # built per message, in a third of a dataclass's time
+class EncodedMessage(NamedTuple):  # built per message, in a third of a dataclass's time
     """An encoded message, split at the point where its reply subject is inserted."""
 
     before: bytes
@@ -57,20 +57,22 @@ class Packed(NamedTuple):  # built per message, in a third of a dataclass's time
         return b"%b%b%b" % (self.before, reply, self.after)
 
 
-def packed(message: Message, *, stream: bytes, limit: int) -> Packed:
+def encode(message: Message, *, stream: bytes, limit: int) -> EncodedMessage:
     """Encode a message for `stream`. Raises RefusedForGood, which names the invalid field.
 
     `limit` applies to headers and payload together, in bytes.
     """
     try:
-        before = _before(message.topic)
+        before = _command_start(message.topic)
         lines = b"".join(_lines(message, stream))
     except UnicodeEncodeError as error:
         raise invalid_unicode() from error
-    return around(before, message.topic, lines, message.payload, limit=limit)
+    return encode_raw(before, message.topic, lines, message.payload, limit=limit)
 
 
-def around(before: bytes, subject: str, lines: bytes, payload: bytes, *, limit: int) -> Packed:
+def encode_raw(
+    before: bytes, subject: str, lines: bytes, payload: bytes, *, limit: int
+) -> EncodedMessage:
     """Encode a message from header lines and payload. Raises RefusedForGood if it is too large."""
     head = block(lines)
     size = len(head) + len(payload)
@@ -78,7 +80,7 @@ def around(before: bytes, subject: str, lines: bytes, payload: bytes, *, limit: 
         raise RefusedForGood(
             f"with its headers it has {size} bytes, the server takes {limit} of a message"
         )
-    return Packed(before, b" %d %d\r\n%b%b\r\n" % (len(head), size, head, payload), subject)
+    return EncodedMessage(before, b" %d %d\r\n%b%b\r\n" % (len(head), size, head, payload), subject)
 
 
 def to_subject(subject: str) -> bytes:
@@ -87,7 +89,7 @@ def to_subject(subject: str) -> bytes:
 
 
 @lru_cache(maxsize=4096)
-def _before(topic: str) -> bytes:
+def _command_start(topic: str) -> bytes:
     if not is_subject(topic):
         raise RefusedForGood(
             f"its topic {topic[:100]!r} cannot be a subject: words without blanks, * and >, with "
@@ -101,12 +103,12 @@ def is_subject(topic: str) -> bool:
     return (
         _SUBJECT.fullmatch(topic) is not None
         and len(topic.encode()) <= _LONGEST_SUBJECT
-        and not topic.startswith(_TAKEN)
+        and not topic.startswith(_SYSTEM_PREFIXES)
     )
 
 
 def _lines(message: Message, stream: bytes) -> list[bytes]:
-    found = [_first(stream, message.type, message.content_type)]
+    found = [_common_lines(stream, message.type, message.content_type)]
     if message.id:
         name = quoted(message.id)
         found.append(b"Nats-Msg-Id: %b\r\n" % name)
@@ -115,7 +117,7 @@ def _lines(message: Message, stream: bytes) -> list[bytes]:
     if message.key is not None:
         found.append(b"postroom-key: %b\r\n" % quoted(message.key))
     if message.version is not None:
-        if not -_LARGEST <= message.version < _LARGEST:
+        if not -_INT64_LIMIT <= message.version < _INT64_LIMIT:
             raise RefusedForGood("its version does not fit into 64 bits")
         found.append(b"postroom-version: %d\r\n" % message.version)
     if message.deliver_at is not None:
@@ -130,7 +132,7 @@ def _lines(message: Message, stream: bytes) -> list[bytes]:
 
 
 @lru_cache(maxsize=4096)
-def _first(stream: bytes, kind: str, content_type: str) -> bytes:
+def _common_lines(stream: bytes, kind: str, content_type: str) -> bytes:
     """Return the header lines that are the same for many messages."""
     return (
         line(EXPECTED_STREAM, stream)
@@ -139,7 +141,7 @@ def _first(stream: bytes, kind: str, content_type: str) -> bytes:
     )
 
 
-class Read:
+class ParsedMessage:
     """A received message, with its raw headers."""
 
     __slots__ = ("_bare_envelope", "_found", "lines", "message")
@@ -184,7 +186,7 @@ class Read:
             number = int(self._found[name])
         except (KeyError, ValueError):
             return None
-        return number if -_LARGEST <= number < _LARGEST else None
+        return number if -_INT64_LIMIT <= number < _INT64_LIMIT else None
 
     def moment(self, name: bytes) -> datetime | None:
         """Return a header in microseconds as a datetime, or None if it is absent or invalid."""
@@ -199,7 +201,7 @@ class Read:
         found = [
             (name, value)
             for name, value in self.lines
-            if not name.lower().startswith(_SERVERS) and name not in ADDED and name != ID
+            if not name.lower().startswith(_SERVER_PREFIX) and name not in ADDED and name != ID
         ]
         if self._bare_envelope:
             found.append((CONTENT_TYPE, ENVELOPE.encode()))
@@ -220,7 +222,7 @@ class Read:
         """Return the headers that belong to neither the driver nor the server."""
         found: dict[str, str] = {}
         for name, value in self.lines:
-            if name in _OURS or name.lower().startswith(_SERVERS):
+            if name in _DRIVER_HEADERS or name.lower().startswith(_SERVER_PREFIX):
                 continue
             theirs = headers.user_name(name)
             if theirs is not None:
@@ -232,7 +234,7 @@ class Read:
         return found
 
 
-class Place(NamedTuple):
+class Metadata(NamedTuple):
     """The metadata in a delivery's reply subject."""
 
     stream: str
@@ -240,11 +242,11 @@ class Place(NamedTuple):
     """The server's delivery count, including this delivery."""
     sequence: int
     """The message's stream sequence number."""
-    stamp: str
+    timestamp: str
     """When it was stored. With `sequence`, it identifies a message even in a recreated stream."""
 
 
-def place_of(reply: bytes) -> Place | None:
+def parse_metadata(reply: bytes) -> Metadata | None:
     """Parse a reply subject; return None if it is not a JetStream acknowledgement subject."""
     words = reply.decode("ascii", "replace").split(".")
     # $JS.ACK.<stream>.<consumer>.<delivered>.<sequence>..., or with domain and account before.
@@ -252,6 +254,6 @@ def place_of(reply: bytes) -> Place | None:
     try:
         if not at or words[:2] != ["$JS", "ACK"]:
             return None
-        return Place(words[at - 2], int(words[at]), int(words[at + 1]), words[at + 3])
+        return Metadata(words[at - 2], int(words[at]), int(words[at + 1]), words[at + 3])
     except ValueError:
         return None

@@ -6,8 +6,8 @@ from collections import deque
 from collections.abc import Sequence
 
 from postroom.brokers.nats.connection import NO_RESPONDERS, Closed, Connection
-from postroom.brokers.nats.mapping import Packed
-from postroom.brokers.nats.transport import Arrived
+from postroom.brokers.nats.mapping import EncodedMessage
+from postroom.brokers.nats.transport import RawMessage
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -24,17 +24,17 @@ _BEGIN_UNTIL = 0.8
 
 A slow server then causes NotAttempted instead of OutcomeUnknown.
 """
-_UNREAD = object()
+_PENDING = object()
 
-Outgoing = tuple[Packed | BrokerError, str | None]
+Outgoing = tuple[EncodedMessage | BrokerError, str | None]
 """An encoded message or its refusal, and its key."""
 _WRONG_STREAM = 10060
 _ZERO = ord("0")
-_FOR_GOOD = {
+_PERMANENT = {
     10054: "it is larger than the stream allows (max_msg_size)",
     10097: "its headers are larger than JetStream takes",
 }
-_AWAY = frozenset({10008, 10023, 10028, 10039, 10047, 10076})
+_UNAVAILABLE = frozenset({10008, 10023, 10028, 10039, 10047, 10076})
 """JetStream is unavailable, disabled, or out of resources or storage: no message causes these."""
 
 
@@ -47,7 +47,7 @@ class Unrouted(RefusedForNow):
         self.subject = subject
 
 
-class Answers:
+class PubAckParser:
     """Parses the replies to messages published to one stream."""
 
     def __init__(self, stream: str) -> None:
@@ -56,7 +56,7 @@ class Answers:
         self._positive = b'{"stream":"%b","seq":' % stream.encode()
         self._digit = len(self._positive)
 
-    def read(self, arrived: Arrived, subject: str) -> BrokerError | None:
+    def read(self, arrived: RawMessage, subject: str) -> BrokerError | None:
         """Return None if the stream stored the message, else the error."""
         data = arrived.data
         # Fast path for the usual form of a PubAck; anything else is parsed as JSON.
@@ -69,31 +69,31 @@ class Answers:
         if arrived.status == NO_RESPONDERS:
             return Unrouted(subject)
         try:
-            said = json.loads(data)
+            reply = json.loads(data)
         except ValueError:
-            said = None
-        if not isinstance(said, dict):
+            reply = None
+        if not isinstance(reply, dict):
             return OutcomeUnknown("what answered is no JetStream: it is not a PubAck")
-        error = said.get("error")
+        error = reply.get("error")
         if isinstance(error, dict):
             return self._refusal(error)
-        sequence = said.get("seq")
-        if said.get("stream") == self._stream and isinstance(sequence, int) and sequence > 0:
+        sequence = reply.get("seq")
+        if reply.get("stream") == self._stream and isinstance(sequence, int) and sequence > 0:
             return None
-        return OutcomeUnknown(f"another stream answered: {printable(str(said.get('stream')))}")
+        return OutcomeUnknown(f"another stream answered: {printable(str(reply.get('stream')))}")
 
     def _refusal(self, error: dict[str, object]) -> BrokerError:
         code, number = error.get("code"), error.get("err_code")
-        words = printable(f"{error.get('description')} ({code}, {number})")
-        if number in _FOR_GOOD and isinstance(number, int):
-            return RefusedForGood(f"{_FOR_GOOD[number]}: {words}")
-        if number in _AWAY:
-            return BrokerUnavailable(f"JetStream takes nothing now: {words}")
+        text = printable(f"{error.get('description')} ({code}, {number})")
+        if number in _PERMANENT and isinstance(number, int):
+            return RefusedForGood(f"{_PERMANENT[number]}: {text}")
+        if number in _UNAVAILABLE:
+            return BrokerUnavailable(f"JetStream takes nothing now: {text}")
         if number == _WRONG_STREAM:
             return RefusedForNow(
-                f"another stream than {self._stream!r} takes messages of its topic: {words}"
+                f"another stream than {self._stream!r} takes messages of its topic: {text}"
             )
-        return RefusedForNow(f"the stream refused it: {words}")
+        return RefusedForNow(f"the stream refused it: {text}")
 
 
 class _Call:
@@ -104,7 +104,17 @@ class _Call:
     """
 
     __slots__ = (
-        *("_after", "done", "first", "flying", "latest", "messages", "missing", "results", "todo"),
+        *(
+            "_after",
+            "done",
+            "first",
+            "in_flight",
+            "latest",
+            "messages",
+            "missing",
+            "results",
+            "todo",
+        ),
     )
 
     def __init__(
@@ -113,10 +123,10 @@ class _Call:
         self.first = first
         self.done = done
         self.latest = latest
-        self.messages: list[Packed | None] = []
-        self.results: list[BrokerError | object | None] = [_UNREAD] * len(outgoing)
+        self.messages: list[EncodedMessage | None] = []
+        self.results: list[BrokerError | object | None] = [_PENDING] * len(outgoing)
         self.missing = len(outgoing)
-        self.flying: set[int] = set()
+        self.in_flight: set[int] = set()
         self.todo: deque[int] = deque()
         self._after = [_END] * len(outgoing)
         last: dict[str, int] = {}
@@ -129,7 +139,7 @@ class _Call:
                 continue
             self.messages.append(message)
             if key is not None and key in stopped:
-                self._settle(position, _behind())
+                self._settle(position, _key_blocked())
             elif key is not None and key in last:
                 self._after[last[key]] = position
                 last[key] = position
@@ -141,22 +151,22 @@ class _Call:
 
     def answered(self, position: int, result: BrokerError | None, *, late: bool) -> None:
         """Record a result, and queue the key's next message unless this one failed or is `late`."""
-        self.flying.discard(position)
+        self.in_flight.discard(position)
         self._settle(position, result)
         after = self._after[position]
         if result is None and after != _END and not late:
             self.todo.append(after)
         else:
             while after != _END:
-                self._settle(after, _behind() if result is not None else _too_late())
+                self._settle(after, _key_blocked() if result is not None else _too_late())
                 after = self._after[after]
         self._finish()
 
     def outcome(self, position: int, unanswered: BrokerError, unsent: BrokerError) -> BrokerError:
         """Return the error for a message that has no result."""
-        if position in self.flying:
+        if position in self.in_flight:
             return unanswered
-        return unsent if position in self.todo else _behind()
+        return unsent if position in self.todo else _key_blocked()
 
     def all(self, unanswered: BrokerError, unsent: BrokerError) -> list[BrokerError | None]:
         """Return one result for each message."""
@@ -168,7 +178,7 @@ class _Call:
         ]
 
     def _settle(self, position: int, result: BrokerError | None) -> None:
-        if self.results[position] is _UNREAD:
+        if self.results[position] is _PENDING:
             self.results[position] = result
             self.missing -= 1
 
@@ -177,18 +187,18 @@ class _Call:
             self.done.set_result(None)
 
 
-class Publishing:
+class Publisher:
     """Publishes over one connection, and allows concurrent `publish` calls."""
 
-    def __init__(self, connection: Connection, answers: Answers, *, window: int) -> None:
+    def __init__(self, connection: Connection, parser: PubAckParser, *, window: int) -> None:
         """Allow at most `window` unconfirmed messages."""
         self.connection = connection
-        self._answers = answers
+        self._parser = parser
         self._window = window
         self._calls: list[_Call] = []
         self._numbered = 0
         self._in_flight = 0
-        self._pumping = False
+        self._write_scheduled = False
         self._loop = asyncio.get_running_loop()
         connection.listener = self
 
@@ -206,34 +216,34 @@ class Publishing:
         self._calls.append(call)
         timed_out = False
         try:
-            self._pump()
+            self._write()
             async with asyncio.timeout_at(until):
                 await call.done
         except TimeoutError:
             timed_out = True
             # On an unresponsive connection, resends would only queue up.
-            if self.connection.heard_at <= began:
-                self.connection.abort("the server did not answer in time", silent=True)
+            if self.connection.last_read_at <= began:
+                self.connection.abort("the server did not answer in time", timed_out=True)
         finally:
             self._calls.remove(call)
-            self._in_flight -= len(call.flying)
-            if call.flying:
-                self._later()
+            self._in_flight -= len(call.in_flight)
+            if call.in_flight:
+                self._schedule_write()
         return call.all(self._unanswered(timed_out=timed_out), self._unsent(timed_out=timed_out))
 
     # Connection callbacks
 
-    def answered(self, number: int, arrived: Arrived) -> None:
+    def answered(self, number: int, arrived: RawMessage) -> None:
         """Record a message's result, and write the messages that waited for it."""
         for call in self._calls:
             position = number - call.first
-            if 0 <= position < len(call.messages) and position in call.flying:
+            if 0 <= position < len(call.messages) and position in call.in_flight:
                 message = call.messages[position]
                 subject = message.subject if message is not None else ""
                 self._in_flight -= 1
                 late = self._loop.time() > call.latest
-                call.answered(position, self._answers.read(arrived, subject), late=late)
-                self._later()
+                call.answered(position, self._parser.read(arrived, subject), late=late)
+                self._schedule_write()
                 return
 
     def denied(self, subject: str) -> None:
@@ -242,13 +252,13 @@ class Publishing:
         The server sends one error per message, in publish order.
         """
         for call in self._calls:
-            for position in sorted(call.flying):
+            for position in sorted(call.in_flight):
                 message = call.messages[position]
                 if message is not None and message.subject.lower() == subject:
                     self._in_flight -= 1
                     refusal = f"no permission to publish to {message.subject!r}"
                     call.answered(position, RefusedForNow(refusal), late=False)
-                    self._later()
+                    self._schedule_write()
                     return
 
     def ended(self) -> None:
@@ -257,14 +267,14 @@ class Publishing:
             if not call.done.done():
                 call.done.set_result(None)
 
-    def _later(self) -> None:
+    def _schedule_write(self) -> None:
         """Schedule a single write for all replies that arrived together."""
-        if not self._pumping:
-            self._pumping = True
-            self._loop.call_soon(self._pump)
+        if not self._write_scheduled:
+            self._write_scheduled = True
+            self._loop.call_soon(self._write)
 
-    def _pump(self) -> None:
-        self._pumping = False
+    def _write(self) -> None:
+        self._write_scheduled = False
         if self.connection.ended is not None:
             return self.ended()
         parts = []
@@ -274,7 +284,7 @@ class Publishing:
                 message = call.messages[position]
                 if message is None:
                     continue
-                call.flying.add(position)
+                call.in_flight.add(position)
                 self._in_flight += 1
                 number = b"%d" % (call.first + position)
                 parts.append(message.sent(self.connection.inbox + number))
@@ -286,7 +296,7 @@ class Publishing:
         if timed_out:
             return OutcomeUnknown("JetStream did not confirm it in time", timed_out=True)
         how = self.connection.ended or Closed(reason="the call was ended")
-        return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.silent)
+        return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.timed_out)
 
     def _unsent(self, *, timed_out: bool) -> BrokerUnavailable:
         if not timed_out and self.connection.ended is not None:
@@ -294,7 +304,7 @@ class Publishing:
         return BrokerUnavailable("JetStream confirms too slowly: no room for more in flight")
 
 
-def _behind() -> NotAttempted:
+def _key_blocked() -> NotAttempted:
     return NotAttempted("an earlier message of its key was not confirmed")
 
 

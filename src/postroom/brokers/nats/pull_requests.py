@@ -7,21 +7,21 @@ from typing import Any
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.nats.connection import NO_RESPONDERS, Connection
 from postroom.brokers.nats.headers import parsed
-from postroom.brokers.nats.transport import Arrived
+from postroom.brokers.nats.transport import RawMessage
 
 _SECOND = 1_000_000_000
 _EXPIRES = 30
 _HEARTBEAT = 5
-_SILENCE = 2 * _HEARTBEAT + 1
+_IDLE_TIMEOUT = 2 * _HEARTBEAT + 1
 """Seconds without message or heartbeat after which a request counts as lost."""
 _FEW_WAITING = 64
 """Below this `max_waiting`, a subscription has only one request open at a time."""
 _IDLE, _NOTHING, _EXPIRED = 100, 404, 408
 _PENDING = b"Nats-Pending-Messages"
-_OVER = ("batch completed", "message size exceeds")
+_NORMAL_ENDS = ("batch completed", "message size exceeds")
 
 
-class Pulls:
+class PullRequests:
     """The outstanding pull requests of a subscription."""
 
     def __init__(
@@ -45,55 +45,55 @@ class Pulls:
         self._expires = min(_EXPIRES * _SECOND, config.get("max_expires") or _EXPIRES * _SECOND)
         self._single = config.get("max_waiting", _FEW_WAITING) < _FEW_WAITING
         self._lost = lost
-        self._asked = 0
+        self._outstanding = 0
         """The number of messages requested and not yet received."""
-        self._heard_at = 0.0
+        self._last_read_at = 0.0
 
-    def ask(self, held: int, now: float) -> None:
+    def request(self, held: int, now: float) -> None:
         """Request enough messages to fill the prefetch, given that `held` are already here."""
-        room = min(self._prefetch - held, self._batch) - self._asked
+        room = min(self._prefetch - held, self._batch) - self._outstanding
         # While a request is outstanding, wait for more room instead of pulling per message.
-        if room < 1 or (self._asked and (self._single or room < self._batch // 4)):
+        if room < 1 or (self._outstanding and (self._single or room < self._batch // 4)):
             return
-        if not self._asked:
-            self._heard_at = now
-        self._asked += room
-        question = {
+        if not self._outstanding:
+            self._last_read_at = now
+        self._outstanding += room
+        body = {
             "batch": room,
             "expires": self._expires,
             "idle_heartbeat": min(_HEARTBEAT * _SECOND, self._expires // 3),
         }
-        data = json.dumps(question).encode()
+        data = json.dumps(body).encode()
         line = b"PUB %b %b %d\r\n" % (self._subject, self._inbox, len(data))
         self._connection.write(b"%b%b\r\n" % (line, data))
 
-    def is_message(self, arrived: Arrived, now: float) -> bool:
+    def is_message(self, arrived: RawMessage, now: float) -> bool:
         """Record a reply; return whether it is a message rather than a status."""
-        self._heard_at = now
+        self._last_read_at = now
         status = arrived.status
         if not status:
             # A message arrives under its own subject and does not identify its request.
-            self._asked = max(self._asked - 1, 0)
+            self._outstanding = max(self._outstanding - 1, 0)
             return True
         if status == _IDLE:
             return False
-        self._asked = max(self._asked - _unanswered(arrived, self._asked), 0)
-        words = decode_text(arrived.headers.partition(b"\r\n")[0][12:].strip())
+        self._outstanding = max(self._outstanding - _unanswered(arrived, self._outstanding), 0)
+        text = decode_text(arrived.headers.partition(b"\r\n")[0][12:].strip())
         if status == NO_RESPONDERS:
             self._lost("its consumer does not exist, or has no leader")
-        elif status not in {_NOTHING, _EXPIRED} and not words.lower().startswith(_OVER):
-            self._lost(f"the server ended the request for messages: {words} ({status})")
+        elif status not in {_NOTHING, _EXPIRED} and not text.lower().startswith(_NORMAL_ENDS):
+            self._lost(f"the server ended the request for messages: {text} ({status})")
         return False
 
     def check(self, now: float) -> None:
         """Call `lost` if a request has had no message or heartbeat for too long."""
-        if self._asked and now - self._heard_at > _SILENCE:
+        if self._outstanding and now - self._last_read_at > _IDLE_TIMEOUT:
             self._lost("no sign of life from the consumer: no message and no heartbeat")
 
 
-def _unanswered(arrived: Arrived, all_of_them: int) -> int:
+def _unanswered(arrived: RawMessage, outstanding: int) -> int:
     """Return how many messages an ended request did not deliver."""
     for name, value in parsed(arrived.headers):
         if name == _PENDING and value.isdigit():
             return int(value)
-    return all_of_them
+    return outstanding

@@ -8,25 +8,25 @@ from uuid import uuid4
 
 from postroom._clock import LONGEST, SystemClock
 from postroom.broker import APPLY
-from postroom.brokers.nats.client import Link
-from postroom.brokers.nats.connection import NobodyAnswers
-from postroom.brokers.nats.failures import Ledger
-from postroom.brokers.nats.jetstream import Api
-from postroom.brokers.nats.mapping import Packed, Place, Read, place_of
-from postroom.brokers.nats.pull_requests import Pulls
+from postroom.brokers.nats.client import Client
+from postroom.brokers.nats.connection import NoResponders
+from postroom.brokers.nats.failures import FailureStore
+from postroom.brokers.nats.jetstream import JetStream
+from postroom.brokers.nats.mapping import EncodedMessage, Metadata, ParsedMessage, parse_metadata
+from postroom.brokers.nats.pull_requests import PullRequests
 from postroom.brokers.nats.topology import Names, check_consumer
-from postroom.brokers.nats.transport import Arrived
+from postroom.brokers.nats.transport import RawMessage
 from postroom.brokers.subscription import BufferedSubscription
 from postroom.errors import BrokerUnavailable, DeliveryLost, TopologyMissing, printable
 from postroom.message import Message
 
-_PATIENCE = 5.0
+_TIMEOUT = 5.0
 _SECOND = 1_000_000_000
 _TICK = 2.0
 """Maximum seconds between heartbeat checks. Progress is reported three times per `ack_wait`."""
 ACK, IN_PROGRESS, TERMINATE, NAK = b"+ACK", b"+WPI", b"+TERM", b"-NAK"
 _CLOCK = SystemClock()
-_SURE = 0.9
+_LOST_AFTER = 0.9
 """The fraction of `ack_wait` after which a delivery counts as lost.
 
 The margin is needed because the server's timer starts before ours.
@@ -37,30 +37,30 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the broker is lost."""
 
     def __init__(
-        self, link: Link, names: Names, group: str, *, prefetch: int, inbox_prefix: str
+        self, client: Client, names: Names, group: str, *, prefetch: int, inbox_prefix: str
     ) -> None:
         """Consume for `group`, holding at most `prefetch` messages."""
         super().__init__()
-        self._link = link
+        self._client = client
         self._names = names
         self._group = group
         self._prefetch = prefetch
         self._inbox = f"{inbox_prefix}.{uuid4().hex}"
-        self.ledger = Ledger(names, group, link.api)
+        self.failure_store = FailureStore(names, group, client.api)
         self._loop = asyncio.get_running_loop()
         self._unknown: set[NatsDelivery] = set()
         """Deliveries whose failed attempts are being looked up."""
         self._failed_before: set[int] = set()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._pulls: Pulls | None = None
+        self._pull_requests: PullRequests | None = None
         self._pulling = False
         self._sid = 0
-        self.patience = 0.0
+        self.ack_wait = 0.0
         """The consumer's `ack_wait` in seconds, after which the server redelivers a message."""
 
     async def join(self) -> None:
         """Start pulling. Raises BrokerUnavailable, or SettingsError for an unsuitable consumer."""
-        api = await self._link.api()
+        api = await self._client.api()
         name = self._names.consumer(self._group)
         found = await api.consumer(self._names.stream, name)
         if found is None:
@@ -68,14 +68,14 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
                 f"stream {self._names.stream!r} has no consumer {name!r}; {APPLY}"
             )
         check_consumer(found["config"])
-        for stream in (self._names.dead, self._names.tries):
+        for stream in (self._names.dead, self._names.attempts):
             if await api.stream(stream) is None:
                 raise TopologyMissing(f"the stream {stream!r} does not exist; {APPLY}")
         # The server saves its delivery counts late. After a crash it may report a first delivery
         # for a message that has already failed.
-        self._failed_before = await self.ledger.failed_sequences()
-        self.patience = found["config"]["ack_wait"] / _SECOND
-        self._pulls = Pulls(
+        self._failed_before = await self.failure_store.failed_sequences()
+        self.ack_wait = found["config"]["ack_wait"] / _SECOND
+        self._pull_requests = PullRequests(
             api.connection,
             stream=self._names.stream,
             consumer=name,
@@ -84,50 +84,50 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
             prefetch=self._prefetch,
             lost=self.fail,
         )
-        self._sid = api.connection.listen(self._inbox.encode(), self._arrived)
+        self._sid = api.connection.subscribe(self._inbox.encode(), self._arrived)
         self._spawn(self._tasks, self._tick())
         self._spawn(self._tasks, self._watch(api))
-        self._ask()
+        self._schedule_pull()
 
     async def leave(self) -> None:
         """Stop pulling, and return unacknowledged messages to the server."""
         if self.closed:
             return
-        await self._wait_for_moves(_PATIENCE)
+        await self._wait_for_moves(_TIMEOUT)
         self.closed = True
         self._changed.set()
         for task in tuple(self._tasks):
             task.cancel()
         with suppress(BrokerUnavailable, TimeoutError):
-            async with asyncio.timeout(_PATIENCE):
-                await self._give_all_back()
+            async with asyncio.timeout(_TIMEOUT):
+                await self._requeue_all()
 
-    async def _give_all_back(self) -> None:
-        connection = self._link.current
+    async def _requeue_all(self) -> None:
+        connection = self._client.current
         if connection is not None and connection.ended is None:
-            connection.unlisten(self._sid)
+            connection.unsubscribe(self._sid)
             # A round trip: messages sent before the UNSUB arrive before this reply.
-            api = await self._link.api()
+            api = await self._client.api()
             with suppress(BrokerUnavailable):
                 await api.consumer(self._names.stream, self._names.consumer(self._group))
-        rest = sorted((*self._ready, *self._in_flight), key=lambda one: one.place.sequence)
+        rest = sorted((*self._ready, *self._in_flight), key=lambda one: one.metadata.sequence)
         held = [one for one in rest if not one.lost]
         self._ready.clear()
         self._in_flight.clear()
         if held:
-            connection = await self._link.connection()
-            connection.write(b"".join(_said(one, NAK) for one in held))
+            connection = await self._client.connection()
+            connection.write(b"".join(_ack_command(one, NAK) for one in held))
 
     def _next(self) -> "NatsDelivery | None":
         while self._ready and self._ready[0] not in self._unknown:
             delivery = self._ready.pop(0)
             if delivery.lost:
-                self._ask()
+                self._schedule_pull()
             elif delivery.expired:
-                delivery.hand_out()
-                self._spawn(self._moves, delivery.bury("expired", delivery.failures))
+                delivery.deliver()
+                self._spawn(self._moves, delivery.dead_letter("expired", delivery.failures))
             else:
-                return delivery.hand_out()
+                return delivery.deliver()
         return None
 
     # Delivery callbacks
@@ -135,44 +135,48 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
     def untrack(self, delivery: "NatsDelivery") -> None:
         """Stop counting a delivery as in flight, and pull another."""
         self._in_flight.discard(delivery)
-        self._ask()
+        self._schedule_pull()
 
-    def give_back(self, delivery: "NatsDelivery") -> None:
+    def requeue(self, delivery: "NatsDelivery") -> None:
         """Redeliver a message locally, ahead of all later ones.
 
         After a `-NAK`, the messages that the server has already sent would overtake it.
         """
-        again = delivery.again()
-        at = sum(other.place.sequence < again.place.sequence for other in self._ready)
-        self._ready.insert(at, again)
+        redelivery = delivery.redelivery()
+        at = sum(other.metadata.sequence < redelivery.metadata.sequence for other in self._ready)
+        self._ready.insert(at, redelivery)
         self._changed.set()
 
-    async def tell(self, delivery: "NatsDelivery", word: bytes) -> None:
+    async def acknowledge(self, delivery: "NatsDelivery", ack: bytes) -> None:
         """Send an acknowledgement, and wait for the server's confirmation.
 
         Any connection will do, because JetStream acknowledges messages, not deliveries.
         """
-        connection = await self._link.connection()
+        connection = await self._client.connection()
         reply = delivery.arrived.reply
-        after = b" %d\r\n%b\r\n" % (len(word), word)
+        after = b" %d\r\n%b\r\n" % (len(ack), ack)
         try:
-            await connection.deliver(Packed(b"PUB %b " % reply, after, reply.decode()), _PATIENCE)
-        except NobodyAnswers as error:
+            await connection.deliver(
+                EncodedMessage(b"PUB %b " % reply, after, reply.decode()), _TIMEOUT
+            )
+        except NoResponders as error:
             raise DeliveryLost("its consumer was deleted") from error
 
     # Connection callbacks
 
-    def _arrived(self, arrived: Arrived) -> None:
-        if self._pulls is None or not self._pulls.is_message(arrived, self._loop.time()):
-            self._ask()
+    def _arrived(self, arrived: RawMessage) -> None:
+        if self._pull_requests is None or not self._pull_requests.is_message(
+            arrived, self._loop.time()
+        ):
+            self._schedule_pull()
             return
-        place = place_of(arrived.reply)
-        if place is None:
+        metadata = parse_metadata(arrived.reply)
+        if metadata is None:
             return
-        delivery = NatsDelivery(self, arrived, place)
+        delivery = NatsDelivery(self, arrived, metadata)
         self._ready.append(delivery)
-        self._ask()  # one request may be limited to less than the prefetch
-        if (place.delivered > 1 or place.sequence in self._failed_before) and not self.closed:
+        self._schedule_pull()  # one request may be limited to less than the prefetch
+        if (metadata.delivered > 1 or metadata.sequence in self._failed_before) and not self.closed:
             self._unknown.add(delivery)
             self._spawn(self._tasks, self._look_up(delivery))
         self._changed.set()
@@ -180,55 +184,55 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
     async def _look_up(self, delivery: "NatsDelivery") -> None:
         """Look up a delivery's failed attempts; later messages wait until that is done."""
         try:
-            delivery.failures = await self.ledger.failures(delivery.place)
+            delivery.failures = await self.failure_store.failures(delivery.metadata)
         except BrokerUnavailable as error:
             self.fail(error.reason)
         else:
             self._unknown.discard(delivery)
             self._changed.set()
 
-    async def _watch(self, api: Api) -> None:
+    async def _watch(self, api: JetStream) -> None:
         await api.connection.done.wait()
         if api.connection.ended is not None:
             self.fail(api.connection.ended.reason)
 
     async def _tick(self) -> None:
         """Report progress on held messages periodically, and detect missing heartbeats."""
-        pause = min(self.patience / 3, _TICK)
-        touched = self._loop.time()
+        pause = min(self.ack_wait / 3, _TICK)
+        extended = self._loop.time()
         while True:
             await asyncio.sleep(pause)
-            if self._pulls is not None:
-                self._pulls.check(self._loop.time())
+            if self._pull_requests is not None:
+                self._pull_requests.check(self._loop.time())
             self._ready = [one for one in self._ready if not one.lost]
-            self._ask()
-            if self._loop.time() - touched >= self.patience / 3 - pause / 2:
-                touched = self._loop.time()
-                self._touch()
+            self._schedule_pull()
+            if self._loop.time() - extended >= self.ack_wait / 3 - pause / 2:
+                extended = self._loop.time()
+                self._extend_deadlines()
 
-    def _touch(self) -> None:
-        connection = self._link.current
+    def _extend_deadlines(self) -> None:
+        connection = self._client.current
         held = [one for one in (*self._ready, *self._in_flight) if not one.lost]
         if held and connection is not None and connection.ended is None:
-            connection.write(b"".join(_said(one, IN_PROGRESS) for one in held))
+            connection.write(b"".join(_ack_command(one, IN_PROGRESS) for one in held))
             for one in held:
-                one.touched()
+                one.extended()
 
-    def _ask(self) -> None:
+    def _schedule_pull(self) -> None:
         """Schedule a single pull request for all deliveries that end in this loop iteration."""
         if not self._pulling:
             self._pulling = True
-            self._loop.call_soon(self._ask_now)
+            self._loop.call_soon(self._pull)
 
-    def _ask_now(self) -> None:
+    def _pull(self) -> None:
         self._pulling = False
-        if self._pulls is not None and self._failure is None and not self.closed:
+        if self._pull_requests is not None and self._failure is None and not self.closed:
             with suppress(BrokerUnavailable):  # `_watch` fails the subscription
-                self._pulls.ask(self.unacknowledged, self._loop.time())
+                self._pull_requests.request(self.unacknowledged, self._loop.time())
 
 
-def _said(delivery: "NatsDelivery", word: bytes) -> bytes:
-    return b"PUB %b %d\r\n%b\r\n" % (delivery.arrived.reply, len(word), word)
+def _ack_command(delivery: "NatsDelivery", ack: bytes) -> bytes:
+    return b"PUB %b %d\r\n%b\r\n" % (delivery.arrived.reply, len(ack), ack)
 
 
 class NatsDelivery:
@@ -238,18 +242,18 @@ class NatsDelivery:
     subscription, which returns the message to the server.
     """
 
-    def __init__(self, subscription: Subscription, arrived: Arrived, place: Place) -> None:
+    def __init__(self, subscription: Subscription, arrived: RawMessage, metadata: Metadata) -> None:
         """Parse the message."""
-        self.read = Read(arrived.subject, arrived.headers, arrived.data)
+        self.read = ParsedMessage(arrived.subject, arrived.headers, arrived.data)
         self.message: Message = self.read.message
         self.arrived = arrived
-        self.place = place
+        self.metadata = metadata
         self.failures = 0
         """The number of failed attempts; 0 until it has been looked up."""
         self._subscription = subscription
-        self._again = False
+        self._redelivered = False
         self._open = False
-        self._heard_at = _CLOCK.elapsed()
+        self._extended_at = _CLOCK.elapsed()
 
     @property
     def attempt(self) -> int | None:
@@ -259,17 +263,17 @@ class NatsDelivery:
     @property
     def redelivered(self) -> bool:
         """Whether the message was delivered before, and so may already have been handled."""
-        return self._again or self.place.delivered > 1 or self.failures > 0
+        return self._redelivered or self.metadata.delivered > 1 or self.failures > 0
 
     @property
     def native_id(self) -> str | None:
         """The stream and sequence, plus the timestamp in case the stream is recreated."""
-        return f"{self.place.stream}/{self.place.sequence}@{self.place.stamp}"
+        return f"{self.metadata.stream}/{self.metadata.sequence}@{self.metadata.timestamp}"
 
     @property
     def broker_position(self) -> str:
         """The stream and the sequence number in it."""
-        return f"stream {self.place.stream}, sequence {self.place.sequence}"
+        return f"stream {self.metadata.stream}, sequence {self.metadata.sequence}"
 
     @property
     def expired(self) -> bool:
@@ -283,67 +287,71 @@ class NatsDelivery:
 
         Measured by the local clock, which keeps running while the process is frozen.
         """
-        return _CLOCK.elapsed() - self._heard_at > self._subscription.patience * _SURE
+        return _CLOCK.elapsed() - self._extended_at > self._subscription.ack_wait * _LOST_AFTER
 
-    def touched(self) -> None:
+    def extended(self) -> None:
         """Record that an in-progress acknowledgement was sent."""
-        self._heard_at = _CLOCK.elapsed()
+        self._extended_at = _CLOCK.elapsed()
 
-    def hand_out(self) -> "NatsDelivery":
+    def deliver(self) -> "NatsDelivery":
         """Mark the delivery as in flight, and return it."""
         self._open = True
         self._subscription.track(self)
         return self
 
-    def again(self) -> "NatsDelivery":
+    def redelivery(self) -> "NatsDelivery":
         """Return a redelivery of the same message."""
-        other = NatsDelivery(self._subscription, self.arrived, self.place)
-        other.failures, other._again, other._heard_at = self.failures, True, self._heard_at
+        other = NatsDelivery(self._subscription, self.arrived, self.metadata)
+        other.failures, other._redelivered, other._extended_at = (
+            self.failures,
+            True,
+            self._extended_at,
+        )
         return other
 
     async def ack(self) -> None:
         """Acknowledge the message, and wait for the server's confirmation."""
-        with self._ending():
-            await self._forget()
-            await self._subscription.tell(self, ACK)
+        with self._settling():
+            await self._clear_failures()
+            await self._subscription.acknowledge(self, ACK)
 
     async def retry(self, delay: timedelta, reason: str) -> None:
         """Count a failed attempt, and redeliver the message after the delay."""
         nanos = round(min(delay, LONGEST).total_seconds() * 1_000_000_000)
-        with self._ending():
-            await self._subscription.ledger.failed(
-                self.place, self.message.id, self.failures + 1, printable(reason)
+        with self._settling():
+            await self._subscription.failure_store.record_failure(
+                self.metadata, self.message.id, self.failures + 1, printable(reason)
             )
-            await self._subscription.tell(self, NAK + b' {"delay": %d}' % max(nanos, 1))
+            await self._subscription.acknowledge(self, NAK + b' {"delay": %d}' % max(nanos, 1))
 
     async def release(self) -> None:
         """Redeliver the message to this consumer immediately, without counting an attempt."""
-        with self._ending():
-            self._subscription.give_back(self)
+        with self._settling():
+            self._subscription.requeue(self)
 
     async def reject(self, reason: str) -> None:
         """Move the message to its group's dead letters, with the reason."""
-        await self.bury(reason, self.failures + 1)
+        await self.dead_letter(reason, self.failures + 1)
 
-    async def bury(self, reason: str, failures: int) -> None:
+    async def dead_letter(self, reason: str, failures: int) -> None:
         """Store a dead letter, and terminate the original only after the PubAck."""
-        with self._ending():
-            await self._subscription.ledger.bury(
-                self.place, self.read, self.arrived.data, failures, printable(reason)
+        with self._settling():
+            await self._subscription.failure_store.dead_letter(
+                self.metadata, self.read, self.arrived.data, failures, printable(reason)
             )
-            await self._forget()
-            await self._subscription.tell(self, TERMINATE)
+            await self._clear_failures()
+            await self._subscription.acknowledge(self, TERMINATE)
 
-    async def _forget(self) -> None:
+    async def _clear_failures(self) -> None:
         """Delete the failure count before acknowledging, so that no record outlives its message.
 
         If the acknowledgement then fails, only the count is lost.
         """
         if self.failures:
-            await self._subscription.ledger.forget(self.place)
+            await self._subscription.failure_store.clear(self.metadata)
 
     @contextmanager
-    def _ending(self) -> Iterator[None]:
+    def _settling(self) -> Iterator[None]:
         """End the delivery, and reopen it if the block fails with anything but DeliveryLost."""
         self._subscription.untrack(self)
         if not self._open or self._subscription.closed or self.lost:

@@ -14,14 +14,14 @@ from postroom.broker import TopologyPart
 from postroom.brokers.client import (
     check_positive,
 )
-from postroom.brokers.nats.jetstream import MAX_BYTES_REQUIRED, Api, Refused, taken
+from postroom.brokers.nats.jetstream import MAX_BYTES_REQUIRED, ApiError, JetStream, any_covers
 from postroom.brokers.nats.mapping import is_subject
 from postroom.errors import SettingsError
 
 _LONGEST_NAME = 255
 _SECOND = 1_000_000_000
 _DEFAULT_BYTES = 2**30
-_NO_NAME = frozenset(" .*>/\\\t\r\n")
+_FORBIDDEN_CHARACTERS = frozenset(" .*>/\\\t\r\n")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,12 +41,12 @@ class Names:
         """Return the group whose consumer has that name."""
         return unquote(consumer)
 
-    def again(self, group: str) -> str:
+    def replay_subject(self, group: str) -> str:
         """Return the subject of a group's replayed dead letters."""
         return f"{self.stream}.again.{self.consumer(group)}"
 
     @property
-    def everything_again(self) -> str:
+    def all_replays(self) -> str:
         """The subject pattern of all groups' replayed dead letters."""
         return f"{self.stream}.again.>"
 
@@ -55,26 +55,30 @@ class Names:
         """The name of the dead-letter stream."""
         return f"{self.stream}-dead"
 
-    def letters(self, group: str | None) -> str:
+    def dead_subject(self, group: str | None) -> str:
         """Return the subject of a group's dead letters, or of all."""
         return f"{self.dead}.{'>' if group is None else self.consumer(group)}"
 
     @property
-    def tries(self) -> str:
+    def attempts(self) -> str:
         """The stream in which failed attempts are counted."""
         return f"{self.stream}-tries"
 
-    def tried(self, group: str, sequence: int | None) -> str:
+    def attempts_subject(self, group: str, sequence: int | None) -> str:
         """Return the subject that counts the failed attempts of one message, or of all."""
-        return f"{self.tries}.{self.consumer(group)}.{'*' if sequence is None else sequence}"
+        return f"{self.attempts}.{self.consumer(group)}.{'*' if sequence is None else sequence}"
 
 
 def check_stream_name(name: str) -> None:
     """Raise ValueError for an invalid stream name."""
-    if not name or len(name) > _LONGEST_NAME - len("-tries") or not _NO_NAME.isdisjoint(name):
+    if (
+        not name
+        or len(name) > _LONGEST_NAME - len("-tries")
+        or not _FORBIDDEN_CHARACTERS.isdisjoint(name)
+    ):
         raise ValueError(
             f"stream {name[:40]!r} cannot be a name: no blanks, dots, *, > or slashes, at most "
-            f"{_LONGEST_NAME - len('-tries')} characters"
+            f"{_LONGEST_NAME - len('-attempts')} characters"
         )
 
 
@@ -87,7 +91,7 @@ def _is_pattern(text: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Making:
+class TopologyOptions:
     """Settings for streams and consumers. None means the server's default or the existing value."""
 
     replicas: int | None = None
@@ -116,8 +120,8 @@ class Making:
 
     def stream(self, names: Names, topics: Sequence[str]) -> dict[str, Any]:
         """Return the configuration of the main stream."""
-        wanted = [names.everything_again, *self.subjects]
-        wanted += [topic for topic in topics if not taken(wanted, topic)]
+        wanted = [names.all_replays, *self.subjects]
+        wanted += [topic for topic in topics if not any_covers(wanted, topic)]
         config = self._stream(names.stream, wanted)
         if self.max_age is not None:
             config["max_age"] = _nanos(self.max_age)
@@ -131,9 +135,9 @@ class Making:
         """Return the configuration of the stream of dead letters."""
         return self._stream(names.dead, [f"{names.dead}.>"])
 
-    def tries(self, names: Names) -> dict[str, Any]:
+    def attempts(self, names: Names) -> dict[str, Any]:
         """Return the configuration of the stream of failed attempts, one record per message."""
-        made = self._stream(names.tries, [f"{names.tries}.>"])
+        made = self._stream(names.attempts, [f"{names.attempts}.>"])
         return {**made, "discard": "old", "max_msgs_per_subject": 1}
 
     def consumer(self, names: Names, group: str, topics: Sequence[str]) -> dict[str, Any]:
@@ -146,7 +150,7 @@ class Making:
             # Postroom limits attempts itself, and waiting retries must not block other messages.
             "max_deliver": -1,
             "max_ack_pending": -1,
-            "filter_subjects": [names.again(group), *topics],
+            "filter_subjects": [names.replay_subject(group), *topics],
         }
         if self.ack_wait is not None:
             config["ack_wait"] = _nanos(self.ack_wait)
@@ -169,31 +173,31 @@ class Making:
 Groups = Mapping[str, Sequence[str]]
 
 
-def parts(names: Names, making: Making, groups: Groups) -> list[TopologyPart]:
+def parts(names: Names, options: TopologyOptions, groups: Groups) -> list[TopologyPart]:
     """Return the streams and consumers of these groups. Raises ValueError for invalid names."""
-    streams = (making.stream(names, _topics(groups)), making.dead(names), making.tries(names))
+    streams = (options.stream(names, _topics(groups)), options.dead(names), options.attempts(names))
     found = [TopologyPart(kind="stream", name=one["name"], detail=_detail(one)) for one in streams]
     for group, topics in groups.items():
-        config = making.consumer(names, group, topics)
+        config = options.consumer(names, group, topics)
         name = f"{names.stream} > {config['durable_name']}"
         found.append(TopologyPart(kind="consumer", name=name, detail=_detail(config)))
     return found
 
 
-async def make(api: Api, names: Names, making: Making, groups: Groups) -> None:
+async def create(api: JetStream, names: Names, options: TopologyOptions, groups: Groups) -> None:
     """Create the missing streams and consumers; add missing subjects, and remove none.
 
     Raises SettingsError if one exists with different settings.
     """
     topics = _topics(groups)
-    await _stream(api, making.stream(names, topics), topics)
-    await _stream(api, making.dead(names), [f"{names.dead}.>"])
-    await _stream(api, making.tries(names), [f"{names.tries}.>"])
+    await _stream(api, options.stream(names, topics), topics)
+    await _stream(api, options.dead(names), [f"{names.dead}.>"])
+    await _stream(api, options.attempts(names), [f"{names.attempts}.>"])
     for group, wanted in groups.items():
-        await _consumer(api, names, making.consumer(names, group, wanted))
+        await _consumer(api, names, options.consumer(names, group, wanted))
 
 
-async def _stream(api: Api, wanted: Mapping[str, Any], subjects: Sequence[str]) -> None:
+async def _stream(api: JetStream, wanted: Mapping[str, Any], subjects: Sequence[str]) -> None:
     name = wanted["name"]
     found = await api.stream(name)
     if found is None:
@@ -216,15 +220,15 @@ async def _stream(api: Api, wanted: Mapping[str, Any], subjects: Sequence[str]) 
     await add_subjects(api, config, [*ours, *subjects])
 
 
-async def _create_stream(api: Api, config: Mapping[str, Any]) -> None:
+async def _create_stream(api: JetStream, config: Mapping[str, Any]) -> None:
     try:
-        await api.make_stream(config)
+        await api.create_stream(config)
     except SettingsError as error:
         cause = error.__cause__
-        if not isinstance(cause, Refused) or cause.number != MAX_BYTES_REQUIRED:
+        if not isinstance(cause, ApiError) or cause.number != MAX_BYTES_REQUIRED:
             raise
-        size = _default_size(await api.ask("INFO"), config.get("num_replicas", 1))
-        await api.make_stream({**config, "max_bytes": size})
+        size = _default_size(await api.request("INFO"), config.get("num_replicas", 1))
+        await api.create_stream({**config, "max_bytes": size})
 
 
 def _default_size(account: Mapping[str, Any], replicas: int) -> int:
@@ -239,19 +243,19 @@ def _default_size(account: Mapping[str, Any], replicas: int) -> int:
     return max(min(sizes), 1)
 
 
-async def add_subjects(api: Api, config: Mapping[str, Any], subjects: Sequence[str]) -> None:
+async def add_subjects(api: JetStream, config: Mapping[str, Any], subjects: Sequence[str]) -> None:
     """Add missing subjects to an existing stream."""
-    there = config.get("subjects") or []
-    missing = [each for each in dict.fromkeys(subjects) if not taken(there, each)]
+    existing = config.get("subjects") or []
+    missing = [each for each in dict.fromkeys(subjects) if not any_covers(existing, each)]
     if missing:
-        kept = [each for each in there if not taken(missing, each)]
-        await api.change_stream({**config, "subjects": [*kept, *missing]})
+        kept = [each for each in existing if not any_covers(missing, each)]
+        await api.update_stream({**config, "subjects": [*kept, *missing]})
 
 
-async def _consumer(api: Api, names: Names, wanted: Mapping[str, Any]) -> None:
+async def _consumer(api: JetStream, names: Names, wanted: Mapping[str, Any]) -> None:
     found = await api.consumer(names.stream, wanted["durable_name"])
     if found is None:
-        await api.make_consumer(names.stream, wanted)
+        await api.upsert_consumer(names.stream, wanted)
         return
     config = found["config"]
     check_consumer(config)
@@ -264,29 +268,29 @@ async def _consumer(api: Api, names: Names, wanted: Mapping[str, Any]) -> None:
 
 
 async def add_filters(
-    api: Api, names: Names, config: Mapping[str, Any], subjects: Sequence[str]
+    api: JetStream, names: Names, config: Mapping[str, Any], subjects: Sequence[str]
 ) -> None:
     """Add missing subjects to an existing consumer's filter."""
-    there = filters(config)
-    missing = [each for each in dict.fromkeys(subjects) if not taken(there, each)]
+    existing = filters(config)
+    missing = [each for each in dict.fromkeys(subjects) if not any_covers(existing, each)]
     if missing:
-        kept = [each for each in there if not taken(missing, each)]
+        kept = [each for each in existing if not any_covers(missing, each)]
         changed = {name: value for name, value in config.items() if name != "filter_subject"}
-        await api.make_consumer(names.stream, {**changed, "filter_subjects": [*kept, *missing]})
+        await api.upsert_consumer(names.stream, {**changed, "filter_subjects": [*kept, *missing]})
 
 
 def check_consumer(config: Mapping[str, Any]) -> None:
     """Raise SettingsError for a push consumer, or for one that could lose messages."""
     name = config.get("durable_name")
-    cure = "delete it, and let `postroom topology MODULE:CONSUMER --apply` make it"
+    fix = "delete it, and let `postroom topology MODULE:CONSUMER --apply` make it"
     if config.get("deliver_subject"):
-        raise SettingsError(f"consumer {name!r} pushes; {cure}")
+        raise SettingsError(f"consumer {name!r} pushes; {fix}")
     if config.get("ack_policy") != "explicit":
-        raise SettingsError(f"consumer {name!r} does not wait for each acknowledgement; {cure}")
+        raise SettingsError(f"consumer {name!r} does not wait for each acknowledgement; {fix}")
     if config.get("max_deliver", -1) > 0:
         raise SettingsError(
             f"consumer {name!r} drops a message after {config['max_deliver']} deliveries without "
-            f"a word (max_deliver); {cure}"
+            f"a word (max_deliver); {fix}"
         )
 
 
@@ -305,11 +309,13 @@ def _topics(groups: Groups) -> list[str]:
 
 
 def _detail(config: Mapping[str, Any]) -> str:
-    told = (f"{name}={_told(value)}" for name, value in config.items() if "name" not in name)
-    return ", ".join(told)
+    settings = (
+        f"{name}={_describe(value)}" for name, value in config.items() if "name" not in name
+    )
+    return ", ".join(settings)
 
 
-def _told(value: object) -> str:
+def _describe(value: object) -> str:
     return " ".join(map(str, value)) if isinstance(value, list) else str(value)
 
 

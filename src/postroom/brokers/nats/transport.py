@@ -22,7 +22,7 @@ _INNER = ("_transport", "_process_msg", "_process_err", "_process_info")
 """The private members of nats-py's client that `RawClient` overrides."""
 
 
-class Arrived(NamedTuple):  # built per message, in a third of a dataclass's time
+class RawMessage(NamedTuple):  # built per message, in a third of a dataclass's time
     """A received message, unparsed."""
 
     subject: bytes
@@ -38,12 +38,12 @@ class Arrived(NamedTuple):  # built per message, in a third of a dataclass's tim
         return int(line) if line[:1] == b" " and line[1:].isdigit() and not self.reply else 0
 
 
-class Wire(Transport):
+class SocketTransport(Transport):
     """The socket transport of a client."""
 
     def __init__(self, *, secure: bool) -> None:
         """With `secure`, refuse to write before TLS is established."""
-        self.heard_at = 0.0
+        self.last_read_at = 0.0
         """The event loop time at which data was last received."""
         self._secure = secure
         self._encrypted = False
@@ -83,7 +83,7 @@ class Wire(Transport):
     async def read(self, buffer_size: int) -> bytes:
         """Read up to `buffer_size` bytes."""
         data = await self._reader.read(buffer_size)
-        self.heard_at = self._loop.time()
+        self.last_read_at = self._loop.time()
         return data
 
     async def readline(self) -> bytes:
@@ -149,19 +149,23 @@ class RawClient(Client):
     """A nats-py client that passes messages on as raw bytes."""
 
     def __init__(
-        self, wire: Wire, *, arrived: Callable[[int, Arrived], None], said: Callable[[str], None]
+        self,
+        transport: SocketTransport,
+        *,
+        arrived: Callable[[int, RawMessage], None],
+        on_error: Callable[[str], None],
     ) -> None:
-        """Pass messages to `arrived` with their subscription id, and server errors to `said`."""
-        self._wire = wire
+        """Pass messages to `arrived` with their subscription id, and errors to `on_error`."""
+        self._socket = transport
         self._arrived = arrived
-        self._said = said
+        self._on_error = on_error
         self.info: dict[str, Any] = {}
         """The server's latest INFO. An account's own `max_payload` comes in a second one."""
         super().__init__()
 
     @property
-    def _transport(self) -> Wire:
-        return self._wire
+    def _transport(self) -> SocketTransport:
+        return self._socket
 
     @_transport.setter
     def _transport(self, other: Transport | None) -> None:
@@ -170,13 +174,13 @@ class RawClient(Client):
     async def _process_msg(
         self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes
     ) -> None:
-        self._arrived(sid, Arrived(subject, reply, headers or b"", data))
+        self._arrived(sid, RawMessage(subject, reply, headers or b"", data))
 
     async def _process_info(self, info: dict[str, Any], *args: Any, **kwargs: Any) -> None:
         self.info |= info
         await super()._process_info(info, *args, **kwargs)
 
     async def _process_err(self, err_msg: str) -> None:
-        self._said(err_msg.strip("'"))
+        self._on_error(err_msg.strip("'"))
         if _PERMISSIONS not in err_msg:  # the server disconnects after any other error
             await super()._process_err(err_msg)

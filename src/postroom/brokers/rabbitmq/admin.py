@@ -14,9 +14,9 @@ from postroom._tasks import to_its_end
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.rabbitmq import mapping
 from postroom.brokers.rabbitmq.channel import ChannelLost
-from postroom.brokers.rabbitmq.client import PublishingLink, passive
+from postroom.brokers.rabbitmq.client import PublishingClient, passive
 from postroom.brokers.rabbitmq.connection import Connection
-from postroom.brokers.rabbitmq.dead_letters import Browser, Held
+from postroom.brokers.rabbitmq.dead_letters import DeadLetterBrowser, FetchedLetter
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.subscription import OversizedError
 from postroom.brokers.rabbitmq.topology import LEVELS, Names
@@ -25,7 +25,7 @@ from postroom.errors import BrokerUnavailable
 _log = logging.getLogger(__name__)
 
 
-class Keeping:
+class Admin:
     """Administers the groups' queues and dead letters."""
 
     def __init__(
@@ -34,7 +34,7 @@ class Keeping:
         *,
         connect: Callable[[], Awaitable[Connection]],
         copy: Callable[[str, str, Copy], Awaitable[None]],
-        publishing: Callable[[], PublishingLink],
+        publishing: Callable[[], PublishingClient],
     ) -> None:
         """Read through `connect`, and replay with `copy(exchange, routing_key, message)`."""
         self._names = names
@@ -42,7 +42,7 @@ class Keeping:
         self._copy = copy
         self._publishing = publishing
 
-    async def delays(self) -> bool:
+    async def has_delayed(self) -> bool:
         """Return whether a message of any group is in the delay queues.
 
         Messages only move to lower levels, so checking from the top down misses none.
@@ -83,7 +83,7 @@ class Keeping:
                 done += await to_its_end(self._replay(browser, held))
         return done
 
-    async def _replay(self, browser: Browser, held: Held) -> bool:
+    async def _replay(self, browser: DeadLetterBrowser, held: FetchedLetter) -> bool:
         if held.properties is None or not held.readable:
             _warn_skipped(held.letter, "cannot be read")
             return False
@@ -128,10 +128,10 @@ class Keeping:
             await channel.close()
 
     @asynccontextmanager
-    async def _browse(self, group: str) -> AsyncIterator[Browser]:
-        link = self._publishing()
+    async def _browse(self, group: str) -> AsyncIterator[DeadLetterBrowser]:
+        client = self._publishing()
         channel = await (await self._connect()).channel()
-        browser = Browser(channel, link, self._names, group)
+        browser = DeadLetterBrowser(channel, client, self._names, group)
         try:
             try:
                 yield browser
@@ -143,7 +143,9 @@ class Keeping:
             await channel.close()
 
 
-async def _select(browser: Browser, positions: Sequence[int] | None) -> list[Held]:
+async def _select(
+    browser: DeadLetterBrowser, positions: Sequence[int] | None
+) -> list[FetchedLetter]:
     """Return the letters at these positions, or all, oldest first."""
     if positions is None:
         return await browser.read()
@@ -165,7 +167,7 @@ def _warn_skipped(letter: DeadLetter, cause: str) -> None:
     )
 
 
-def _remove(browser: Browser, letters: Sequence[Held]) -> int:
+def _remove(browser: DeadLetterBrowser, letters: Sequence[FetchedLetter]) -> int:
     for held in letters:
         browser.remove(held)
     return len(letters)

@@ -26,18 +26,18 @@ from postroom.brokers.client import (
 from postroom.brokers.rabbitmq import admin
 from postroom.brokers.rabbitmq.bindings import Bindings, Management
 from postroom.brokers.rabbitmq.client import (
-    Link,
+    Client,
     Options,
-    PublishingLink,
+    PublishingClient,
     apply,
     consume,
 )
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.mapping import Copy
-from postroom.brokers.rabbitmq.publisher import Outgoing, Packer, packed_copy
-from postroom.brokers.rabbitmq.subscription import Copies, OversizedError, Subscription
+from postroom.brokers.rabbitmq.publisher import Encoder, Outgoing, encode_copy
+from postroom.brokers.rabbitmq.subscription import CopyPublishers, OversizedError, Subscription
 from postroom.brokers.rabbitmq.topology import (
-    OLDEST_SERVER,
+    MIN_VERSION,
     Names,
     QueueType,
     declarations,
@@ -115,17 +115,17 @@ class RabbitmqBroker:
             connect_timeout=connect_timeout,
             external=external,
             server_name=server_name_indication or None,
-            oldest=OLDEST_SERVER[queue_type],
+            min_version=MIN_VERSION[queue_type],
         )
         self._declare = declare
         self._groups = set(groups)
         self._limit = max_message_bytes
         self._window = max_in_flight
-        self._out: PublishingLink | None = None
-        self._in: Link | None = None
+        self._publishing_client: PublishingClient | None = None
+        self._consuming_client: Client | None = None
         self._subscriptions: dict[Subscription, str] = {}
-        self._packer = Packer(exchange, max_message_bytes)
-        self._keeping = admin.Keeping(
+        self._encoder = Encoder(exchange, max_message_bytes)
+        self._admin = admin.Admin(
             self._names,
             connect=lambda: self._consuming().connection(),
             copy=self._copy,
@@ -160,9 +160,9 @@ class RabbitmqBroker:
 
     async def open(self) -> None:
         """Prepare for use; connections are opened on demand."""
-        if self._in is None:
-            self._in = Link(self._options, "postroom consumer")
-            self._out = PublishingLink(
+        if self._consuming_client is None:
+            self._consuming_client = Client(self._options, "postroom consumer")
+            self._publishing_client = PublishingClient(
                 self._options,
                 "postroom publisher",
                 exchange=self._names.exchange,
@@ -171,20 +171,20 @@ class RabbitmqBroker:
 
     async def close(self) -> None:
         """Disconnect; RabbitMQ requeues unacknowledged deliveries."""
-        incoming, self._in = self._in, None
-        outgoing, self._out = self._out, None
+        incoming, self._consuming_client = self._consuming_client, None
+        outgoing, self._publishing_client = self._publishing_client, None
         for subscription in list(self._subscriptions):
             subscription.fail(CLOSED)
-        for link in (incoming, outgoing):
-            if link is not None:
-                await link.close()
+        for client in (incoming, outgoing):
+            if client is not None:
+                await client.close()
 
     async def ping(self) -> None:
         """Check that the exchange exists and accepts messages. Raises BrokerUnavailable."""
-        link = self._publishing()
+        client = self._publishing()
         async with respond_within(self.place, self._options.failover_seconds * 2):
-            await self._prepare(link)
-            await link.probe()
+            await self._prepare(client)
+            await client.probe()
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
@@ -194,14 +194,14 @@ class RabbitmqBroker:
             return []
         until = publish_deadline(timeout)
         try:
-            link = self._publishing()
+            client = self._publishing()
             async with respond_by(self.place, until):
-                await self._prepare(link)
-                channel = await link.confirms(copies=False)
+                await self._prepare(client)
+                channel = await client.confirms(copies=False)
         except BrokerError as error:
             return [error] * len(messages)
-        packed = self._packer.pack(
-            messages, channel=channel.number, most=channel.connection.frame_max
+        packed = self._encoder.pack(
+            messages, channel=channel.number, frame_max=channel.connection.frame_max
         )
         outgoing = [each for each in packed if isinstance(each, Outgoing)]
         answers = iter(await channel.publish(outgoing, until=until) if outgoing else ())
@@ -226,7 +226,7 @@ class RabbitmqBroker:
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the exchanges, queues and bindings that these groups and their topics need."""
-        return [each.part for each in declarations(self._names, groups) if not each.passing]
+        return [each.part for each in declarations(self._names, groups) if not each.temporary]
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing exchanges, queues and bindings.
@@ -251,9 +251,9 @@ class RabbitmqBroker:
         and None otherwise.
         """
         found = []
-        delayed = None if await self._keeping.delays() else 0
+        delayed = None if await self._admin.has_delayed() else 0
         for group in sorted(self._groups):
-            if (status := await self._keeping.status(group)) is not None:
+            if (status := await self._admin.status(group)) is not None:
                 # Count last, so that messages delivered during the query are included.
                 out = sum(
                     one.unacknowledged for one, name in self._subscriptions.items() if name == group
@@ -266,20 +266,20 @@ class RabbitmqBroker:
     ) -> Sequence[DeadLetter]:
         """Return the dead letters of one group, or of all known groups, oldest first."""
         groups = [group] if group is not None else sorted(self._groups)
-        found = [letter for each in groups for letter in await self._keeping.letters(each, limit)]
+        found = [letter for each in groups for letter in await self._admin.letters(each, limit)]
         return oldest_first(found, limit)
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Append dead letters to their group's queue with attempts reset; return how many."""
-        return await self._keeping.replay(group, positions, limit)
+        return await self._admin.replay(group, positions, limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Delete dead letters permanently; return how many."""
-        return await self._keeping.discard(group, positions, limit)
+        return await self._admin.discard(group, positions, limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Delete a group's queues, or only the bindings and dead letters of these topics.
@@ -291,7 +291,7 @@ class RabbitmqBroker:
         if topics is None:
             self._groups.discard(group)
         await self._bindings.unmark(group, topics)
-        return await self._keeping.drop(group, topics)
+        return await self._admin.drop(group, topics)
 
     @asynccontextmanager
     async def _subscribe(
@@ -312,7 +312,7 @@ class RabbitmqBroker:
             self._subscriptions.pop(subscription, None)
             await subscription.leave()
 
-    def _copies(self, group: str) -> Copies:
+    def _copies(self, group: str) -> CopyPublishers:
         async def delayed(copy: Copy, delay: timedelta) -> None:
             exchange, key = delay_route(self._names, group, delay)
             await self._copy(exchange, key, copy)
@@ -320,18 +320,20 @@ class RabbitmqBroker:
         async def dead(copy: Copy) -> None:
             await self._copy("", self._names.dead(group), copy)
 
-        return Copies(delayed=delayed, dead=dead)
+        return CopyPublishers(delayed=delayed, dead=dead)
 
     async def _copy(self, exchange: str, key: str, copy: Copy) -> None:
         """Publish a copy and wait for its confirm. Raises BrokerUnavailable."""
         async with respond_within(self.place, self._options.failover_seconds) as until:
             channel = await self._publishing().confirms(copies=True)
-        most = channel.connection.frame_max
-        packed = packed_copy(
-            copy, exchange=exchange, routing_key=key, channel=channel.number, most=most
+        frame_max = channel.connection.frame_max
+        packed = encode_copy(
+            copy, exchange=exchange, routing_key=key, channel=channel.number, frame_max=frame_max
         )
         if packed is None:
-            raise OversizedError(f"its headers do not fit into a frame of {most} bytes (frame_max)")
+            raise OversizedError(
+                f"its headers do not fit into a frame of {frame_max} bytes (frame_max)"
+            )
         [refusal] = await channel.publish([packed], until=until)
         if isinstance(refusal, RefusedForGood):
             raise OversizedError(refusal.reason) from refusal
@@ -340,14 +342,14 @@ class RabbitmqBroker:
                 f"no copy could be kept in {exchange or key}: {refusal.reason}"
             ) from refusal
 
-    async def _prepare(self, link: PublishingLink) -> None:
+    async def _prepare(self, client: PublishingClient) -> None:
         """Declare the exchange once per connection, if the option `declare` is set."""
-        if self._declare and (connection := await link.connection()) is not self._prepared:
+        if self._declare and (connection := await client.connection()) is not self._prepared:
             await apply(connection, declarations(self._names, {}))
             self._prepared = connection
 
-    def _publishing(self) -> PublishingLink:
-        return opened(self._out)
+    def _publishing(self) -> PublishingClient:
+        return opened(self._publishing_client)
 
-    def _consuming(self) -> Link:
-        return opened(self._in)
+    def _consuming(self) -> Client:
+        return opened(self._consuming_client)

@@ -18,14 +18,14 @@ from postroom.errors import BrokerUnavailable
 F = TypeVar("F", bound=Frame)
 
 _SUCCESS = 200
-_OURS = 0
-_NO_FAULT = frozenset({320, 403, 404})
+_NO_CODE = 0
+_NOT_MESSAGE_CODES = frozenset({320, 403, 404})
 """Reply codes that no message causes: connection forced, access refused, not found."""
 # Many errors share the reply code 406, so only the text identifies this one.
 _TOO_LARGE = re.compile(r"406 .*message size \d+ is larger than (?:configured )?max size (\d+)")
 
 
-class Wire(Protocol):
+class ChannelOwner(Protocol):
     """The connection interface that a channel uses."""
 
     def write(self, data: bytes) -> None:
@@ -43,11 +43,11 @@ class Closed:
     """Why a channel or connection closed."""
 
     reason: str
-    code: int = _OURS
+    code: int = _NO_CODE
     """The broker's reply code, or 0 if it sent none."""
     method: int = 0
     """The class and method ids of the method that caused the close."""
-    silent: bool = False
+    timed_out: bool = False
     """Whether the client closed it because the broker stopped responding."""
 
     @property
@@ -59,7 +59,7 @@ class Closed:
     @property
     def error_reply(self) -> str | None:
         """The broker's error text, if a published message caused the close."""
-        if self.code in {_OURS, *_NO_FAULT}:
+        if self.code in {_NO_CODE, *_NOT_MESSAGE_CODES}:
             return None
         # Frame errors (501 to 505) apply to the connection and name no method.
         return (
@@ -77,7 +77,7 @@ class ChannelLost(BrokerUnavailable):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Arrived:
+class RawMessage:
     """A message received from the broker, with the fields of the method that carried it."""
 
     method: int
@@ -98,7 +98,7 @@ class Listener(Protocol):
     def acknowledged(self, tag: int, *, multiple: bool, positive: bool) -> None:
         """Handle a publisher confirm."""
 
-    def arrived(self, content: Arrived) -> None:
+    def arrived(self, content: RawMessage) -> None:
         """Handle a delivery or a returned message."""
 
     def cancelled(self) -> None:
@@ -111,7 +111,7 @@ class Listener(Protocol):
 class Channel:
     """An AMQP channel. Replies arrive in order, so any number of calls may be in flight."""
 
-    def __init__(self, connection: Wire, number: int, listener: Listener | None) -> None:
+    def __init__(self, connection: ChannelOwner, number: int, listener: Listener | None) -> None:
         """Use channel `number` of the connection."""
         self.connection = connection
         self.number = number
@@ -127,7 +127,7 @@ class Channel:
     def begin(self, method: Frame) -> "asyncio.Future[Frame]":
         """Send a method and return a future for its reply, which may fail with ChannelLost."""
         future: asyncio.Future[Frame] = asyncio.get_running_loop().create_future()
-        future.add_done_callback(look)
+        future.add_done_callback(retrieve_exception)
         if self.ended is not None:
             future.set_exception(ChannelLost(self.ended))
             return future
@@ -167,7 +167,7 @@ class Channel:
         for call in pending:
             if not call.done():
                 call.set_exception(ChannelLost(how))
-        self._say(how)
+        self._notify(how)
         return closing
 
     def end(self, how: Closed) -> None:
@@ -176,9 +176,9 @@ class Channel:
         for call in calls:
             if not call.done():
                 call.set_exception(ChannelLost(how))
-        self._say(how)
+        self._notify(how)
 
-    def _say(self, how: Closed) -> None:
+    def _notify(self, how: Closed) -> None:
         if self.ended is None:
             self.ended = how
             if self.listener is not None:
@@ -252,7 +252,7 @@ class GetOk(Frame):
 
     name = "Basic.GetOk"
 
-    def __init__(self, content: Arrived) -> None:
+    def __init__(self, content: RawMessage) -> None:
         """Keep the content."""
         self.content = content
 
@@ -267,16 +267,16 @@ def closed_by(method: commands.Channel.Close | commands.Connection.Close) -> Clo
     )
 
 
-def _arrived(index: int, data: memoryview, *, header: bytes, body: bytes) -> Arrived:
+def _arrived(index: int, data: memoryview, *, header: bytes, body: bytes) -> RawMessage:
     """Parse the method that precedes a message's header and body."""
     if index == frames.RETURN:
         code = int.from_bytes(data[4:6])
         text, at = _short(data, 6)
         _, at = _short(data, at)
         key, _ = _short(data, at)
-        said = decode_text(text)
-        return Arrived(
-            method=index, code=code, text=said, routing_key=key, header=header, body=body
+        reply_text = decode_text(text)
+        return RawMessage(
+            method=index, code=code, text=reply_text, routing_key=key, header=header, body=body
         )
     at = 4
     if index == frames.DELIVER:
@@ -285,7 +285,7 @@ def _arrived(index: int, data: memoryview, *, header: bytes, body: bytes) -> Arr
     redelivered = bool(data[at + 8] & 1)
     _, at = _short(data, at + 9)
     key, _ = _short(data, at)
-    return Arrived(
+    return RawMessage(
         method=index, tag=tag, redelivered=redelivered, routing_key=key, header=header, body=body
     )
 
@@ -295,7 +295,7 @@ def _short(data: memoryview, at: int) -> tuple[bytes, int]:
     return bytes(data[at + 1 : end]), end
 
 
-def look(future: "asyncio.Future[Any]") -> None:
+def retrieve_exception(future: "asyncio.Future[Any]") -> None:
     """Retrieve a future's exception, so that asyncio does not log it for an abandoned call."""
     if not future.cancelled():
         future.exception()

@@ -11,13 +11,13 @@ from pamqp import commands
 
 from postroom.broker import APPLY
 from postroom.brokers.client import (
-    OnDemand,
+    Reconnecting,
     respond_within,
 )
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
-from postroom.brokers.rabbitmq.publisher import Confirms
+from postroom.brokers.rabbitmq.publisher import Publisher
 from postroom.brokers.rabbitmq.topology import DELIVERY_LIMIT, Declaration, without_delivery_limit
 from postroom.brokers.rabbitmq.url import AmqpUrl
 from postroom.brokers.tls import Tls
@@ -37,7 +37,7 @@ class Options:
     external: bool
     server_name: str | None
     """The name to send in the TLS handshake and to verify, if it is not the host's."""
-    oldest: tuple[int, int]
+    min_version: tuple[int, int]
     """The oldest supported server version."""
 
     @property
@@ -46,29 +46,31 @@ class Options:
         return self.connect_timeout.total_seconds() * len(self.url.servers)
 
 
-class Link(OnDemand[Connection]):
+class Client(Reconnecting[Connection]):
     """A connection to RabbitMQ that is opened on demand."""
 
     def __init__(self, options: Options, name: str) -> None:
         """Connect with these options; `name` is the connection name shown by RabbitMQ."""
         nodes = deque(options.url.nodes)
-        super().__init__(lambda: _any_node(nodes, options, name), patience=options.connect_timeout)
+        super().__init__(
+            lambda: _connect_any(nodes, options, name), timeout=options.connect_timeout
+        )
 
 
-async def _any_node(nodes: deque[AmqpUrl], options: Options, name: str) -> Connection:
+async def _connect_any(nodes: deque[AmqpUrl], options: Options, name: str) -> Connection:
     """Connect to the first node that accepts the connection."""
     errors = []
     for node in tuple(nodes):
         # Rotate first: after a lost connection or a cancelled attempt, start with the next node.
         nodes.rotate(-1)
         try:
-            return await _connected(node, options, name)
+            return await _connect(node, options, name)
         except BrokerUnavailable as error:
             errors.append(error)
     raise BrokerUnavailable("; ".join(map(str, errors))) from errors[-1]
 
 
-async def _connected(node: AmqpUrl, options: Options, name: str) -> Connection:
+async def _connect(node: AmqpUrl, options: Options, name: str) -> Connection:
     async with respond_within(node.place, options.connect_timeout.total_seconds()):
         return await open_connection(
             node,
@@ -77,11 +79,11 @@ async def _connected(node: AmqpUrl, options: Options, name: str) -> Connection:
             external=options.external,
             name=name,
             server_name=options.server_name,
-            oldest=options.oldest,
+            min_version=options.min_version,
         )
 
 
-class PublishingLink(Link):
+class PublishingClient(Client):
     """A connection used only for publishing, so that blocking it does not stall consumers."""
 
     def __init__(self, options: Options, name: str, *, exchange: str, window: int) -> None:
@@ -90,9 +92,9 @@ class PublishingLink(Link):
         self._exchange = exchange
         self._window = window
         self._opening = asyncio.Lock()
-        self._confirms: dict[bool, Confirms] = {}
+        self._confirms: dict[bool, Publisher] = {}
 
-    async def confirms(self, *, copies: bool) -> Confirms:
+    async def confirms(self, *, copies: bool) -> Publisher:
         """Return the confirm channel for messages, or the one for copies.
 
         They are separate so that a message that closes its channel cannot fail a retry. Raises
@@ -106,7 +108,7 @@ class PublishingLink(Link):
             if found is None or not found.usable or found.connection is not connection:
                 if not copies:
                     await self._check(connection, self._exchange)
-                found = Confirms(connection, window=self._window)
+                found = Publisher(connection, window=self._window)
                 await found.open()
                 self._confirms[copies] = found
             return found
@@ -125,7 +127,7 @@ class PublishingLink(Link):
         the user may write to it, and that the broker is not blocking publishers.
         """
         channel = await connection.channel()
-        blocked = asyncio.ensure_future(connection.unblocking.wait())
+        blocked = asyncio.ensure_future(connection.blocked_changed.wait())
         try:
             replies = [channel.begin(commands.Tx.Select())]
             channel.write(
@@ -139,7 +141,7 @@ class PublishingLink(Link):
                 raise _blocked(connection.blocked)
             await replies[-1]
         except ChannelLost as lost:
-            raise _explained(lost.closed, f"the exchange {exchange or 'amq.default'!r}") from lost
+            raise _translate(lost.closed, f"the exchange {exchange or 'amq.default'!r}") from lost
         finally:
             blocked.cancel()
             channel.drop()
@@ -148,17 +150,17 @@ class PublishingLink(Link):
 async def apply(connection: Connection, wanted: Sequence[Declaration]) -> None:
     """Create what is missing. Raises SettingsError if an object exists with different settings."""
     pending = list(wanted)
-    while not await _made(connection, pending):
+    while not await _declare(connection, pending):
         pass
 
 
-async def _made(connection: Connection, wanted: list[Declaration]) -> bool:
+async def _declare(connection: Connection, wanted: list[Declaration]) -> bool:
     """Send the declarations, and return False if they must be repeated.
 
     That happens if another process deleted the gate, or if a queue from RabbitMQ 3 lacks the
     delivery limit. In the second case, its declaration in `wanted` is replaced by one without it.
     """
-    passing = [each.method for each in wanted if each.passing]
+    temporary = [each.method for each in wanted if each.temporary]
     channel = await connection.channel()
     try:
         calls = [(each, channel.begin(each.method)) for each in wanted]
@@ -166,7 +168,7 @@ async def _made(connection: Connection, wanted: list[Declaration]) -> bool:
             try:
                 await call
             except ChannelLost as lost:
-                if each.passing and lost.closed.code == MISSING:
+                if each.temporary and lost.closed.code == MISSING:
                     return False
                 if (
                     lost.closed.code == DIFFERENT
@@ -176,7 +178,7 @@ async def _made(connection: Connection, wanted: list[Declaration]) -> bool:
                     wanted[wanted.index(each)] = older
                     return False
                 raise _not_declared(each, lost.closed) from lost
-        for method in passing:
+        for method in temporary:
             if isinstance(method, commands.Exchange.Declare):
                 await channel.begin(commands.Exchange.Delete(exchange=method.exchange))
     finally:
@@ -206,7 +208,7 @@ async def passive(connection: Connection, *queues: str) -> list[commands.Queue.D
                 found.append(answer)
     except ChannelLost as lost:
         if lost.closed.code != MISSING:
-            raise _explained(lost.closed, f"the queue {queues[len(found)]!r}") from lost
+            raise _translate(lost.closed, f"the queue {queues[len(found)]!r}") from lost
     finally:
         await channel.close()
     return found
@@ -220,10 +222,10 @@ async def consume(channel: Channel, queue: str, prefetch: int) -> None:
         )
         await channel.call(commands.Basic.Consume(queue=queue), commands.Basic.ConsumeOk)
     except ChannelLost as lost:
-        raise _explained(lost.closed, f"the queue {queue!r}") from lost
+        raise _translate(lost.closed, f"the queue {queue!r}") from lost
 
 
-def _explained(closed: Closed, what: str) -> BrokerUnavailable:
+def _translate(closed: Closed, what: str) -> BrokerUnavailable:
     match closed.code:
         case 404:
             return TopologyMissing(f"{what} does not exist ({closed.reason}); {APPLY}")

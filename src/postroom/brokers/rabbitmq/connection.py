@@ -18,7 +18,7 @@ from postroom.brokers.rabbitmq.channel import (
     Closed,
     Listener,
     closed_by,
-    look,
+    retrieve_exception,
 )
 from postroom.brokers.rabbitmq.url import AmqpUrl
 from postroom.brokers.tls import Tls
@@ -38,41 +38,42 @@ class Connection(asyncio.Protocol):
         """The reason from `connection.blocked`, or None if the broker accepts messages."""
         self.frame_max = 0
         self.version = (0, 0)
-        self.unblocking = asyncio.Event()
+        self.blocked_changed = asyncio.Event()
         """Wakes its waiters whenever `blocked` changes."""
         self.ended: Closed | None = None
         self.done = asyncio.Event()
-        self.heard_at = 0.0
+        self.last_read_at = 0.0
         """The event loop time at which data was last received."""
         self._url = url
         self._heartbeat = heartbeat
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._rest = b""
-        self._zero = Channel(self, 0, None)
-        self._channels: dict[int, Channel] = {0: self._zero}
+        self._control_channel = Channel(self, 0, None)
+        self._channels: dict[int, Channel] = {0: self._control_channel}
         self._free: deque[int] = deque()
         self._highest = 0
         self._channel_max = 1
         self._start: asyncio.Future[tuple[str, str]] = self._loop.create_future()
-        self._start.add_done_callback(look)
-        self._beat: asyncio.TimerHandle | None = None
+        self._start.add_done_callback(retrieve_exception)
+        self._heartbeat_timer: asyncio.TimerHandle | None = None
 
     # Driver interface
 
-    async def shake_hands(self, *, external: bool, name: str, oldest: tuple[int, int]) -> None:
+    async def handshake(self, *, external: bool, name: str, min_version: tuple[int, int]) -> None:
         """Log in and negotiate the limits. Raises BrokerUnavailable."""
         self.write(ProtocolHeader(0, 9, 1).marshal())
         product, version = await self._start
         self.version = _version(version)
         # Other AMQP servers have their own version numbers.
-        if product == "RabbitMQ" and (0, 0) < self.version < oldest:
+        if product == "RabbitMQ" and (0, 0) < self.version < min_version:
             raise BrokerUnavailable(
                 f"{self._url.place} runs RabbitMQ {version}, but Postroom needs "
-                f"{oldest[0]}.{oldest[1]} or newer for this queue_type: upgrade the server"
+                f"{min_version[0]}.{min_version[1]} or newer for this queue_type: "
+                "upgrade the server"
             )
         response = "" if external else f"\0{self._url.username}\0{self._url.password}"
-        tune = await self._zero.call(
+        tune = await self._control_channel.call(
             commands.Connection.StartOk(
                 client_properties={
                     "product": "Postroom",
@@ -98,8 +99,10 @@ class Connection(asyncio.Protocol):
                 commands.Connection.TuneOk(self._channel_max, self.frame_max, heartbeat), 0
             )
         )
-        await self._zero.call(commands.Connection.Open(self._url.vhost), commands.Connection.OpenOk)
-        self._keep_alive(heartbeat / 2)
+        await self._control_channel.call(
+            commands.Connection.Open(self._url.vhost), commands.Connection.OpenOk
+        )
+        self._send_heartbeat(heartbeat / 2)
 
     async def channel(self, listener: Listener | None = None) -> Channel:
         """Open a channel. Raises BrokerUnavailable."""
@@ -124,15 +127,15 @@ class Connection(asyncio.Protocol):
         """Close gracefully. The caller sets the timeout."""
         if self.ended is None:
             try:
-                await self._zero.begin(commands.Connection.Close(_SUCCESS, "", 0, 0))
+                await self._control_channel.begin(commands.Connection.Close(_SUCCESS, "", 0, 0))
             except BrokerUnavailable:
                 pass
             finally:
                 self.abort("the connection was closed")
 
-    def abort(self, reason: str, *, silent: bool = False) -> None:
+    def abort(self, reason: str, *, timed_out: bool = False) -> None:
         """Close immediately, without the closing handshake."""
-        self._end(Closed(reason=reason, silent=silent))
+        self._end(Closed(reason=reason, timed_out=timed_out))
 
     # Event loop callbacks
 
@@ -140,7 +143,7 @@ class Connection(asyncio.Protocol):
         """Store the transport."""
         # uvloop's transports have the same methods, but do not inherit from asyncio.Transport.
         self._transport = cast("asyncio.Transport", transport)
-        self.heard_at = self._loop.time()
+        self.last_read_at = self._loop.time()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Close all channels and fail their pending calls."""
@@ -148,7 +151,7 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Dispatch the complete frames and buffer the remainder."""
-        self.heard_at = self._loop.time()
+        self.last_read_at = self._loop.time()
         if self._rest:
             data = self._rest + data
         view, at, size = memoryview(data), 0, len(data)
@@ -195,24 +198,24 @@ class Connection(asyncio.Protocol):
             case commands.Connection.Unblocked():
                 self._block(None)
             case Frame():
-                self._zero.answered(method)
+                self._control_channel.answered(method)
 
     def _block(self, reason: str | None) -> None:
         self.blocked = reason
-        self.unblocking.set()
-        self.unblocking.clear()
+        self.blocked_changed.set()
+        self.blocked_changed.clear()
 
-    def _keep_alive(self, pause: float) -> None:
+    def _send_heartbeat(self, pause: float) -> None:
         if self.ended is not None or pause <= 0:
             return
-        silent = self._loop.time() - self.heard_at
-        if silent > pause * 4:
+        idle = self._loop.time() - self.last_read_at
+        if idle > pause * 4:
             self.abort(
-                f"connection lost: no sign of life from the broker for {silent:.0f} s", silent=True
+                f"connection lost: no sign of life from the broker for {idle:.0f} s", timed_out=True
             )
             return
         self.write(frames.frame(frames.HEARTBEAT, 0, b""))
-        self._beat = self._loop.call_later(pause, self._keep_alive, pause)
+        self._heartbeat_timer = self._loop.call_later(pause, self._send_heartbeat, pause)
 
     def _number(self) -> int:
         if self._free:
@@ -226,8 +229,8 @@ class Connection(asyncio.Protocol):
         if self.ended is not None:
             return
         self.ended = how
-        if self._beat is not None:
-            self._beat.cancel()
+        if self._heartbeat_timer is not None:
+            self._heartbeat_timer.cancel()
         transport, self._transport = self._transport, None
         if transport is not None:
             # If the broker initiated the close, flush what is already written.
@@ -247,7 +250,7 @@ async def open_connection(
     external: bool,
     name: str,
     server_name: str | None = None,
-    oldest: tuple[int, int] = (0, 0),
+    min_version: tuple[int, int] = (0, 0),
 ) -> Connection:
     """Connect and log in. The caller sets the timeout. Raises BrokerUnavailable."""
     loop = asyncio.get_running_loop()
@@ -260,7 +263,7 @@ async def open_connection(
     except (OSError, ValueError) as error:
         raise BrokerUnavailable(f"cannot connect to {url.place}: {error}") from error
     try:
-        await connection.shake_hands(external=external, name=name, oldest=oldest)
+        await connection.handshake(external=external, name=name, min_version=min_version)
     except ChannelLost as lost:
         _refused(url, lost)
     except BaseException:

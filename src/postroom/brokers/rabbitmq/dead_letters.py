@@ -18,11 +18,11 @@ from postroom._clock import nearest_moment, to_micros
 from postroom._tasks import to_its_end
 from postroom.broker import DeadLetter
 from postroom.brokers.rabbitmq import frames, mapping
-from postroom.brokers.rabbitmq.channel import Arrived, Channel, ChannelLost, GetOk
-from postroom.brokers.rabbitmq.client import MISSING, PublishingLink
+from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, GetOk, RawMessage
+from postroom.brokers.rabbitmq.client import MISSING, PublishingClient
 from postroom.brokers.rabbitmq.frames import Properties
 from postroom.brokers.rabbitmq.mapping import Copy
-from postroom.brokers.rabbitmq.publisher import Confirms, Outgoing, packed_copy
+from postroom.brokers.rabbitmq.publisher import Outgoing, Publisher, encode_copy
 from postroom.brokers.rabbitmq.topology import Names
 from postroom.errors import BrokerUnavailable, OutcomeUnknown, RefusedForGood
 from postroom.message import Message
@@ -41,10 +41,10 @@ _REASONS = {
 }
 
 
-class Held:
+class FetchedLetter:
     """A dead letter that was delivered and is not acknowledged yet."""
 
-    def __init__(self, content: Arrived, group: str, queues: Sequence[str]) -> None:
+    def __init__(self, content: RawMessage, group: str, queues: Sequence[str]) -> None:
         """Parse as much of it as possible."""
         self.content = content
         self.properties: Properties | None = None
@@ -82,7 +82,7 @@ class Held:
 
 
 def _letter(
-    content: Arrived, properties: Properties, group: str, queues: Sequence[str]
+    content: RawMessage, properties: Properties, group: str, queues: Sequence[str]
 ) -> DeadLetter:
     message = mapping.message_of(properties, content.routing_key, content.body, queues)
     death = next(iter(mapping.deaths(properties)), {})
@@ -108,32 +108,34 @@ def _fingerprint(message: Message) -> int:
     return int.from_bytes(sha256(ascii(fields).encode() + message.payload).digest()[:6])
 
 
-def _age(held: Held) -> tuple[datetime, int]:
+def _age(held: FetchedLetter) -> tuple[datetime, int]:
     return held.letter.died_at, held.letter.position if held.has(mapping.POSITION) else 0
 
 
-class Browser:
+class DeadLetterBrowser:
     """Holds the dead letters of one group until `restore` puts back those that were not removed."""
 
-    def __init__(self, channel: Channel, link: PublishingLink, names: Names, group: str) -> None:
-        """Read on `channel`, and republish on `link`."""
+    def __init__(
+        self, channel: Channel, client: PublishingClient, names: Names, group: str
+    ) -> None:
+        """Read on `channel`, and republish on `client`."""
         self._channel = channel
-        self._link = link
+        self._client = client
         self._group = group
         self._queues = names.queues(group)
         self._queue = names.dead(group)
         self._quorum = names.queue_type == "quorum"
-        self._held: dict[int, Held] = {}
+        self._held: dict[int, FetchedLetter] = {}
         self._numbered: dict[int, DeadLetter] = {}
         self._took_any = False
 
-    async def read(self, limit: int | None = None) -> list[Held]:
+    async def read(self, limit: int | None = None) -> list[FetchedLetter]:
         """Take all ready letters, or `limit` more; return all that are held, oldest first."""
         ready, _ = await self._counts()
         count = ready if limit is None else min(ready, limit)
         if count and self._quorum and not self._held:
             try:
-                await self._link.probe("")
+                await self._client.probe("")
             except BrokerUnavailable as error:
                 raise BrokerUnavailable(
                     f"the dead letters in {self._queue!r} were not read, because they could not "
@@ -143,7 +145,7 @@ class Browser:
             await to_its_end(self._take(min(_BATCH, count - start)))
         return sorted(self._held.values(), key=_age)
 
-    def remove(self, held: Held) -> None:
+    def remove(self, held: FetchedLetter) -> None:
         """Delete a letter from the queue."""
         tag = held.content.tag
         self._channel.write(frames.tagged_method(frames.ACK, self._channel.number, tag, b"\0"))
@@ -194,16 +196,18 @@ class Browser:
             if not isinstance(answer := await call, GetOk):
                 continue  # another reader has it
             self._took_any = True
-            held = self._held[answer.content.tag] = Held(answer.content, self._group, self._queues)
+            held = self._held[answer.content.tag] = FetchedLetter(
+                answer.content, self._group, self._queues
+            )
             if held.readable and held.has(mapping.POSITION):
                 first = self._numbered.setdefault(held.letter.position, held.letter)
                 if first is not held.letter and first == held.letter:
                     self.remove(held)  # a reader was killed between its copy and its ack
 
-    async def _republish(self, letters: Sequence[Held]) -> None:
+    async def _republish(self, letters: Sequence[FetchedLetter]) -> None:
         if self._channel.ended is not None:
             raise ChannelLost(self._channel.ended)  # the broker has requeued the originals
-        confirms = await self._link.confirms(copies=True)
+        confirms = await self._client.confirms(copies=True)
         packed = {one: copy for one in letters if (copy := self._packed(one, confirms))}
         until = asyncio.get_running_loop().time() + _CONFIRM_SECONDS
         results = await confirms.publish(list(packed.values()), until=until)
@@ -219,11 +223,15 @@ class Browser:
             error = next(iter(unknown.values()))
             raise BrokerUnavailable(f"dead letters were requeued: {error.reason}") from error
 
-    def _packed(self, held: Held, confirms: Confirms) -> Outgoing | None:
-        most = confirms.connection.frame_max
+    def _packed(self, held: FetchedLetter, confirms: Publisher) -> Outgoing | None:
+        frame_max = confirms.connection.frame_max
         for copy in held.copies():
-            if packed := packed_copy(
-                copy, exchange="", routing_key=self._queue, channel=confirms.number, most=most
+            if packed := encode_copy(
+                copy,
+                exchange="",
+                routing_key=self._queue,
+                channel=confirms.number,
+                frame_max=frame_max,
             ):
                 return packed
         return None

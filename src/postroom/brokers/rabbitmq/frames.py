@@ -87,24 +87,31 @@ def tagged_method(method: int, channel: int, tag: int, flags: bytes) -> bytes:
     return frame(METHOD, channel, METHOD_ID.pack(method) + LONGLONG.pack(tag) + flags)
 
 
-def content_frames(channel: int, properties: bytes, flags: int, body: bytes, most: int) -> bytes:
-    """Return a message's header and body frames, each at most `most` bytes."""
-    return message_frames(b"", channel, (properties,), flags, body, most)
+def content_frames(
+    channel: int, properties: bytes, flags: int, body: bytes, frame_max: int
+) -> bytes:
+    """Return a message's header and body frames, each at most `frame_max` bytes."""
+    return message_frames(b"", channel, (properties,), flags, body, frame_max)
 
 
 def message_frames(
-    method: bytes, channel: int, properties: Iterable[bytes], flags: int, body: bytes, most: int
+    method: bytes,
+    channel: int,
+    properties: Iterable[bytes],
+    flags: int,
+    body: bytes,
+    frame_max: int,
 ) -> bytes:
     """Return the method frame followed by the message's header and body frames.
 
     `properties` holds the encoded properties in pieces. Raises ValueError if they do not fit into
-    one frame of `most` bytes.
+    one frame of `frame_max` bytes.
     """
     size, length = len(body), 14 + sum(map(len, properties))
-    if length + OVERHEAD > most:
+    if length + OVERHEAD > frame_max:
         raise ValueError("the properties do not fit")
     head = _HEAD.pack(HEADER, channel, length, 60, 0, size, flags)
-    room = most - OVERHEAD
+    room = frame_max - OVERHEAD
     if 0 < size <= room:
         # Hot path: a single join, because a batch has hundreds of messages.
         return b"".join(

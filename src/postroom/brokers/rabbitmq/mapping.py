@@ -28,7 +28,7 @@ REASON, DIED_AT, POSITION = b"postroom-reason", b"postroom-died-at", b"postroom-
 _AS_HEADERS = {frames.EXPIRATION: b"postroom-expiration", frames.USER_ID: b"postroom-user-id"}
 """Properties that a copy keeps as headers: it would expire, or fail the check of the user id."""
 
-OURS = frozenset(
+RESERVED = frozenset(
     {KEY, VERSION, DELIVER_AT, EXPIRES_AT, TOPIC, ATTEMPTS, DUE_AT, REASON, DIED_AT, POSITION}
     | set(_AS_HEADERS.values())
 )
@@ -47,8 +47,8 @@ _FLAGS = (
     frames.CONTENT_TYPE | frames.DELIVERY_MODE | frames.MESSAGE_ID | frames.TIMESTAMP | frames.TYPE
 )
 _PERSISTENT = b"\x02"
-_LONGEST = 255
-_LARGEST = 2**63
+_MAX_NAME_BYTES = 255
+_INT64_LIMIT = 2**63
 
 
 def properties_of(message: Message, stamp: bytes) -> tuple[int, tuple[bytes, ...]]:
@@ -81,7 +81,7 @@ def _table(message: Message) -> bytes:
         data = message.key.encode()
         entries += (_KEY_ENTRY, pack(len(data)), data)
     if message.version is not None:
-        if not -_LARGEST <= message.version < _LARGEST:
+        if not -_INT64_LIMIT <= message.version < _INT64_LIMIT:
             raise RefusedForGood("its version does not fit into 64 bits")
         entries += (_VERSION_NAME, number_value(message.version))
     if message.deliver_at is not None:
@@ -101,11 +101,13 @@ def _name(name: str) -> bytes:
     """Encode a header name, escaped if reserved, followed by the type tag of a string."""
     event = _EVENTS.sent(name)
     data = (event or name).encode()
-    special = data in OURS or data in _ROUTING or data.lower().startswith(_SPECIAL)
+    special = data in RESERVED or data in _ROUTING or data.lower().startswith(_SPECIAL)
     if event is None and (special or _EVENTS.received(name)):
         data = _ESCAPE + data
-    if len(data) > _LONGEST:
-        raise RefusedForGood(f"the name of a header has {len(data)} bytes, {_LONGEST} are possible")
+    if len(data) > _MAX_NAME_BYTES:
+        raise RefusedForGood(
+            f"the name of a header has {len(data)} bytes, {_MAX_NAME_BYTES} are possible"
+        )
     return bytes((len(data),)) + data + b"S"
 
 
@@ -147,8 +149,8 @@ def _topic_of(properties: Properties, routing_key: str, queues: Collection[str])
     Dead-lettering replaces that key with a queue name, and only then is `x-death` consulted. Its
     older entries describe the sender's own queues.
     """
-    if (said := properties.header(TOPIC)) is not None:
-        return said
+    if (header := properties.header(TOPIC)) is not None:
+        return header
     if routing_key in queues:
         for death in deaths(properties):
             match death.get("routing-keys"):
@@ -173,7 +175,7 @@ def _user_headers(properties: Properties) -> Mapping[str, str]:
     found = {
         _header_of(name): frames.as_text(value)
         for name, value in properties.headers.items()
-        if name not in OURS and value != frames.VOID and not _is_rabbits(name)
+        if name not in RESERVED and value != frames.VOID and not _is_broker_header(name)
     }
     # Other producers set these as AMQP properties; Postroom uses headers.
     if correlation := properties.text(frames.CORRELATION_ID):
@@ -192,7 +194,7 @@ def _header_of(name: bytes) -> str:
     return _EVENTS.received(text) or text
 
 
-def _is_rabbits(name: bytes) -> bool:
+def _is_broker_header(name: bytes) -> bool:
     """Whether RabbitMQ writes or interprets the header. Postroom escapes such names on publish."""
     return name.startswith(b"x-") and (
         _is_history(name) or name == b"x-delay" or name.startswith((b"x-opt-", b"x-stream-"))

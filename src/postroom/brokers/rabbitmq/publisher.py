@@ -11,7 +11,7 @@ from pamqp import commands
 from postroom.broker import APPLY
 from postroom.brokers.mapping import decode_text, invalid_unicode, too_large
 from postroom.brokers.rabbitmq import frames, mapping
-from postroom.brokers.rabbitmq.channel import Arrived, Channel, Closed
+from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.errors import (
@@ -23,8 +23,8 @@ from postroom.errors import (
 )
 from postroom.message import Message
 
-_UNREAD = object()
-_TOPICS = 10_000
+_PENDING = object()
+_MAX_CACHED_TOPICS = 10_000
 
 
 class Outgoing(NamedTuple):  # built per message, in a third of a dataclass's time
@@ -36,7 +36,7 @@ class Outgoing(NamedTuple):  # built per message, in a third of a dataclass's ti
     body_size: int = 0
 
 
-class _Flight:
+class _Batch:
     """Messages sent in one write, and the result of each."""
 
     __slots__ = ("_index", "done", "first", "low", "missing", "outgoing", "results", "returned")
@@ -48,13 +48,13 @@ class _Flight:
         self.outgoing = outgoing
         self.done = done
         self.missing = len(outgoing)
-        self.results: list[BrokerError | object | None] = [_UNREAD] * len(outgoing)
+        self.results: list[BrokerError | object | None] = [_PENDING] * len(outgoing)
         self.low = 0
         self.returned: dict[int, BrokerError] = {}
         self._index: dict[tuple[str, str], deque[int]] | None = None
 
     def settle(self, position: int, *, positive: bool) -> None:
-        if self.results[position] is _UNREAD:
+        if self.results[position] is _PENDING:
             self.missing -= 1
             if positive:
                 self.results[position] = self.returned.get(position) if self.returned else None
@@ -65,7 +65,7 @@ class _Flight:
 
     def settle_up_to(self, position: int, *, positive: bool) -> None:
         end = min(position + 1, len(self.outgoing))
-        unread = self.results[self.low : end].count(_UNREAD)
+        unread = self.results[self.low : end].count(_PENDING)
         if positive and not self.returned and unread == end - self.low:
             self.results[self.low : end] = [None] * unread
             self.missing -= unread
@@ -74,7 +74,7 @@ class _Flight:
                 self.settle(each, positive=positive)
         self.low = max(self.low, end)
 
-    def give_back(self, content: Arrived) -> bool:
+    def record_return(self, content: RawMessage) -> bool:
         """Record a returned message; return whether it belongs to this batch."""
         try:
             message_id = frames.read_header(content.header)[1].text(frames.MESSAGE_ID) or ""
@@ -89,7 +89,7 @@ class _Flight:
         waiting = self._index.get(name)
         while waiting:
             position = waiting.popleft()
-            if self.results[position] is _UNREAD:
+            if self.results[position] is _PENDING:
                 self.returned[position] = RefusedForNow(
                     f"no queue takes messages of topic {name[1]!r} "
                     f"({content.code} {content.text}); {APPLY}. If no subscriber is needed, "
@@ -100,18 +100,18 @@ class _Flight:
         return False
 
 
-class Confirms:
+class Publisher:
     """A channel in confirm mode that allows concurrent `publish` calls."""
 
     def __init__(self, connection: Connection, *, window: int) -> None:
         """Allow at most `window` unconfirmed messages."""
         self.connection = connection
         self._window = window
-        self._flights: deque[_Flight] = deque()
+        self._batches: deque[_Batch] = deque()
         self._published = 0
         self._in_flight = 0
         self._room = asyncio.Event()
-        self._turn = asyncio.Lock()
+        self._write_lock = asyncio.Lock()
         self._ended: Closed | None = None
         self._channel: Channel | None = None
         self._calls = 0
@@ -142,31 +142,31 @@ class Confirms:
 
         Returns one result per message. Broker errors are returned, never raised.
         """
-        flights: list[_Flight] = []
+        batches: list[_Batch] = []
         timed_out = False
         began = self._now()
         self._calls += 1
         try:
             async with asyncio.timeout_at(until):
-                await self._write(outgoing, flights)
-                for flight in flights:
-                    await asyncio.shield(flight.done)
+                await self._write(outgoing, batches)
+                for batch in batches:
+                    await asyncio.shield(batch.done)
         except TimeoutError:
             timed_out = True
-            self._give_up(began)
+            self._retire(began)
         finally:
-            for flight in flights:
-                flight.done.cancel()
+            for batch in batches:
+                batch.done.cancel()
             self._calls -= 1
             if self._retired and not self._calls and self._channel is not None:
                 self._channel.drop()
-        written = sum(len(flight.outgoing) for flight in flights)
+        written = sum(len(batch.outgoing) for batch in batches)
         results = [
             self._result(result, sent, timed_out=timed_out)
-            for flight in flights
-            for result, sent in zip(flight.results, flight.outgoing, strict=True)
+            for batch in batches
+            for result, sent in zip(batch.results, batch.outgoing, strict=True)
         ]
-        unsent = self._why_unsent()
+        unsent = self._unsent_error()
         return results + [unsent] * (len(outgoing) - written)
 
     # Channel callbacks
@@ -174,26 +174,26 @@ class Confirms:
     def acknowledged(self, tag: int, *, multiple: bool, positive: bool) -> None:
         """Record the confirm of one message, or with `multiple` of all up to `tag`."""
         before = self._in_flight
-        for flight in self._flights:
-            position = tag - flight.first
+        for batch in self._batches:
+            position = tag - batch.first
             if position < 0:
                 break
-            missing = flight.missing
+            missing = batch.missing
             if multiple:
-                flight.settle_up_to(position, positive=positive)
-            elif position < len(flight.outgoing):
-                flight.settle(position, positive=positive)
-            self._in_flight -= missing - flight.missing
-            if not flight.missing and not flight.done.done():
-                flight.done.set_result(None)
-        while self._flights and not self._flights[0].missing:
-            self._flights.popleft()
+                batch.settle_up_to(position, positive=positive)
+            elif position < len(batch.outgoing):
+                batch.settle(position, positive=positive)
+            self._in_flight -= missing - batch.missing
+            if not batch.missing and not batch.done.done():
+                batch.done.set_result(None)
+        while self._batches and not self._batches[0].missing:
+            self._batches.popleft()
         if self._in_flight < before:
             self._room.set()
 
-    def arrived(self, content: Arrived) -> None:
+    def arrived(self, content: RawMessage) -> None:
         """Record an unroutable message; its confirm follows."""
-        any(flight.give_back(content) for flight in self._flights)
+        any(batch.record_return(content) for batch in self._batches)
 
     def cancelled(self) -> None:
         """Do nothing: this channel has no consumer."""
@@ -202,12 +202,12 @@ class Confirms:
         """Wake all pending calls."""
         self._ended = how
         self._room.set()
-        for flight in self._flights:
-            if not flight.done.done():
-                flight.done.set_result(None)
+        for batch in self._batches:
+            if not batch.done.done():
+                batch.done.set_result(None)
 
-    async def _write(self, outgoing: Sequence[Outgoing], flights: list[_Flight]) -> None:
-        async with self._turn:  # keeps the writes of two calls from interleaving
+    async def _write(self, outgoing: Sequence[Outgoing], batches: list[_Batch]) -> None:
+        async with self._write_lock:  # keeps the writes of two calls from interleaving
             at = 0
             while at < len(outgoing) and self._ended is None:
                 if self.connection.blocked is not None:
@@ -218,17 +218,17 @@ class Confirms:
                     await self._room.wait()
                     continue
                 part = outgoing[at : at + room]
-                flight = _Flight(
+                batch = _Batch(
                     self._published + 1, part, asyncio.get_running_loop().create_future()
                 )
-                flights.append(flight)
-                self._flights.append(flight)
+                batches.append(batch)
+                self._batches.append(batch)
                 self._published += len(part)
                 self._in_flight += len(part)
                 at += len(part)
                 self.connection.write(b"".join([each.data for each in part]))
 
-    def _give_up(self, began: float) -> None:
+    def _retire(self, began: float) -> None:
         """Retire the channel after a timeout, and abort the connection if nothing was received.
 
         Messages may stay unconfirmed forever, as on a queue that lost its quorum, and must not
@@ -238,8 +238,8 @@ class Confirms:
         if self.connection.blocked is not None:
             return
         self._retired = True
-        if self.connection.heard_at <= began:
-            self.connection.abort("the broker did not answer in time", silent=True)
+        if self.connection.last_read_at <= began:
+            self.connection.abort("the broker did not answer in time", timed_out=True)
 
     def _result(
         self, result: BrokerError | object | None, sent: Outgoing, *, timed_out: bool
@@ -258,9 +258,9 @@ class Confirms:
                 f"its payload of {sent.body_size} bytes exceeds the server's max_message_size of "
                 f"{limit} (406 PRECONDITION_FAILED)"
             )
-        return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.silent)
+        return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.timed_out)
 
-    def _why_unsent(self) -> BrokerError:
+    def _unsent_error(self) -> BrokerError:
         if self._ended is not None:
             return BrokerUnavailable(self._ended.reason)
         if self.connection.blocked is not None:
@@ -272,7 +272,7 @@ class Confirms:
         return asyncio.get_running_loop().time()
 
 
-class Packer:
+class Encoder:
     """Encodes messages for one exchange, and caches the method frame per channel and topic."""
 
     def __init__(self, exchange: str, limit: int) -> None:
@@ -282,14 +282,14 @@ class Packer:
         self._methods: dict[tuple[int, str], bytes] = {}
 
     def pack(
-        self, messages: Sequence[Message], *, channel: int, most: int
+        self, messages: Sequence[Message], *, channel: int, frame_max: int
     ) -> list[Outgoing | RefusedForGood]:
-        """Encode each message as frames of at most `most` bytes, or return its refusal."""
+        """Encode each message as frames of at most `frame_max` bytes, or return its refusal."""
         stamp = frames.LONGLONG.pack(int(time.time()))
-        return [self._packed(each, channel, stamp, most) for each in messages]
+        return [self._packed(each, channel, stamp, frame_max) for each in messages]
 
     def _packed(
-        self, message: Message, channel: int, stamp: bytes, most: int
+        self, message: Message, channel: int, stamp: bytes, frame_max: int
     ) -> Outgoing | RefusedForGood:
         payload, topic = message.payload, message.topic
         if len(payload) > self._limit:
@@ -300,9 +300,9 @@ class Packer:
         except RefusedForGood as error:
             return error
         try:
-            data = frames.message_frames(method, channel, properties, flags, payload, most)
+            data = frames.message_frames(method, channel, properties, flags, payload, frame_max)
         except ValueError:
-            return RefusedForGood(f"its headers do not fit into one frame of {most} bytes")
+            return RefusedForGood(f"its headers do not fit into one frame of {frame_max} bytes")
         return Outgoing(data, message.id, topic, len(payload))
 
     def _method(self, channel: int, topic: str) -> bytes:
@@ -312,20 +312,20 @@ class Packer:
             raise invalid_unicode("its topic") from error
         except ValueError as error:
             raise RefusedForGood(f"its topic {error}") from error
-        if len(self._methods) >= _TOPICS:
+        if len(self._methods) >= _MAX_CACHED_TOPICS:
             self._methods.clear()
         self._methods[channel, topic] = found
         return found
 
 
-def packed_copy(
-    copy: Copy, *, exchange: str, routing_key: str, channel: int, most: int
+def encode_copy(
+    copy: Copy, *, exchange: str, routing_key: str, channel: int, frame_max: int
 ) -> Outgoing | None:
     """Encode a copy as frames, or return None if its properties do not fit into one frame."""
     method = frames.publish_method(channel, exchange, routing_key, mandatory=True)
     try:
         data = frames.message_frames(
-            method, channel, (copy.properties,), copy.flags, copy.body, most
+            method, channel, (copy.properties,), copy.flags, copy.body, frame_max
         )
     except ValueError:
         return None

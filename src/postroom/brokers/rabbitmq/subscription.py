@@ -8,20 +8,19 @@ from datetime import UTC, datetime, timedelta
 from itertools import count
 from typing import Any, Self
 
-from postroom._clock import LONGEST as LONGEST_SPAN
-from postroom._clock import to_micros
+from postroom._clock import LONGEST, to_micros
 from postroom.brokers.rabbitmq import frames, mapping
-from postroom.brokers.rabbitmq.channel import Arrived, Channel, Closed
+from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
 from postroom.brokers.rabbitmq.mapping import Copy
-from postroom.brokers.rabbitmq.topology import LONGEST
+from postroom.brokers.rabbitmq.topology import MAX_DELAY
 from postroom.brokers.subscription import BufferedSubscription
 from postroom.errors import DeliveryLost, printable
 from postroom.message import Message
 
 _log = logging.getLogger(__name__)
 
-_PATIENCE = 5.0
-_NEARLY = timedelta(milliseconds=20)
+_TIMEOUT = 5.0
+_CLOCK_TOLERANCE = timedelta(milliseconds=20)
 """Tolerance for clock differences: a message this close to its due time is delivered."""
 
 
@@ -30,7 +29,7 @@ class OversizedError(Exception):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Copies:
+class CopyPublishers:
     """Callbacks that publish copies. They raise BrokerUnavailable or OversizedError."""
 
     delayed: Callable[[Copy, timedelta], Awaitable[None]]
@@ -40,7 +39,7 @@ class Copies:
 class Subscription(BufferedSubscription["RabbitmqDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the channel is lost."""
 
-    def __init__(self, copies: Copies, queues: tuple[str, str]) -> None:
+    def __init__(self, copies: CopyPublishers, queues: tuple[str, str]) -> None:
         """Publish copies through `copies`; `queues` are the names of the group's queues."""
         super().__init__()
         self.queues = queues
@@ -52,56 +51,56 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         self._channel = channel
 
     @property
-    def over(self) -> bool:
+    def ended(self) -> bool:
         """Whether the subscription has ended, so that its deliveries cannot be acknowledged."""
         return self.closed or self._channel is None or self._channel.ended is not None
 
     def _next(self) -> "RabbitmqDelivery | None":
         while self._ready:
             delivery = self._ready.pop(0)
-            if (move := delivery.out_of_time()) is None:
-                return delivery.hand_out()
+            if (move := delivery.move_if_untimely()) is None:
+                return delivery.deliver()
             self._spawn(self._moves, move)
         return None
 
-    def give_back(self, delivery: "RabbitmqDelivery") -> None:
+    def requeue(self, delivery: "RabbitmqDelivery") -> None:
         """Redeliver a message locally, ahead of all later ones.
 
         A requeue in RabbitMQ would put it behind the prefetched messages and count as a failure.
         """
-        again = delivery.again()
-        at = sum(other.tag < again.tag for other in self._ready)
-        self._ready.insert(at, again)
+        redelivery = delivery.redelivery()
+        at = sum(other.tag < redelivery.tag for other in self._ready)
+        self._ready.insert(at, redelivery)
         self._changed.set()
 
-    def answer(self, tag: int, method: int, flags: bytes) -> None:
+    def settle(self, tag: int, method: int, flags: bytes) -> None:
         """Send `basic.ack` or `basic.reject` for a delivery. Raises DeliveryLost."""
-        if self.over or self._channel is None:
+        if self.ended or self._channel is None:
             raise _lost()
         data = frames.tagged_method(method, self._channel.number, tag, flags)
         self._channel.write(data)
 
     async def leave(self) -> None:
         """Close the channel; RabbitMQ requeues unacknowledged deliveries."""
-        await self._wait_for_moves(_PATIENCE)
+        await self._wait_for_moves(_TIMEOUT)
         self.closed = True
         self._changed.set()
         closing = self._channel.drop() if self._channel is not None else None
         if self._channel is not None and closing is not None:
-            await asyncio.wait((closing,), timeout=_PATIENCE)
+            await asyncio.wait((closing,), timeout=_TIMEOUT)
             if not closing.done():
                 self._channel.connection.abort("the broker did not answer in time")
 
     # Channel callbacks
 
-    def arrived(self, content: Arrived) -> None:
+    def arrived(self, content: RawMessage) -> None:
         """Buffer a delivery. A malformed one is rejected, which dead-letters it unchanged."""
-        if self.over:
+        if self.ended:
             return
         try:
             delivery = RabbitmqDelivery(self, content)
         except frames.Malformed:
-            self.answer(content.tag, frames.REJECT, b"\0")
+            self.settle(content.tag, frames.REJECT, b"\0")
             return
         self._ready.append(delivery)
         self._changed.set()
@@ -126,7 +125,7 @@ class RabbitmqDelivery:
     subscription, which requeues the message.
     """
 
-    def __init__(self, subscription: Subscription, content: Arrived) -> None:
+    def __init__(self, subscription: Subscription, content: RawMessage) -> None:
         """Parse the message. Raises Malformed."""
         _, self.properties = frames.read_header(content.header)
         self.message: Message = mapping.message_of(
@@ -135,7 +134,7 @@ class RabbitmqDelivery:
         self._failed = max(self.properties.number(mapping.ATTEMPTS) or 0, 0)
         self._subscription = subscription
         self._content = content
-        self._again = False
+        self._redelivered = False
         self._open = False
 
     @property
@@ -151,32 +150,32 @@ class RabbitmqDelivery:
     @property
     def redelivered(self) -> bool:
         """Whether the message was delivered before, and so may already have been handled."""
-        return self._again or self._content.redelivered or self._failed > 0
+        return self._redelivered or self._content.redelivered or self._failed > 0
 
     @property
     def native_id(self) -> str | None:
         """Always None: a delivery tag changes with every delivery of a message."""
         return None
 
-    def hand_out(self) -> Self:
+    def deliver(self) -> Self:
         """Mark the delivery as in flight, and return it."""
         self._reopen()
         return self
 
-    def again(self) -> "RabbitmqDelivery":
+    def redelivery(self) -> "RabbitmqDelivery":
         """Return a redelivery of the same message."""
         other = RabbitmqDelivery(self._subscription, self._content)
-        other._again = True
+        other._redelivered = True
         return other
 
-    def out_of_time(self) -> Coroutine[Any, Any, None] | None:
+    def move_if_untimely(self) -> Coroutine[Any, Any, None] | None:
         """Return a coroutine that dead-letters or delays it if expired or not due, else None."""
         now = datetime.now(UTC)
         if self.message.expires_at is not None and self.message.expires_at <= now:
             self._reopen()
-            return self._bury("expired", self._failed)
+            return self._dead_letter("expired", self._failed)
         due = mapping.moment_of(self.properties, mapping.DUE_AT)
-        if due is not None and due - now > _NEARLY:
+        if due is not None and due - now > _CLOCK_TOLERANCE:
             self._reopen()
             return self._delay(due - now, self._failed, self.properties.header(mapping.REASON))
         return None
@@ -188,28 +187,28 @@ class RabbitmqDelivery:
 
     async def retry(self, delay: timedelta, reason: str) -> None:
         """Count a failed attempt, and redeliver the message after the delay."""
-        await self._delay(min(delay, LONGEST_SPAN), self._failed + 1, printable(reason))
+        await self._delay(min(delay, LONGEST), self._failed + 1, printable(reason))
 
     async def release(self) -> None:
         """Redeliver the message immediately, without counting an attempt."""
         self._end()
-        self._subscription.give_back(self)
+        self._subscription.requeue(self)
 
     async def reject(self, reason: str) -> None:
         """Move the message to its group's dead-letter queue, with the reason."""
-        await self._bury(reason, self._failed + 1)
+        await self._dead_letter(reason, self._failed + 1)
 
     async def _delay(self, delay: timedelta, failed: int, reason: str | None) -> None:
         due = None
-        if delay > LONGEST:
-            due, delay = to_micros(datetime.now(UTC) + delay), LONGEST
+        if delay > MAX_DELAY:
+            due, delay = to_micros(datetime.now(UTC) + delay), MAX_DELAY
         headers = mapping.extras(
             attempts=failed, topic=self.message.topic, reason=reason, due_at=due
         )
         copy = mapping.copy_of(self.properties, self._content.body, headers)
         await self._replace(lambda: self._subscription.copies.delayed(copy, delay), reason)
 
-    async def _bury(self, reason: str, failed: int) -> None:
+    async def _dead_letter(self, reason: str, failed: int) -> None:
         now = to_micros(datetime.now(UTC))
         headers = mapping.extras(
             attempts=failed,
@@ -228,7 +227,7 @@ class RabbitmqDelivery:
             await publish()
         except OversizedError as error:
             # The message fits only without our headers, so let RabbitMQ dead-letter it unchanged.
-            self._subscription.answer(self.tag, frames.REJECT, b"\0")
+            self._subscription.settle(self.tag, frames.REJECT, b"\0")
             _log.warning(
                 "message %r is dead-lettered without further attempts or a stored reason, because "
                 "a copy with Postroom's headers is too large: %s. It failed with: %s",
@@ -243,7 +242,7 @@ class RabbitmqDelivery:
         self._done()
 
     def _end(self) -> None:
-        if not self._open or self._subscription.over:
+        if not self._open or self._subscription.ended:
             raise _lost()
         self._open = False
         self._subscription.untrack(self)
@@ -253,7 +252,7 @@ class RabbitmqDelivery:
         self._subscription.track(self)
 
     def _done(self) -> None:
-        self._subscription.answer(self.tag, frames.ACK, b"\0")
+        self._subscription.settle(self.tag, frames.ACK, b"\0")
 
 
 def _lost() -> DeliveryLost:

@@ -26,11 +26,11 @@ QueueType = Literal["classic", "quorum"]
 
 LEVELS = 16
 UNIT = timedelta(milliseconds=100)
-LONGEST = UNIT * (2**LEVELS - 1)
+MAX_DELAY = UNIT * (2**LEVELS - 1)
 """The longest delay of one pass, nearly two hours; a longer one takes several."""
 _NO_DELIVERY_LIMIT_FROM = (4, 0)
 DELIVERY_LIMIT = "x-delivery-limit"
-OLDEST_SERVER = {"classic": (3, 8), "quorum": (3, 10)}
+MIN_VERSION = {"classic": (3, 8), "quorum": (3, 10)}
 """Single active consumer needs 3.8, and at-least-once dead-lettering needs 3.10."""
 
 
@@ -59,11 +59,11 @@ class Names:
 
         The name is deterministic, so concurrent runs and a rerun after a crash share the gate.
         """
-        return f"{self.exchange}.gate.{_word(repr(sorted(routes)))}"
+        return f"{self.exchange}.gate.{_digest(repr(sorted(routes)))}"
 
     def marker(self, group: str, topic: str | None) -> str:
         """Return the name of the marker exchange of a binding, or of a group; see `bindings`."""
-        return f"postroom.{group[:64]}.bound.{_word(repr((self.exchange, group, topic)))}"
+        return f"postroom.{group[:64]}.bound.{_digest(repr((self.exchange, group, topic)))}"
 
     def delay(self, level: int) -> str:
         """Return the name of the exchange and the queue of one level of the cascade."""
@@ -78,14 +78,14 @@ class Names:
 def delay_route(names: Names, group: str, delay: timedelta) -> tuple[str, str]:
     """Return the exchange and routing key that delay a copy by `delay`.
 
-    The delay is rounded up to a multiple of `UNIT` and capped at `LONGEST`.
+    The delay is rounded up to a multiple of `UNIT` and capped at `MAX_DELAY`.
     """
     units = max(1, min(-(-delay // UNIT), 2**LEVELS - 1))
     bits = ".".join(str(units >> level & 1) for level in reversed(range(LEVELS)))
-    return names.delay(LEVELS - 1), f"{bits}.{_word(names.queue(group))}"
+    return names.delay(LEVELS - 1), f"{bits}.{_digest(names.queue(group))}"
 
 
-def _word(text: str) -> str:
+def _digest(text: str) -> str:
     """Hash arbitrary text to one word that is valid in a routing key or a name."""
     return sha256(text.encode()).hexdigest()[:32]
 
@@ -96,7 +96,7 @@ class Declaration:
 
     part: TopologyPart
     method: Frame
-    passing: bool = False
+    temporary: bool = False
     """Whether it is temporary: needed only while the other parts are created."""
 
 
@@ -133,15 +133,15 @@ def without_delivery_limit(declaration: Declaration) -> Declaration | None:
 def _gate(names: Names, routes: Sequence[tuple[str, str]]) -> Iterator[Declaration]:
     """Declare a gate, so that one binding per topic connects all of its queues atomically."""
     gate = names.gate(routes)
-    yield _passing(_exchange(gate, "direct", durable=False))
+    yield _temporary(_exchange(gate, "direct", durable=False))
     for queue, topic in routes:
-        yield _passing(_binding(queue, gate, topic))
+        yield _temporary(_binding(queue, gate, topic))
     for topic in dict.fromkeys(topic for _, topic in routes):
-        yield _passing(_bridge(gate, names.exchange, topic))
+        yield _temporary(_bridge(gate, names.exchange, topic))
 
 
-def _passing(declaration: Declaration) -> Declaration:
-    return replace(declaration, passing=True)
+def _temporary(declaration: Declaration) -> Declaration:
+    return replace(declaration, temporary=True)
 
 
 def _common(declaration: Declaration) -> Declaration:
@@ -159,7 +159,7 @@ def _group(names: Names, group: str, version: tuple[int, int]) -> Iterator[Decla
         dead_letters=("", dead),
         single_active=names.single_active,
     )
-    yield _common(_binding(queue, names.delayed, f"{'*.' * LEVELS}{_word(queue)}"))
+    yield _common(_binding(queue, names.delayed, f"{'*.' * LEVELS}{_digest(queue)}"))
 
 
 def _cascade(names: Names, version: tuple[int, int]) -> Iterator[Declaration]:
@@ -214,9 +214,9 @@ def _queue(
     if queue_type == "quorum" and version >= _NO_DELIVERY_LIMIT_FROM:
         # RabbitMQ 4 defaults to a delivery limit of 20, but a requeue is not a failure here.
         arguments[DELIVERY_LIMIT] = -1
-    told = ", ".join(f"{key}={value}" for key, value in arguments.items())
+    settings = ", ".join(f"{key}={value}" for key, value in arguments.items())
     return Declaration(
-        part=TopologyPart(kind="queue", name=name, detail=f"durable, {told}"),
+        part=TopologyPart(kind="queue", name=name, detail=f"durable, {settings}"),
         method=commands.Queue.Declare(queue=name, durable=True, arguments={**arguments}),
     )
 

@@ -14,28 +14,28 @@ from postroom.brokers.client import (
 )
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping, scripts
-from postroom.brokers.redis.client import Link
+from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.mapping import Fields
 from postroom.brokers.redis.protocol import command
-from postroom.brokers.redis.topology import GIVEN_BACK, LATER, Names
+from postroom.brokers.redis.topology import DELAYED, REQUEUED, Names
 
 _PAGE = 200
 _SEQUENCES = 2**20
 """A dead letter's position is its time in milliseconds times this, plus its sequence number."""
-_UNPACKED = 7000
+_MAX_LUA_ARGUMENTS = 7000
 
 
-class Keeping:
+class Admin:
     """Runs administrative commands over one link. Every method can raise BrokerUnavailable."""
 
-    def __init__(self, link: Link, names: Names) -> None:
+    def __init__(self, client: Client, names: Names) -> None:
         """Operate on the keys given by `names`."""
-        self._link = link
+        self._client = client
         self._names = names
 
     async def topics(self) -> list[str]:
         """Return the topics for which groups were created."""
-        found = await self._link.call("SMEMBERS", self._names.topics)
+        found = await self._client.call("SMEMBERS", self._names.topics)
         return sorted(map(decode_text, found))
 
     async def groups(self) -> dict[str, list[str]]:
@@ -55,28 +55,30 @@ class Keeping:
                 group = decode_text(one[b"name"])
                 groups.add(group)
                 found.append(await self._status(topic, group, one))
-        buried = {group: await self._link.call("XLEN", self._names.dead(group)) for group in groups}
-        found += [_buried(group, dead) for group, dead in buried.items() if dead]
+        dead_counts = {
+            group: await self._client.call("XLEN", self._names.dead(group)) for group in groups
+        }
+        found += [_dead_status(group, dead) for group, dead in dead_counts.items() if dead]
         return sorted(found, key=lambda status: (status.group, status.topic))
 
     async def letters(self, group: str, limit: int) -> list[DeadLetter]:
         """Return the dead letters of a group, the oldest first."""
-        return [_letter(group, *entry) for entry in await take(self._buried(group), limit)]
+        return [_letter(group, *entry) for entry in await take(self._read_dead(group), limit)]
 
     async def replay(self, group: str, positions: Collection[int] | None, limit: int) -> int:
         """Append dead letters to their topics' streams, for this group only; return how many."""
         done, wanted = 0, selection(positions)
-        async for entry, fields in self._buried(group):
+        async for entry, fields in self._read_dead(group):
             if done >= limit:
                 break
             topic = mapping.named(fields).get(mapping.TOPIC)
             if topic is None or not wanted(_position(entry)):
                 continue
-            again = mapping.replayed_fields(fields, group)
+            replayed = mapping.replayed_fields(fields, group)
             stream, dead = self._names.stream(decode_text(topic)), self._names.dead(group)
-            if mapping.PAYLOAD not in again[::2] and not again[2:]:
+            if mapping.PAYLOAD not in replayed[::2] and not replayed[2:]:
                 continue  # the original entry was trimmed, so there is no message to replay
-            done += await self._again(dead, stream, entry, again)
+            done += await self._republish(dead, stream, entry, replayed)
         return done
 
     async def discard(
@@ -89,12 +91,12 @@ class Keeping:
         """Delete dead letters permanently; return how many."""
         done, dead = 0, self._names.dead(group)
         wanted, of_topics = selection(positions), selection(topics)
-        async for entry, fields in self._buried(group):
+        async for entry, fields in self._read_dead(group):
             if done >= limit:
                 break
             topic = mapping.named(fields).get(mapping.TOPIC, b"")
             if wanted(_position(entry)) and of_topics(decode_text(topic)):
-                done += await self._link.call("XDEL", dead, entry)
+                done += await self._client.call("XDEL", dead, entry)
         return done
 
     async def drop(self, group: str, topics: Sequence[str] | None) -> int:
@@ -106,38 +108,40 @@ class Keeping:
             for one in await self._groups_of(topic):
                 if decode_text(one[b"name"]) == group:
                     done += int(one.get(b"lag") or 0) + int(one[b"pending"])
-            await self._link.call("XGROUP", "DESTROY", self._names.stream(topic), group)
-            await self._link.call("DEL", self._names.delayed(group, topic))
-        limit = await self._link.call("XLEN", self._names.dead(group))
+            await self._client.call("XGROUP", "DESTROY", self._names.stream(topic), group)
+            await self._client.call("DEL", self._names.delayed(group, topic))
+        limit = await self._client.call("XLEN", self._names.dead(group))
         return done + await self.discard(group, None, limit, topics)
 
-    async def _again(self, dead: bytes, stream: bytes, entry: bytes, fields: list[bytes]) -> int:
-        if len(fields) > _UNPACKED:
-            await self._link.call("XADD", stream, "*", *fields)
-            return int(await self._link.call("XDEL", dead, entry))
-        answer = await self._link.script(scripts.REPLAY, [dead, stream], entry, *fields)
-        return int(self._link.checked(answer))
+    async def _republish(
+        self, dead: bytes, stream: bytes, entry: bytes, fields: list[bytes]
+    ) -> int:
+        if len(fields) > _MAX_LUA_ARGUMENTS:
+            await self._client.call("XADD", stream, "*", *fields)
+            return int(await self._client.call("XDEL", dead, entry))
+        answer = await self._client.script(scripts.REPLAY, [dead, stream], entry, *fields)
+        return int(self._client.checked(answer))
 
     async def _groups_of(self, topic: str) -> list[dict[bytes, Any]]:
-        [reply] = await self._link.run(command("XINFO", "GROUPS", self._names.stream(topic)))
+        [reply] = await self._client.run(command("XINFO", "GROUPS", self._names.stream(topic)))
         if isinstance(reply, ResponseError) and "no such key" in str(reply):
             return []
-        return [mapping.named(one) for one in self._link.checked(reply)]
+        return [mapping.named(one) for one in self._client.checked(reply)]
 
     async def _status(self, topic: str, group: str, one: dict[bytes, Any]) -> QueueStatus:
         stream, delayed = self._names.stream(topic), self._names.delayed(group, topic)
         last = one[b"last-delivered-id"]
-        replies = await self._link.run(
+        replies = await self._client.run(
             command("XINFO", "CONSUMERS", stream, group),
             command("ZCARD", delayed),
             command("XRANGE", stream, b"(" + last, "+", "COUNT", 1),
             command("XPENDING", stream, group),
             command("XLEN", stream),
         )
-        consumers, waiting, unread, pending, length = map(self._link.checked, replies)
+        consumers, waiting, unread, pending, length = map(self._client.checked, replies)
         holders = {row[b"name"]: row[b"pending"] for row in map(mapping.named, consumers)}
-        given_back = int(holders.pop(GIVEN_BACK, 0))
-        later = int(holders.pop(LATER, 0))
+        requeued = int(holders.pop(REQUEUED, 0))
+        later = int(holders.pop(DELAYED, 0))
         unread_count = one.get(b"lag")
         if unread_count is None:  # Redis cannot report the lag after entries were deleted
             unread_count = length if unread else 0
@@ -145,7 +149,7 @@ class Keeping:
         return QueueStatus(
             group=group,
             topic=topic,
-            ready=int(unread_count) + given_back + max(later - waiting, 0),
+            ready=int(unread_count) + requeued + max(later - waiting, 0),
             out=sum(map(int, holders.values())),
             delayed=min(waiting, later),
             dead=0,
@@ -153,10 +157,10 @@ class Keeping:
             consumers=len(holders),
         )
 
-    async def _buried(self, group: str) -> AsyncIterator[tuple[bytes, Fields]]:
+    async def _read_dead(self, group: str) -> AsyncIterator[tuple[bytes, Fields]]:
         dead, after = self._names.dead(group), b"-"
         while True:
-            page = await self._link.call("XRANGE", dead, after, "+", "COUNT", _PAGE)
+            page = await self._client.call("XRANGE", dead, after, "+", "COUNT", _PAGE)
             for entry, fields in page:
                 yield entry, fields
             if len(page) < _PAGE:
@@ -173,7 +177,7 @@ def _moment(entry: bytes) -> datetime:
     return nearest_moment(int(entry.partition(b"-")[0]) * 1000)
 
 
-def _buried(group: str, dead: int) -> QueueStatus:
+def _dead_status(group: str, dead: int) -> QueueStatus:
     return QueueStatus(
         group=group, topic=ALL_TOPICS, ready=0, out=0, delayed=0, dead=dead, oldest_at=None
     )

@@ -22,10 +22,10 @@ from postroom.brokers.client import (
     publish_deadline,
 )
 from postroom.brokers.redis import topology
-from postroom.brokers.redis.admin import Keeping
-from postroom.brokers.redis.client import Link, Options
-from postroom.brokers.redis.consumer import GroupGone, Member, Roster
-from postroom.brokers.redis.publisher import Publishing, Sending
+from postroom.brokers.redis.admin import Admin
+from postroom.brokers.redis.client import Client, Options
+from postroom.brokers.redis.consumer import Consumer, GroupMissing, KnownGroups
+from postroom.brokers.redis.publisher import Publisher, PublishOptions
 from postroom.brokers.redis.subscription import Subscription
 from postroom.brokers.redis.topology import Names
 from postroom.brokers.redis.url import parse
@@ -98,7 +98,7 @@ class RedisBroker:
         self._options = Options(
             url=parsed, tls=tls if parsed.secure else None, connect_timeout=connect_timeout
         )
-        self._sending = Sending(
+        self._publish_options = PublishOptions(
             window=max_in_flight,
             limit=max_message_bytes,
             create=missing_stream == "create",
@@ -106,19 +106,19 @@ class RedisBroker:
             replicas=replicas,
             fsync=fsync,
         )
-        self._sending.check()
+        self._publish_options.check()
         self._declare = declare
         self._delete = delete_acked
         self._single = single_active_consumer
         self._lease = lease.total_seconds()
         self._identity = f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
-        self._out: Link | None = None
-        self._in: Link | None = None
-        self._publishing: Publishing | None = None
+        self._publishing_client: Client | None = None
+        self._consuming_client: Client | None = None
+        self._publisher: Publisher | None = None
         self._subscriptions: dict[Subscription, str] = {}
         self._joined: set[tuple[str, str]] = set()
         """The (group, topic) pairs subscribed so far; if one is missing later, it was deleted."""
-        self._roster = Roster()
+        self._known_groups = KnownGroups()
 
     def __repr__(self) -> str:
         """Return the server and key prefix, without credentials."""
@@ -136,31 +136,38 @@ class RedisBroker:
             counts_attempts=True,
             delays_retry=True,
             dead_letters=True,
-            reports_unroutable=not self._sending.create,
-            max_message_bytes=self._sending.limit,
+            reports_unroutable=not self._publish_options.create,
+            max_message_bytes=self._publish_options.limit,
             ordered_across_topics=False,
         )
 
     async def open(self) -> None:
         """Open the broker; connections are opened on demand."""
-        if self._in is None:
-            self._in = Link(self._options, "postroom-consumer")
-            self._out = Link(self._options, "postroom-publisher", fsync=self._sending.fsync)
-            self._publishing = Publishing(self._out, self._names, self._sending)
+        if self._consuming_client is None:
+            self._consuming_client = Client(self._options, "postroom-consumer")
+            self._publishing_client = Client(
+                self._options, "postroom-publisher", fsync=self._publish_options.fsync
+            )
+            self._publisher = Publisher(self._publishing_client, self._names, self._publish_options)
 
     async def close(self) -> None:
         """Requeue the deliveries in flight, and disconnect."""
         for subscription in list(self._subscriptions):
             subscription.fail(CLOSED)
             await subscription.leave()
-        links, self._in, self._out, self._publishing = (self._in, self._out), None, None, None
-        for link in links:
-            if link is not None:
-                await link.close()
+        clients, self._consuming_client, self._publishing_client, self._publisher = (
+            (self._consuming_client, self._publishing_client),
+            None,
+            None,
+            None,
+        )
+        for client in clients:
+            if client is not None:
+                await client.close()
 
     async def ping(self) -> None:
         """Raise BrokerUnavailable unless the server would accept a message now."""
-        await opened(self._publishing).probe()
+        await opened(self._publisher).probe()
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
@@ -171,10 +178,10 @@ class RedisBroker:
         """
         if not messages:
             return []
-        if self._publishing is None:
+        if self._publisher is None:
             return [BrokerUnavailable(NOT_OPEN)] * len(messages)
         until = publish_deadline(timeout)
-        return await self._publishing.publish(messages, until)
+        return await self._publisher.publish(messages, until)
 
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
@@ -187,12 +194,12 @@ class RedisBroker:
         self, group: str, topics: Sequence[str], *, repair: bool
     ) -> Sequence[Problem]:
         """Report topics missing from a group that has some of the others; `repair` adds them."""
-        member = self._member(self._telling(), group, "")
+        consumer = self._consumer(self._consuming(), group, "")
         missing = []
         for topic in topics:
             try:
-                await member.check(topic)
-            except GroupGone:
+                await consumer.check(topic)
+            except GroupMissing:
                 missing.append(topic)
         if self._declare or len(missing) == len(topics):
             return []
@@ -204,8 +211,8 @@ class RedisBroker:
                     continue  # lost, not new: `subscribe` restores all groups of the stream
                 try:
                     # As a new stream's only group, `delete_acked` would delete what others need.
-                    await member.create(topic, stream=not self._delete)
-                    await member.register(topic)
+                    await consumer.create(topic, stream=not self._delete)
+                    await consumer.register(topic)
                     continue
                 except BrokerUnavailable as error:
                     problem += f", and the subscription could not be extended: {error.reason}"
@@ -218,40 +225,40 @@ class RedisBroker:
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing streams and consumer groups."""
-        link = self._telling()
+        client = self._consuming()
         for group, topics in groups.items():
-            member = self._member(link, group, "")
+            consumer = self._consumer(client, group, "")
             for topic in topics:
                 try:
-                    await member.create(topic)
-                except GroupGone as error:
-                    raise member.gone(topic) from error
-                await member.register(topic)
+                    await consumer.create(topic)
+                except GroupMissing as error:
+                    raise consumer.missing_error(topic) from error
+                await consumer.register(topic)
 
     async def queues(self) -> Sequence[QueueStatus]:
         """Return each group's backlog per topic, and its dead letter count across all topics."""
-        return await self._keeping().status()
+        return await self._admin().status()
 
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
         """Return the dead letters, oldest first."""
-        keeping = self._keeping()
-        groups = [group] if group is not None else sorted(await keeping.groups())
-        found = [letter for each in groups for letter in await keeping.letters(each, limit)]
+        admin = self._admin()
+        groups = [group] if group is not None else sorted(await admin.groups())
+        found = [letter for each in groups for letter in await admin.letters(each, limit)]
         return oldest_first(found, limit)
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Append dead letters to their streams, for this group only; return how many."""
-        return await self._keeping().replay(group, positions, limit)
+        return await self._admin().replay(group, positions, limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Delete dead letters permanently; return how many."""
-        return await self._keeping().discard(group, positions, limit)
+        return await self._admin().discard(group, positions, limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Unsubscribe a group from all or these topics; stop its consumers first.
@@ -261,76 +268,76 @@ class RedisBroker:
         for each in {pair for pair in self._joined if pair[0] == group}:
             if topics is None or each[1] in topics:
                 self._joined.discard(each)
-        done = await self._keeping().drop(group, topics)
-        self._roster.forget(group, topics)
+        done = await self._admin().drop(group, topics)
+        self._known_groups.forget(group, topics)
         return done
 
     @asynccontextmanager
     async def _subscribe(
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
-        link = self._telling()
-        taken = set(self._subscriptions.values())
+        client = self._consuming()
+        used = set(self._subscriptions.values())
         name = next(
-            each for each in (f"{self._identity}-{n}" for n in count(1)) if each not in taken
+            each for each in (f"{self._identity}-{n}" for n in count(1)) if each not in used
         )
-        member = self._member(link, group, name)
-        reading = Link(self._options, "postroom-reader")
+        consumer = self._consumer(client, group, name)
+        reading = Client(self._options, "postroom-reader")
         subscription = Subscription(
-            member,
+            consumer,
             reading,
             topics,
             prefetch=prefetch,
             lease=self._lease,
-            patience=self._options.patience,
+            timeout=self._options.timeout,
             single=self._single,
         )
         self._subscriptions[subscription] = name
         try:
             for topic in topics:
-                await self._ready(member, topic)
+                await self._ensure_group(consumer, topic)
             try:
                 await subscription.join()
-            except GroupGone as error:
+            except GroupMissing as error:
                 raise BrokerUnavailable("a stream was deleted at this moment") from error
             yield subscription
         finally:
             self._subscriptions.pop(subscription, None)
             await subscription.leave()
 
-    async def _ready(self, member: Member, topic: str) -> None:
+    async def _ensure_group(self, consumer: Consumer, topic: str) -> None:
         """Ensure that the group exists. Raises BrokerUnavailable."""
-        mine = (member.group, topic)
+        pair = (consumer.group, topic)
         try:
-            await member.check(topic)
-        except GroupGone as error:
-            if mine in self._joined:
-                await member.restore(topic)
+            await consumer.check(topic)
+        except GroupMissing as error:
+            if pair in self._joined:
+                await consumer.restore(topic)
                 raise BrokerUnavailable(
-                    f"the group {member.group!r} of topic {topic!r} was not there any more "
+                    f"the group {consumer.group!r} of topic {topic!r} was not there any more "
                     "(deleted, flushed, or a server that does not have it); it was made again, "
                     "and begins with the oldest entry that there is"
                 ) from error
             if not self._declare:
-                raise member.gone(topic) from error
-            await member.create(topic)
-        self._joined.add(mine)
-        await member.look_around(topic)
-        await member.register(topic)
+                raise consumer.missing_error(topic) from error
+            await consumer.create(topic)
+        self._joined.add(pair)
+        await consumer.refresh_groups(topic)
+        await consumer.register(topic)
 
-    def _member(self, link: Link, group: str, name: str) -> Member:
-        return Member(
-            link,
+    def _consumer(self, client: Client, group: str, name: str) -> Consumer:
+        return Consumer(
+            client,
             self._names,
-            self._roster,
+            self._known_groups,
             group=group,
             name=name,
             lease=self._lease,
             delete=self._delete,
         )
 
-    def _keeping(self) -> Keeping:
-        return Keeping(self._telling(), self._names)
+    def _admin(self) -> Admin:
+        return Admin(self._consuming(), self._names)
 
-    def _telling(self) -> Link:
-        return opened(self._in)
+    def _consuming(self) -> Client:
+        return opened(self._consuming_client)

@@ -29,7 +29,7 @@ from postroom.brokers.client import (
 )
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis.mapping import named
-from postroom.brokers.redis.protocol import Reply, command, is_demoted, told
+from postroom.brokers.redis.protocol import Reply, command, describe, is_demoted
 from postroom.brokers.redis.scripts import Script
 from postroom.brokers.redis.url import RedisUrl
 from postroom.brokers.tls import Tls
@@ -54,12 +54,12 @@ class Options:
     connect_timeout: timedelta
 
     @property
-    def patience(self) -> float:
+    def timeout(self) -> float:
         """The timeout in seconds for connecting, and for a reply."""
         return self.connect_timeout.total_seconds()
 
 
-class Wire(Protocol):
+class RedisConnection(Protocol):
     """The part of redis-py's connection interface that the driver uses."""
 
     @property
@@ -84,7 +84,7 @@ class Wire(Protocol):
         ...
 
 
-class Broken(Exception):
+class ConnectionBroken(Exception):
     """The connection ended before all replies arrived."""
 
     def __init__(
@@ -98,7 +98,7 @@ class Broken(Exception):
         self.refused = refused
 
 
-class Link:
+class Client:
     """Holds at most one connection; the first caller that needs one opens it."""
 
     def __init__(self, options: Options, name: str, *, fsync: bool = False) -> None:
@@ -106,11 +106,11 @@ class Link:
         self._options = options
         self._name = name
         self._fsync = fsync
-        self._turn = asyncio.Lock()
-        self._connection: Wire | None = None
+        self._lock = asyncio.Lock()
+        self._connection: RedisConnection | None = None
         self._abort: Callable[[], None] = lambda: None
         self._closed = False
-        self.largest: int | None = None
+        self.max_bulk_bytes: int | None = None
         """The server's size limit for one command argument, in bytes, if known."""
 
     @property
@@ -132,12 +132,12 @@ class Link:
             pass
 
     @asynccontextmanager
-    async def _connection_until(self, until: float) -> AsyncIterator[Wire]:
+    async def _connection_until(self, until: float) -> AsyncIterator[RedisConnection]:
         """Yield the connection for exclusive use. Raises BrokerUnavailable."""
         late = BrokerUnavailable(f"{self.place} did not answer in time: nothing was sent")
         try:
             async with asyncio.timeout_at(until):
-                await self._turn.acquire()
+                await self._lock.acquire()
         except TimeoutError as error:
             raise late from error
         try:
@@ -150,7 +150,7 @@ class Link:
                 raise late
             yield connection
         finally:
-            self._turn.release()
+            self._lock.release()
 
     async def run(self, *commands: bytes, timeout: float | None = None) -> list[Reply]:
         """Send commands and return their replies, with errors as values.
@@ -158,10 +158,10 @@ class Link:
         Raises BrokerUnavailable if a reply is missing.
         """
         now = asyncio.get_running_loop().time()
-        until = now + (self._options.patience if timeout is None else timeout)
+        until = now + (self._options.timeout if timeout is None else timeout)
         try:
             return await self.exchange(b"".join(commands), len(commands), until=until)
-        except Broken as broken:
+        except ConnectionBroken as broken:
             raise BrokerUnavailable(f"{self.place}: {broken.reason}") from broken
 
     async def call(self, *parts: str | bytes | int) -> Reply:
@@ -173,15 +173,15 @@ class Link:
         self, script: Script, keys: list[bytes], *arguments: str | bytes | int
     ) -> Reply:
         """Run a script; an error reply is returned as a value. Raises BrokerUnavailable."""
-        [reply] = await self.run(script.by_name(keys, arguments))
+        [reply] = await self.run(script.evalsha(keys, arguments))
         if isinstance(reply, NoScriptError):
-            [reply] = await self.run(script.in_full(keys, arguments))
+            [reply] = await self.run(script.eval(keys, arguments))
         return reply
 
     def checked(self, reply: Reply) -> Reply:
         """Return the reply, or raise BrokerUnavailable if it is an error."""
         if isinstance(reply, RedisError):
-            raise BrokerUnavailable(f"{self.place}: {told(reply)}") from reply
+            raise BrokerUnavailable(f"{self.place}: {describe(reply)}") from reply
         return reply
 
     async def close(self) -> None:
@@ -196,14 +196,14 @@ class Link:
         if connection is not None:
             await self._abandon(connection)
 
-    async def _abandon(self, connection: Wire) -> None:
+    async def _abandon(self, connection: RedisConnection) -> None:
         abort, self._abort = self._abort, lambda: None
         abort()
         with suppress(RedisError, OSError):
             await connection.disconnect(nowait=True)
 
     async def _exchange(
-        self, connection: Wire, data: bytes, count: int, until: float
+        self, connection: RedisConnection, data: bytes, count: int, until: float
     ) -> list[Reply]:
         replies: list[Reply] = []
         try:
@@ -213,13 +213,13 @@ class Link:
                     replies.append(await _read(connection))  # noqa: PERF401 - kept if it breaks
         except TimeoutError as error:
             await self.drop()
-            raise Broken("no answer in time", replies, timed_out=True) from error
+            raise ConnectionBroken("no answer in time", replies, timed_out=True) from error
         except _REFUSALS as error:
             await self.drop()
-            raise Broken(told(error), replies, refused=True) from error
+            raise ConnectionBroken(describe(error), replies, refused=True) from error
         except (RedisError, OSError) as error:
             await self.drop()
-            raise Broken(f"connection lost: {error}", replies) from error
+            raise ConnectionBroken(f"connection lost: {error}", replies) from error
         except BaseException:
             await self.drop()
             raise
@@ -227,49 +227,49 @@ class Link:
             await self.drop()  # after a failover, a new connection leads to the new primary
         return replies
 
-    async def _connected(self) -> Wire:
+    async def _connected(self) -> RedisConnection:
         if self._closed:
             raise BrokerUnavailable(CLOSED)
-        if self._connection is not None and await _is_over(self._connection):
+        if self._connection is not None and await _is_closed(self._connection):
             await self.drop()
         if self._connection is None:
             self._connection = await self._connect()
         return self._connection
 
-    async def _connect(self) -> Wire:
+    async def _connect(self) -> RedisConnection:
         connection = _connection(self._options)
         try:
-            async with respond_within(self.place, self._options.patience):
+            async with respond_within(self.place, self._options.timeout):
                 await connection.connect()
                 self._abort = _abort_of(connection)
-                await self._introduce(connection)
+                await self._handshake(connection)
         except (RedisError, OSError) as error:
             await self._abandon(connection)
-            why = told(error) if isinstance(error, RedisError) else str(error)
+            why = describe(error) if isinstance(error, RedisError) else str(error)
             raise BrokerUnavailable(f"cannot use {self.place}: {why}") from error
         except BaseException:
             await self._abandon(connection)
             raise
         return connection
 
-    async def _introduce(self, connection: Wire) -> None:
+    async def _handshake(self, connection: RedisConnection) -> None:
         """Set our name, and read the server's limits and version; each may be forbidden."""
-        asked = [
+        commands = [
             command("CLIENT", "SETNAME", self._name),
             command("INFO", "server"),
             *(command("CONFIG", "GET", name) for name in _LIMITS),
         ]
-        await connection.send_packed_command(b"".join(asked), check_health=False)
-        _, info, *limits = [await _read(connection) for _ in asked]
+        await connection.send_packed_command(b"".join(commands), check_health=False)
+        _, info, *limits = [await _read(connection) for _ in commands]
         sizes = [int(size) for limit in limits if isinstance(limit, list) for size in limit[1:2]]
-        self.largest = min(sizes, default=None)
+        self.max_bulk_bytes = min(sizes, default=None)
         version = await _version(connection, info)
         check_version(self.place, "Redis", version, _MINIMUM)
         if self._fsync:
             check_version(self.place, "Redis", version, _MINIMUM_FSYNC, needed_by="fsync=true")
 
 
-async def _version(connection: Wire, info: Reply) -> str:
+async def _version(connection: RedisConnection, info: Reply) -> str:
     """Return the version from INFO, else from HELLO, which needs no permission; empty if hidden."""
     if isinstance(info, bytes) and (match := _VERSION.search(info)):
         return decode_text(match[1])
@@ -278,7 +278,7 @@ async def _version(connection: Wire, info: Reply) -> str:
     return decode_text(named(hello).get(b"version", b"")) if isinstance(hello, list) else ""
 
 
-def _connection(options: Options) -> Wire:
+def _connection(options: Options) -> RedisConnection:
     url = options.url
     known: dict[str, Any] = {
         "host": url.host,
@@ -289,31 +289,31 @@ def _connection(options: Options) -> Wire:
         "protocol": 2,
         # Callers apply their own deadlines.
         "socket_timeout": None,
-        "socket_connect_timeout": options.patience,
+        "socket_connect_timeout": options.timeout,
         "socket_keepalive": True,
     }
     if options.tls is None:
-        return cast("Wire", Connection(**known))
-    return cast("Wire", SSLConnection(**known, **_protected(options.tls)))
+        return cast("RedisConnection", Connection(**known))
+    return cast("RedisConnection", SSLConnection(**known, **_tls_arguments(options.tls)))
 
 
-async def _read(connection: Wire) -> Reply:
+async def _read(connection: RedisConnection) -> Reply:
     try:
         return await connection.read_response(disable_decoding=True)
     except ResponseError as error:
         return error
 
 
-async def _is_over(connection: Wire) -> bool:
+async def _is_closed(connection: RedisConnection) -> bool:
     """Return whether the server has closed the connection or sent unsolicited data."""
     # `can_read_destructive` is the name before redis-py 8. It consumes the data, which is harmless
     # because the connection is then dropped.
     client: Any = connection
-    look = getattr(client, "can_read", None) or client.can_read_destructive
+    can_read = getattr(client, "can_read", None) or client.can_read_destructive
     for _ in range(2):  # let the event loop poll the socket and deliver the data
         await asyncio.sleep(0)
     try:
-        return not connection.is_connected or bool(await look())
+        return not connection.is_connected or bool(await can_read())
     except (RedisError, OSError):
         return True
 
@@ -334,7 +334,7 @@ def _abort_of(connection: Any) -> Callable[[], None]:
     return abort
 
 
-def _protected(tls: Tls) -> dict[str, Any]:
+def _tls_arguments(tls: Tls) -> dict[str, Any]:
     """Return the TLS settings as redis-py arguments."""
     return {
         "ssl_ca_certs": tls.cacertfile,

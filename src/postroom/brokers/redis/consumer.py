@@ -10,19 +10,26 @@ from redis.exceptions import ResponseError
 from postroom.broker import APPLY
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping, scripts
-from postroom.brokers.redis.client import Link
+from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.mapping import Fields
-from postroom.brokers.redis.protocol import GONE, Reply, command, is_demoted, says, told
+from postroom.brokers.redis.protocol import (
+    MISSING_GROUP,
+    Reply,
+    command,
+    describe,
+    has_prefix,
+    is_demoted,
+)
 from postroom.brokers.redis.scripts import Script
 from postroom.brokers.redis.topology import Names
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
-_UNPACKED = 7000
+_MAX_LUA_ARGUMENTS = 7000
 """The most arguments that a Lua script can safely unpack into one command."""
 _Waiting = dict[str, list[tuple[bytes, "asyncio.Future[bool]"]]]
 
 
-class Roster:
+class KnownGroups:
     """The groups of each topic, as last read from the server."""
 
     def __init__(self) -> None:
@@ -33,7 +40,7 @@ class Roster:
         """Return the last known groups of the topic."""
         return self._groups.get(topic, frozenset())
 
-    def note(self, topic: str, groups: Collection[bytes]) -> None:
+    def update(self, topic: str, groups: Collection[bytes]) -> None:
         """Replace the topic's known groups."""
         self._groups[topic] = frozenset(groups)
 
@@ -44,7 +51,7 @@ class Roster:
                 self._groups[topic] = groups - {group.encode("utf-8", "surrogateescape")}
 
 
-class GroupGone(Exception):
+class GroupMissing(Exception):
     """The stream or the group no longer exists."""
 
 
@@ -56,19 +63,19 @@ class Entry:
     id: bytes
     fields: Fields
     attempt: int = 1
-    again: bool = False
+    redelivered: bool = False
     """Whether it was delivered before."""
-    place: tuple[int, int] = field(init=False, default=(0, 0))
+    order: tuple[int, int] = field(init=False, default=(0, 0))
     """The parsed id, as a sort key across all streams of a server."""
 
     def __post_init__(self) -> None:
         """Parse the id into a time in milliseconds and a sequence number."""
         at, _, number = self.id.partition(b"-")
-        object.__setattr__(self, "place", (int(at), int(number or 0)))
+        object.__setattr__(self, "order", (int(at), int(number or 0)))
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class Claimed:
     """The claimed entries, and when to check again."""
 
     entries: list[Entry]
@@ -76,14 +83,14 @@ class Taken:
     """Seconds until the next delay ends."""
 
 
-class Member:
+class Consumer:
     """Runs commands as one consumer. Its calls can raise BrokerUnavailable or GroupGone."""
 
     def __init__(
         self,
-        link: Link,
+        client: Client,
         names: Names,
-        roster: Roster,
+        known_groups: KnownGroups,
         *,
         group: str,
         name: str,
@@ -93,15 +100,15 @@ class Member:
         """Act as consumer `name`; others claim entries that are idle for `lease` seconds."""
         self.group = group
         self.name = name
-        self._link = link
+        self._client = client
         self._names = names
-        self._roster = roster
+        self._known_groups = known_groups
         self._lease = int(lease * 1000)
         self._delete = "1" if delete else "0"
 
     async def check(self, topic: str) -> None:
         """Raise GroupGone if the stream or the group is missing."""
-        [reply] = await self._link.run(command("XPENDING", self._names.stream(topic), self.group))
+        [reply] = await self._client.run(command("XPENDING", self._names.stream(topic), self.group))
         self._checked(reply)
 
     async def create(self, topic: str, *, stream: bool = True) -> None:
@@ -110,41 +117,43 @@ class Member:
             *("XGROUP", "CREATE", self._names.stream(topic), self.group, "0"),
             *(["MKSTREAM"] if stream else []),
         )
-        [reply] = await self._link.run(made)
-        if not says(reply, ("BUSYGROUP",)):
+        [reply] = await self._client.run(made)
+        if not has_prefix(reply, ("BUSYGROUP",)):
             self._checked(reply)
 
-    async def look_around(self, topic: str) -> None:
+    async def refresh_groups(self, topic: str) -> None:
         """Record the topic's current groups in the roster."""
-        [reply] = await self._link.run(command("XINFO", "GROUPS", self._names.stream(topic)))
+        [reply] = await self._client.run(command("XINFO", "GROUPS", self._names.stream(topic)))
         if isinstance(reply, ResponseError):
             return
         groups = [mapping.named(one)[b"name"] for one in reply]
         # If our group is missing, the server may have lost its data: keep the old roster.
         if self.group in map(decode_text, groups):
-            self._roster.note(topic, groups)
+            self._known_groups.update(topic, groups)
 
     async def restore(self, topic: str) -> None:
         """Recreate the group, and all other groups that the roster lists for the topic."""
         stream = self._names.stream(topic)
-        reply = await self._link.script(
-            scripts.RESTORE, [stream], self.group, *self._roster.of(topic)
+        reply = await self._client.script(
+            scripts.RESTORE, [stream], self.group, *self._known_groups.of(topic)
         )
         self._checked(reply)
 
     async def register(self, topic: str) -> None:
         """Add the topic to the set that administrative commands read."""
-        await self._link.run(command("SADD", self._names.topics, topic))
+        await self._client.run(command("SADD", self._names.topics, topic))
 
-    async def lead(self, *, end: bool = False) -> bool:
+    async def lease_active(self, *, end: bool = False) -> bool:
         """Acquire, renew or (`end`) release the active-consumer lease; return whether held."""
         key = self._names.active(self.group)
-        reply = await self._link.script(scripts.LEAD, [key], self.name, 0 if end else self._lease)
+        reply = await self._client.script(
+            scripts.LEASE, [key], self.name, 0 if end else self._lease
+        )
         return bool(self._checked(reply))
 
-    async def take(
+    async def claim(
         self, topic: str, limit: int, *, takeover: bool, everything: bool = False
-    ) -> Taken:
+    ) -> Claimed:
         """Claim entries that are due, were requeued, or (with `takeover`) have a dead owner.
 
         With `everything`, all other consumers count as dead.
@@ -155,7 +164,7 @@ class Member:
             self._names.dead(self.group),
         ]
         found, due = await self._script(
-            scripts.TAKE,
+            scripts.CLAIM,
             keys,
             0 if everything else self._lease,
             limit,
@@ -163,15 +172,15 @@ class Member:
             "1" if takeover else "0",
         )
         entries = [
-            Entry(topic, place, fields, max(int(attempt), 1), again=True)
-            for place, attempt, fields in found
+            Entry(topic, entry_id, fields, max(int(attempt), 1), redelivered=True)
+            for entry_id, attempt, fields in found
         ]
-        return Taken(entries, None if due < 0 else due / 1000)
+        return Claimed(entries, None if due < 0 else due / 1000)
 
-    async def hold(self, topic: str, entries: Sequence[bytes]) -> set[bytes]:
+    async def heartbeat(self, topic: str, entries: Sequence[bytes]) -> set[bytes]:
         """Reset the idle time of these entries; return those that we no longer own."""
         stream = self._names.stream(topic)
-        return set(await self._script(scripts.HOLD, [stream], *entries))
+        return set(await self._script(scripts.HEARTBEAT, [stream], *entries))
 
     async def ack(self, topic: str, entries: Sequence[bytes]) -> list[bool]:
         """Acknowledge the entries; return for each whether we owned it."""
@@ -190,7 +199,7 @@ class Member:
             raise Trimmed
         return bool(answer)
 
-    async def bury(self, entry: Entry, reason: str, attempts: int) -> bool:
+    async def dead_letter(self, entry: Entry, reason: str, attempts: int) -> bool:
         """Move the entry to the group's dead letters; return whether we owned it."""
         stream, dead = self._names.stream(entry.topic), self._names.dead(self.group)
         fields = mapping.dead_fields(
@@ -201,21 +210,23 @@ class Member:
             attempts=attempts,
             at=datetime.now(UTC),
         )
-        if len(fields) > _UNPACKED:
-            await self._link.call("XADD", dead, "*", *fields)
+        if len(fields) > _MAX_LUA_ARGUMENTS:
+            await self._client.call("XADD", dead, "*", *fields)
             return (await self.ack(entry.topic, [entry.id]))[0]
         return bool(
-            await self._script(scripts.BURY, [stream, dead], self._delete, entry.id, *fields)
+            await self._script(scripts.DEAD_LETTER, [stream, dead], self._delete, entry.id, *fields)
         )
 
-    async def give_back(self, topic: str) -> None:
+    async def requeue(self, topic: str) -> None:
         """Requeue all our pending entries, and delete our consumer name."""
-        await self._script(scripts.GIVE_BACK, [self._names.stream(topic)])
+        await self._script(scripts.REQUEUE, [self._names.stream(topic)])
 
-    async def tidy(self, topic: str, silent: float) -> None:
-        """Delete consumers that have no pending entries and were idle for `silent` seconds."""
+    async def delete_idle_consumers(self, topic: str, idle: float) -> None:
+        """Delete consumers that have no pending entries and were idle for `idle` seconds."""
         stream = self._names.stream(topic)
-        reply = await self._link.script(scripts.TIDY, [stream], self.group, int(silent * 1000))
+        reply = await self._client.script(
+            scripts.DELETE_IDLE_CONSUMERS, [stream], self.group, int(idle * 1000)
+        )
         self._checked(reply)
 
     def read(self, topics: Sequence[str], count: int, block: int) -> bytes:
@@ -232,14 +243,14 @@ class Member:
         """Return the entries in the reply to `read`, in id order."""
         by_stream = {self._names.stream(topic): topic for topic in topics}
         found = [
-            Entry(by_stream[stream], place, fields or ())
+            Entry(by_stream[stream], entry_id, fields or ())
             for stream, entries in self._checked(reply) or ()
-            for place, fields in entries
+            for entry_id, fields in entries
         ]
-        found.sort(key=lambda entry: entry.place)
+        found.sort(key=lambda entry: entry.order)
         return found
 
-    def gone(self, topic: str) -> BrokerUnavailable:
+    def missing_error(self, topic: str) -> BrokerUnavailable:
         """Return the error for a missing group that the driver may not create."""
         stream = self._names.stream(topic).decode()
         return TopologyMissing(f"the stream {stream!r} has no group {self.group!r}; {APPLY}")
@@ -247,14 +258,14 @@ class Member:
     async def _script(
         self, script: Script, keys: list[bytes], *arguments: str | bytes | int
     ) -> Reply:
-        reply = await self._link.script(script, keys, self.group, self.name, *arguments)
+        reply = await self._client.script(script, keys, self.group, self.name, *arguments)
         return self._checked(reply)
 
     def _checked(self, reply: Reply) -> Reply:
-        if says(reply, GONE) and not is_demoted(reply):
-            raise GroupGone
+        if has_prefix(reply, MISSING_GROUP) and not is_demoted(reply):
+            raise GroupMissing
         if isinstance(reply, ResponseError):
-            raise BrokerUnavailable(f"{self._link.place}: {told(reply)}") from reply
+            raise BrokerUnavailable(f"{self._client.place}: {describe(reply)}") from reply
         return reply
 
 
@@ -262,12 +273,12 @@ class Trimmed(Exception):
     """The entry was trimmed or deleted from the stream; only our copy remains."""
 
 
-class Acks:
+class AckBatcher:
     """Collects acknowledgements while the previous batch is in flight."""
 
-    def __init__(self, member: Member) -> None:
-        """Acknowledge on behalf of `member`."""
-        self._member = member
+    def __init__(self, consumer: Consumer) -> None:
+        """Acknowledge on behalf of `consumer`."""
+        self._consumer = consumer
         self._waiting: _Waiting = {}
         self._task: asyncio.Task[None] | None = None
 
@@ -279,24 +290,26 @@ class Acks:
         answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(topic, []).append((entry, answer))
         if self._task is None or self._task.done():
-            self._task = asyncio.ensure_future(self._tell())
+            self._task = asyncio.ensure_future(self._flush())
         return await answer
 
-    async def end(self, patience: float) -> None:
-        """Wait up to `patience` seconds for the pending acknowledgements."""
+    async def end(self, timeout: float) -> None:
+        """Wait up to `timeout` seconds for the pending acknowledgements."""
         if self._task is not None and not self._task.done():
-            await asyncio.wait((self._task,), timeout=patience)
+            await asyncio.wait((self._task,), timeout=timeout)
 
-    async def _tell(self) -> None:
+    async def _flush(self) -> None:
         while self._waiting:
             waiting, self._waiting = self._waiting, {}
             for topic, pairs in waiting.items():
-                await self._tell_of(topic, pairs)
+                await self._flush_topic(topic, pairs)
 
-    async def _tell_of(self, topic: str, pairs: list[tuple[bytes, "asyncio.Future[bool]"]]) -> None:
+    async def _flush_topic(
+        self, topic: str, pairs: list[tuple[bytes, "asyncio.Future[bool]"]]
+    ) -> None:
         try:
-            answers = await self._member.ack(topic, [entry for entry, _ in pairs])
-        except (BrokerUnavailable, GroupGone) as error:
+            answers = await self._consumer.ack(topic, [entry for entry, _ in pairs])
+        except (BrokerUnavailable, GroupMissing) as error:
             for _, future in pairs:
                 if not future.done():
                     future.set_exception(error)

@@ -28,22 +28,22 @@ REASON, ATTEMPTS, DIED_AT = b"postroom-reason", b"postroom-attempts", b"postroom
 ONLY = b"postroom-only"
 """The group that a replayed entry is for; other groups skip it."""
 
-_ABOUT_DEATH = frozenset({TOPIC, ENTRY, REASON, ATTEMPTS, DIED_AT})
-_OURS = frozenset({ID, TYPE, CONTENT_TYPE, PAYLOAD, KEY, VERSION, DELIVER_AT, EXPIRES_AT})
-_MOST = 1_000_000_000
+_DEAD_LETTER_HEADERS = frozenset({TOPIC, ENTRY, REASON, ATTEMPTS, DIED_AT})
+_RESERVED = frozenset({ID, TYPE, CONTENT_TYPE, PAYLOAD, KEY, VERSION, DELIVER_AT, EXPIRES_AT})
+_MAX_ENTRY_BYTES = 1_000_000_000
 """Redis's size limit for an entry, in bytes."""
 
 Fields = Sequence[bytes]
 """Alternating field names and values, as in a stream entry."""
 
 
-def packed(message: Message, largest: int | None) -> tuple[int, bytes]:
+def encode(message: Message, max_bulk_bytes: int | None) -> tuple[int, bytes]:
     """Return the message's fields as XADD arguments: their number and their encoded bytes.
 
-    `largest` is the server's size limit for one argument. Raises RefusedForGood with the reason.
+    `max_bulk_bytes` is the server's size limit for one argument. Raises RefusedForGood.
     """
     try:
-        parts = [_ID, bulk(message.id.encode()), *_kinds(message.type, message.content_type)]
+        parts = [_ID, bulk(message.id.encode()), *_type_headers(message.type, message.content_type)]
         if message.key is not None:
             parts += (_KEY, bulk(message.key.encode()))
         for name, text in message.headers.items():
@@ -60,20 +60,20 @@ def packed(message: Message, largest: int | None) -> tuple[int, bytes]:
         parts += (_EXPIRES_AT, bulk(b"%d" % to_micros(message.expires_at)))
     parts += (_PAYLOAD, bulk(message.payload))
     data = b"".join(parts)
-    most = min(largest or _MOST, _MOST)
-    if len(data) > most:
-        _check_parts(parts, most)
+    limit = min(max_bulk_bytes or _MAX_ENTRY_BYTES, _MAX_ENTRY_BYTES)
+    if len(data) > limit:
+        _check_parts(parts, limit)
     return len(parts), data
 
 
-def _check_parts(parts: Iterable[bytes], most: int) -> None:
+def _check_parts(parts: Iterable[bytes], limit: int) -> None:
     longest = max(map(len, parts))
-    if longest > most or sum(map(len, parts)) > _MOST:
-        raise RefusedForGood(f"a part of it, or all of it, is over the server's limit of {most}")
+    if longest > limit or sum(map(len, parts)) > _MAX_ENTRY_BYTES:
+        raise RefusedForGood(f"a part of it, or all of it, is over the server's limit of {limit}")
 
 
 @lru_cache(maxsize=4096)
-def _kinds(kind: str, content_type: str) -> tuple[bytes, ...]:
+def _type_headers(kind: str, content_type: str) -> tuple[bytes, ...]:
     return (bulk(TYPE), bulk(kind.encode()), bulk(CONTENT_TYPE), bulk(content_type.encode()))
 
 
@@ -123,7 +123,7 @@ def dead_fields(
 ) -> list[bytes]:
     """Return the fields of a dead letter: the original fields plus the failure details."""
     return [
-        *_without(fields, _ABOUT_DEATH | {ONLY}),
+        *_without(fields, _DEAD_LETTER_HEADERS | {ONLY}),
         *(TOPIC, _bytes(topic)),
         *(ENTRY, entry),
         *(ATTEMPTS, b"%d" % attempts),
@@ -134,7 +134,7 @@ def dead_fields(
 
 def replayed_fields(fields: Fields, group: str) -> list[bytes]:
     """Return a dead letter's original fields, marked as for `group` only."""
-    return [*_without(fields, _ABOUT_DEATH | {ONLY}), ONLY, _bytes(group)]
+    return [*_without(fields, _DEAD_LETTER_HEADERS | {ONLY}), ONLY, _bytes(group)]
 
 
 def _without(fields: Fields, names: frozenset[bytes]) -> list[bytes]:
@@ -151,7 +151,7 @@ def _headers(found: Mapping[bytes, bytes]) -> Mapping[str, str]:
     mine = {
         _header_of(name): decode_text(value)
         for name, value in found.items()
-        if name not in _OURS and name not in _ABOUT_DEATH and name != ONLY
+        if name not in _RESERVED and name not in _DEAD_LETTER_HEADERS and name != ONLY
     }
     return mine or NO_HEADERS
 

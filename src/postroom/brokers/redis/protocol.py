@@ -22,7 +22,7 @@ Reply = Any
 QUEUED = b"QUEUED"
 MULTI, EXEC, DISCARD = b"*1\r\n$5\r\nMULTI\r\n", b"*1\r\n$4\r\nEXEC\r\n", b"*1\r\n$7\r\nDISCARD\r\n"
 
-_CURES = {
+_EXPLANATIONS = {
     OutOfMemoryError: "OOM: it is short of memory (maxmemory), and takes no messages",
     ReadOnlyError: "READONLY: it is a replica, which takes no messages",
     BusyLoadingError: "LOADING: it reads its data from disk, and takes no messages yet",
@@ -31,14 +31,14 @@ _CURES = {
     AuthenticationError: "it does not believe who we are",
     NoPermissionError: "NOPERM: we have no right to do this",
 }
-_EVERY_MESSAGE = (
+_SERVER_ERRORS = (
     *("MISCONF", "NOREPLICAS", "BUSY", "CLUSTERDOWN", "CROSSSLOT", "ASK", "TRYAGAIN"),
     *("UNKILLABLE", "NOAUTH", "WRONGPASS", "unknown command"),
 )
-_KEY_RIGHTS = ("one of the keys", "access a key")
+_KEY_PERMISSIONS = ("one of the keys", "access a key")
 _DEMOTED = ("READONLY ", "MASTERDOWN ", "instance state changed")
 """Scripts, EXEC and blocked reads report a demotion inside an error with another code."""
-GONE = ("NOGROUP", "UNBLOCKED")
+MISSING_GROUP = ("NOGROUP", "UNBLOCKED")
 """The prefixes of errors that mean that a stream or group no longer exists."""
 
 
@@ -62,16 +62,16 @@ def _part(part: str | bytes | int) -> bytes:
             return bulk(b"%d" % part)
 
 
-def told(error: RedisError) -> str:
+def describe(error: RedisError) -> str:
     """Return the error's text, with an explanation for known error codes."""
-    said = str(error)
-    for kind, cure in _CURES.items():
+    text = str(error)
+    for kind, explanation in _EXPLANATIONS.items():
         if isinstance(error, kind):
-            return f"{cure} ({said})" if said else cure
-    return said or type(error).__name__
+            return f"{explanation} ({text})" if text else explanation
+    return text or type(error).__name__
 
 
-def says(error: object, beginnings: Iterable[str]) -> bool:
+def has_prefix(error: object, beginnings: Iterable[str]) -> bool:
     """Return whether this is an error reply that starts with one of these prefixes."""
     return isinstance(error, ResponseError) and str(error).startswith(tuple(beginnings))
 
@@ -84,10 +84,10 @@ def is_demoted(reply: Reply) -> bool:
     )
 
 
-def is_about_message(error: ResponseError) -> bool:
+def is_message_error(error: ResponseError) -> bool:
     """Return whether the error is specific to this command, rather than affecting all."""
     if isinstance(error, NoPermissionError):
-        return any(words in str(error) for words in _KEY_RIGHTS)
-    if isinstance(error, (ExecAbortError, *_CURES)):
+        return any(words in str(error) for words in _KEY_PERMISSIONS)
+    if isinstance(error, (ExecAbortError, *_EXPLANATIONS)):
         return False
-    return not says(error, _EVERY_MESSAGE)
+    return not has_prefix(error, _SERVER_ERRORS)

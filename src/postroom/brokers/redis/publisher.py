@@ -19,7 +19,7 @@ from postroom.brokers.client import (
 )
 from postroom.brokers.mapping import invalid_unicode, too_large
 from postroom.brokers.redis import mapping
-from postroom.brokers.redis.client import Broken, Link
+from postroom.brokers.redis.client import Client, ConnectionBroken
 from postroom.brokers.redis.protocol import (
     DISCARD,
     EXEC,
@@ -28,8 +28,8 @@ from postroom.brokers.redis.protocol import (
     Reply,
     bulk,
     command,
-    is_about_message,
-    told,
+    describe,
+    is_message_error,
 )
 from postroom.brokers.redis.topology import Names
 from postroom.errors import (
@@ -44,15 +44,15 @@ from postroom.message import Message
 
 _CONFIRMING = 0.9
 """The fraction of the remaining time that is allowed for replica and fsync confirmation."""
-_TOPICS = 10_000
-_LARGEST = 512 * 1024 * 1024
+_MAX_CACHED_TOPICS = 10_000
+_MAX_VALUE_BYTES = 512 * 1024 * 1024
 """Redis's default size limit for one value, in bytes."""
 _PROBING = 1000
 """The timeout for replica and fsync confirmation in a probe, in milliseconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sending:
+class PublishOptions:
     """The publishing options."""
 
     window: int
@@ -70,8 +70,8 @@ class Sending:
 
     def check(self) -> None:
         """Raise ValueError for invalid options."""
-        if not 1 <= self.limit <= _LARGEST:
-            raise ValueError(f"max_message_bytes must be from 1 to {_LARGEST}")
+        if not 1 <= self.limit <= _MAX_VALUE_BYTES:
+            raise ValueError(f"max_message_bytes must be from 1 to {_MAX_VALUE_BYTES}")
         check_positive(max_in_flight=self.window, maxlen=self.maxlen)
         if self.replicas < 0:
             raise ValueError("replicas must be at least 0")
@@ -90,7 +90,7 @@ class Sending:
     def missing(self, reply: Reply) -> str:
         """Describe the missing confirmation; return an empty string if there is none."""
         if isinstance(reply, ResponseError):
-            return told(reply)
+            return describe(reply)
         disk, replicas = reply if isinstance(reply, list) else (1, reply)
         if self.fsync and not disk:
             return "it is not on the primary's disk yet"
@@ -102,20 +102,20 @@ class Sending:
 class Outgoing(NamedTuple):
     """A message encoded as a command, with its index in the batch."""
 
-    place: int
+    position: int
     topic: str
     key: str | None
     data: bytes
 
 
-class Publishing:
+class Publisher:
     """Publishes over one link."""
 
-    def __init__(self, link: Link, names: Names, sending: Sending) -> None:
-        """Publish to the streams given by `names`, with the options in `sending`."""
-        self._link = link
+    def __init__(self, client: Client, names: Names, options: PublishOptions) -> None:
+        """Publish to the streams given by `names`, with the options in `options`."""
+        self._client = client
         self._names = names
-        self._sending = sending
+        self._publish_options = options
         self._heads: dict[str, tuple[int, bytes]] = {}
         self._last = ""
 
@@ -123,18 +123,18 @@ class Publishing:
         """Send the messages and return one result for each; nothing is sent after `until`."""
         batch = Batch(len(messages))
         try:
-            await self._link.ready(until)
+            await self._client.ready(until)
         except BrokerUnavailable as error:
             batch.fail(error)
-        todo = self._packed(messages, batch)
+        todo = self._encode_all(messages, batch)
         while todo:
-            part, todo = batch.divide(todo, self._sending.window)
+            part, todo = batch.divide(todo, self._publish_options.window)
             if not part:
                 break
             self._last = part[-1].topic
             todo = [*await self._send(part, batch, until), *todo]
-            todo.sort(key=lambda one: one.place)
-        return batch.answers()
+            todo.sort(key=lambda one: one.position)
+        return batch.results()
 
     async def probe(self) -> None:
         """Raise BrokerUnavailable unless the server would accept a message now.
@@ -143,35 +143,37 @@ class Publishing:
         """
         count, head = self._head(self._last)
         entry = b"*%d\r\n%b" % (count + 2, head) + bulk(b"") * 2
-        confirm = self._sending.confirm(_PROBING) if self._sending.confirmed else b""
-        replies = await self._link.run(*(MULTI, entry, DISCARD), *((confirm,) if confirm else ()))
+        confirm = (
+            self._publish_options.confirm(_PROBING) if self._publish_options.confirmed else b""
+        )
+        replies = await self._client.run(*(MULTI, entry, DISCARD), *((confirm,) if confirm else ()))
         for reply in replies[:3]:
             # Permissions may cover only some streams, and perhaps not this one.
-            if isinstance(reply, ResponseError) and not is_about_message(reply):
-                self._link.checked(reply)
-        if confirm and (missing := self._sending.missing(replies[3])):
-            raise BrokerUnavailable(f"{self._link.place} cannot confirm as asked: {missing}")
+            if isinstance(reply, ResponseError) and not is_message_error(reply):
+                self._client.checked(reply)
+        if confirm and (missing := self._publish_options.missing(replies[3])):
+            raise BrokerUnavailable(f"{self._client.place} cannot confirm as asked: {missing}")
 
-    def _packed(self, messages: Sequence[Message], batch: "Batch") -> list[Outgoing]:
+    def _encode_all(self, messages: Sequence[Message], batch: "Batch") -> list[Outgoing]:
         found = []
-        for place, message in enumerate(messages):
-            if batch.stops(place, message.key):
-                batch.refuse(place, message.key, _BEHIND)
+        for position, message in enumerate(messages):
+            if batch.stops(position, message.key):
+                batch.refuse(position, message.key, _KEY_BLOCKED)
                 continue
             try:
-                found.append(self._pack(place, message))
+                found.append(self._encode(position, message))
             except RefusedForGood as error:
-                batch.refuse(place, message.key, error)
+                batch.refuse(position, message.key, error)
         return found
 
-    def _pack(self, place: int, message: Message) -> Outgoing:
+    def _encode(self, position: int, message: Message) -> Outgoing:
         size = len(message.payload)
-        if size > self._sending.limit:
-            raise too_large(size, self._sending.limit)
-        count, fields = mapping.packed(message, self._link.largest)
+        if size > self._publish_options.limit:
+            raise too_large(size, self._publish_options.limit)
+        count, fields = mapping.encode(message, self._client.max_bulk_bytes)
         before, head = self._heads.get(message.topic) or self._head(message.topic)
         return Outgoing(
-            place, message.topic, message.key, b"*%d\r\n%b%b" % (before + count, head, fields)
+            position, message.topic, message.key, b"*%d\r\n%b%b" % (before + count, head, fields)
         )
 
     def _head(self, topic: str) -> tuple[int, bytes]:
@@ -180,12 +182,12 @@ class Publishing:
             parts: list[bytes] = [b"XADD", self._names.stream(topic)]
         except UnicodeEncodeError as error:
             raise invalid_unicode("its topic") from error
-        if not self._sending.create:
+        if not self._publish_options.create:
             parts.append(b"NOMKSTREAM")
-        if self._sending.maxlen is not None:
-            parts += (b"MAXLEN", b"~", b"%d" % self._sending.maxlen)
+        if self._publish_options.maxlen is not None:
+            parts += (b"MAXLEN", b"~", b"%d" % self._publish_options.maxlen)
         parts.append(b"*")
-        if len(self._heads) >= _TOPICS:
+        if len(self._heads) >= _MAX_CACHED_TOPICS:
             self._heads.clear()
         found = self._heads[topic] = len(parts), b"".join(map(bulk, parts))
         return found
@@ -194,60 +196,70 @@ class Publishing:
         """Send one transaction and record its results; return the messages to send again."""
         left = until - asyncio.get_running_loop().time()
         data, count = [MULTI, *(one.data for one in part), EXEC], len(part) + 2
-        if self._sending.confirmed:
-            data.append(self._sending.confirm(max(1, int(left * 1000 * _CONFIRMING))))
+        if self._publish_options.confirmed:
+            data.append(self._publish_options.confirm(max(1, int(left * 1000 * _CONFIRMING))))
             count += 1
         try:
-            replies = await self._link.exchange(b"".join(data), count, until=until)
+            replies = await self._client.exchange(b"".join(data), count, until=until)
         except BrokerUnavailable as error:
             batch.fail(error)
             return []
-        except Broken as broken:
+        except ConnectionBroken as broken:
             return self._broken(part, broken, batch)
-        return self._judge(part, replies, batch)
+        return self._record_results(part, replies, batch)
 
-    def _broken(self, part: list[Outgoing], broken: Broken, batch: "Batch") -> list[Outgoing]:
+    def _broken(
+        self, part: list[Outgoing], broken: ConnectionBroken, batch: "Batch"
+    ) -> list[Outgoing]:
         replies = broken.replies
         done = len(part) + 2
         if len(replies) >= done:
             # The transaction ran; only the replica or fsync confirmation is missing.
-            return self._judge(part, [*replies[:done], ResponseError(broken.reason)], batch)
+            return self._record_results(
+                part, [*replies[:done], ResponseError(broken.reason)], batch
+            )
         if broken.refused:
-            batch.fail(BrokerUnavailable(f"{self._link.place}: {broken.reason}"))
+            batch.fail(BrokerUnavailable(f"{self._client.place}: {broken.reason}"))
             return []
         for one, reply in zip(part, replies[1:], strict=False):
             if isinstance(reply, ResponseError) and "Protocol error" in str(reply):
                 # The server stopped reading here, so it never reached EXEC.
-                batch.refuse(one.place, one.key, RefusedForGood(f"the server said: {told(reply)}"))
+                batch.refuse(
+                    one.position, one.key, RefusedForGood(f"the server said: {describe(reply)}")
+                )
                 return [other for other in part if other is not one]
         batch.fail(
             BrokerUnavailable(f"the connection ended before: {broken.reason}"),
             unknown=part,
-            why=OutcomeUnknown(f"{self._link.place}: {broken.reason}", timed_out=broken.timed_out),
+            why=OutcomeUnknown(
+                f"{self._client.place}: {broken.reason}", timed_out=broken.timed_out
+            ),
         )
         return []
 
-    def _judge(self, part: list[Outgoing], replies: list[Reply], batch: "Batch") -> list[Outgoing]:
+    def _record_results(
+        self, part: list[Outgoing], replies: list[Reply], batch: "Batch"
+    ) -> list[Outgoing]:
         last = len(part) + 1
         queued, executed, confirms = replies[1:last], replies[last], replies[last + 1 :]
         if isinstance(executed, list):
-            missing = self._sending.missing(confirms[0]) if confirms else ""
+            missing = self._publish_options.missing(confirms[0]) if confirms else ""
             for one, reply in zip(part, executed, strict=True):
-                self._answer(one, reply, batch, missing)
+                self._record_result(one, reply, batch, missing)
             if missing:
-                batch.fail(BrokerUnavailable(f"{self._link.place} did not confirm: {missing}"))
+                batch.fail(BrokerUnavailable(f"{self._client.place} did not confirm: {missing}"))
             return []
         if isinstance(replies[0], ResponseError):
             batch.fail(self._unavailable(replies[0]))  # no transaction began
         return self._discarded(part, queued, executed, batch)
 
-    def _answer(self, one: Outgoing, reply: Reply, batch: "Batch", missing: str) -> None:
+    def _record_result(self, one: Outgoing, reply: Reply, batch: "Batch", missing: str) -> None:
         if isinstance(reply, bytes) and b"-" in reply:
             batch.sent(one, missing)
         elif reply is None:
             stream = self._names.stream(one.topic).decode()
             batch.refuse(
-                one.place,
+                one.position,
                 one.key,
                 RefusedForNow(
                     f"there is no stream {stream!r}: no group receives its topic; {APPLY}",
@@ -255,35 +267,37 @@ class Publishing:
                 ),
             )
         else:
-            said = told(reply) if isinstance(reply, ResponseError) else f"{reply!r}"
-            batch.refuse(one.place, one.key, RefusedForNow(f"the server said: {said}"))
+            text = describe(reply) if isinstance(reply, ResponseError) else f"{reply!r}"
+            batch.refuse(one.position, one.key, RefusedForNow(f"the server said: {text}"))
 
     def _discarded(
         self, part: list[Outgoing], queued: Iterable[Reply], executed: Reply, batch: "Batch"
     ) -> list[Outgoing]:
         """Record the results of a transaction that did not run; return the messages to resend."""
-        again: list[Outgoing] = []
+        resend: list[Outgoing] = []
         for one, reply in zip(part, queued, strict=True):
             if reply == QUEUED:
-                again.append(one)
-            elif isinstance(reply, ResponseError) and is_about_message(reply):
-                batch.refuse(one.place, one.key, RefusedForNow(f"the server said: {told(reply)}"))
+                resend.append(one)
+            elif isinstance(reply, ResponseError) and is_message_error(reply):
+                batch.refuse(
+                    one.position, one.key, RefusedForNow(f"the server said: {describe(reply)}")
+                )
             elif isinstance(reply, bytes):
                 batch.sent(one, "")  # there was no transaction
             else:
                 batch.fail(self._unavailable(reply))
                 return []
-        if len(again) == len(part):
+        if len(resend) == len(part):
             batch.fail(self._unavailable(executed))
             return []
-        return again
+        return resend
 
     def _unavailable(self, reply: Reply) -> BrokerUnavailable:
-        said = told(reply) if isinstance(reply, ResponseError) else f"it answered {reply!r}"
-        return BrokerUnavailable(f"{self._link.place}: {said}")
+        text = describe(reply) if isinstance(reply, ResponseError) else f"it answered {reply!r}"
+        return BrokerUnavailable(f"{self._client.place}: {text}")
 
 
-_BEHIND = NotAttempted("an earlier message of its key was not sent")
+_KEY_BLOCKED = NotAttempted("an earlier message of its key was not sent")
 
 
 class Batch:
@@ -292,14 +306,14 @@ class Batch:
     def __init__(self, size: int) -> None:
         """Start a batch of `size` messages with no results."""
         self._size = size
-        self._answers: dict[int, BrokerError | None] = {}
+        self._results: dict[int, BrokerError | None] = {}
         self._stopped: dict[str, int] = {}
         """For each stopped key, the index of its first refused message."""
         self._failure: BrokerError | None = None
 
-    def stops(self, place: int, key: str | None) -> bool:
+    def stops(self, position: int, key: str | None) -> bool:
         """Return whether an earlier message of this key was refused."""
-        return key is not None and self._stopped.get(key, place) < place
+        return key is not None and self._stopped.get(key, position) < position
 
     def divide(
         self, todo: Iterable[Outgoing], window: int
@@ -312,8 +326,8 @@ class Batch:
         if self._failure is not None:
             return [], []
         for one in todo:
-            if self.stops(one.place, one.key):
-                self.refuse(one.place, one.key, _BEHIND)
+            if self.stops(one.position, one.key):
+                self.refuse(one.position, one.key, _KEY_BLOCKED)
                 continue
             full = len(part) >= window
             if one.key is not None:
@@ -327,15 +341,15 @@ class Batch:
 
     def sent(self, one: Outgoing, missing: str) -> None:
         """Record a stored message; `missing` describes any missing confirmation."""
-        self._answers[one.place] = (
+        self._results[one.position] = (
             OutcomeUnknown(f"it is stored, but {missing}", timed_out=True) if missing else None
         )
 
-    def refuse(self, place: int, key: str | None, error: BrokerError) -> None:
+    def refuse(self, position: int, key: str | None, error: BrokerError) -> None:
         """Record a refused message, and stop its key."""
-        self._answers[place] = _BEHIND if self.stops(place, key) else error
+        self._results[position] = _KEY_BLOCKED if self.stops(position, key) else error
         if key is not None:
-            self._stopped[key] = min(place, self._stopped.get(key, place))
+            self._stopped[key] = min(position, self._stopped.get(key, position))
 
     def fail(
         self,
@@ -347,8 +361,8 @@ class Batch:
         """Set `why` as the result of `unknown`, and `error` for all others without a result."""
         self._failure = error
         for one in unknown:
-            self._answers[one.place] = why
+            self._results[one.position] = why
 
-    def answers(self) -> list[BrokerError | None]:
+    def results(self) -> list[BrokerError | None]:
         """Return one result for each message."""
-        return [self._answers.get(place, self._failure) for place in range(self._size)]
+        return [self._results.get(position, self._failure) for position in range(self._size)]

@@ -22,23 +22,23 @@ class Script:
         parts = (folder.joinpath(f"{name}.lua") for name in ("shared", self._name))
         return b"\n".join(part.read_bytes() for part in parts)
 
-    def by_name(self, keys: Sequence[bytes], arguments: Sequence[str | bytes | int]) -> bytes:
+    def evalsha(self, keys: Sequence[bytes], arguments: Sequence[str | bytes | int]) -> bytes:
         """Return the EVALSHA command, which works if Redis has cached the script."""
         digest = sha1(self.text, usedforsecurity=False).hexdigest()
         return command("EVALSHA", digest, len(keys), *keys, *arguments)
 
-    def in_full(self, keys: Sequence[bytes], arguments: Sequence[str | bytes | int]) -> bytes:
+    def eval(self, keys: Sequence[bytes], arguments: Sequence[str | bytes | int]) -> bytes:
         """Return the EVAL command, which also caches the script."""
         return command("EVAL", self.text, len(keys), *keys, *arguments)
 
 
 ACK = Script("ack")
-BURY = Script("dead_letter")
+DEAD_LETTER = Script("dead_letter")
 DELAY = Script("delay")
-GIVE_BACK = Script("requeue")
-HOLD = Script("heartbeat")
-LEAD = Script("lease")
+REQUEUE = Script("requeue")
+HEARTBEAT = Script("heartbeat")
+LEASE = Script("lease")
 REPLAY = Script("replay")
 RESTORE = Script("restore")
-TAKE = Script("claim")
-TIDY = Script("delete_idle_consumers")
+CLAIM = Script("claim")
+DELETE_IDLE_CONSUMERS = Script("delete_idle_consumers")

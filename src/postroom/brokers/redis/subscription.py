@@ -6,23 +6,22 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Self
 
-from postroom._clock import LONGEST as LONGEST_SPAN
-from postroom._clock import SystemClock
+from postroom._clock import LONGEST, SystemClock
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping
-from postroom.brokers.redis.client import Link
-from postroom.brokers.redis.consumer import Acks, Entry, GroupGone, Member, Trimmed
+from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.consumer import AckBatcher, Consumer, Entry, GroupMissing, Trimmed
 from postroom.brokers.subscription import BufferedSubscription
 from postroom.errors import BrokerUnavailable, DeliveryLost, printable
 from postroom.message import Message
 
 _BLOCK = 1.0
 """Seconds for which one read blocks."""
-_LOOK = 1.0
+_CLAIM_INTERVAL = 1.0
 """Seconds between checks for requeued entries."""
-_FORGOTTEN = 20
+_IDLE_LEASES = 20
 """Lease periods after which an idle consumer without pending entries is deleted."""
-_LEAST_FORGOTTEN = 300.0
+_MIN_IDLE = 300.0
 _MILLISECOND = timedelta(milliseconds=1)
 
 
@@ -31,52 +30,52 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
 
     def __init__(
         self,
-        member: Member,
-        reading: Link,
+        consumer: Consumer,
+        reader: Client,
         topics: Sequence[str],
         *,
         prefetch: int,
         lease: float,
-        patience: float,
+        timeout: float,
         single: bool = False,
     ) -> None:
-        """Receive as `member`, over the dedicated link `reading`.
+        """Receive as `consumer`, over the dedicated link `reader`.
 
         With `single`, receive only while this is the group's active consumer.
         """
         super().__init__()
-        self.member = member
-        self._reading = reading
+        self.consumer = consumer
+        self._reader = reader
         self._topics = tuple(dict.fromkeys(topics))
         self._prefetch = prefetch
         self._lease = lease
         self._block = min(_BLOCK, lease / 3)
         self._single = single
-        self._leading = False
+        self._active = False
         self._to_sweep: set[str] = set()
         """Topics whose pending entries must be claimed after becoming the active consumer."""
-        self._patience = patience
-        self.acks = Acks(member)
+        self._timeout = timeout
+        self.acks = AckBatcher(consumer)
         self._room = asyncio.Event()
         self._wake = asyncio.Event()
-        self._hurry = False
+        self._claim_due = False
         """Whether to check for claimable entries immediately."""
         self._behind = True
         """Whether older entries may be claimable; no new entries are read until they are taken."""
         self._tasks: list[asyncio.Task[None]] = []
         self._clock = SystemClock()
-        self._lived_at = self._led_at = self._clock.elapsed()
-        self._look_at = self._takeover_at = self._tidy_at = 0.0
+        self._heartbeat_at = self._lease_renewed_at = self._clock.elapsed()
+        self._claim_at = self._takeover_at = self._cleanup_at = 0.0
 
     async def join(self) -> None:
         """Claim available entries and start reading. Raises BrokerUnavailable or GroupGone."""
         for topic in self._topics:
             # Requeue entries left by an earlier subscription of this name that was disconnected.
-            await self.member.give_back(topic)
-        await self._take(takeover=True)
+            await self.consumer.requeue(topic)
+        await self._claim(takeover=True)
         self._tasks = [
             asyncio.ensure_future(self._guarded(self._read)),
-            asyncio.ensure_future(self._guarded(self._keep)),
+            asyncio.ensure_future(self._guarded(self._maintain)),
         ]
         for task in self._tasks:
             task.add_done_callback(self._stopped)
@@ -85,18 +84,18 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         """Stop, and requeue the pending entries immediately. Idempotent."""
         if self.closed:
             return
-        await self._wait_for_moves(self._patience)
-        await self.acks.end(self._patience)
+        await self._wait_for_moves(self._timeout)
+        await self.acks.end(self._timeout)
         self.closed = True
         self._changed.set()
         await self.freeze()
-        await self._reading.close()
+        await self._reader.close()
         try:
             for topic in self._topics:
-                await self.member.give_back(topic)
-            if self._leading:
-                await self.member.lead(end=True)
-        except (BrokerUnavailable, GroupGone):
+                await self.consumer.requeue(topic)
+            if self._active:
+                await self.consumer.lease_active(end=True)
+        except (BrokerUnavailable, GroupMissing):
             return  # other consumers claim the entries when the lease expires
 
     async def freeze(self) -> None:
@@ -111,12 +110,12 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         while self._ready and len(self._in_flight) < self._prefetch:
             if self._is_stale():
                 # No heartbeat for a whole lease: first check which entries we still own.
-                self._look_now()
+                self._claim_now()
                 return None
             delivery = self._ready.pop(0)
-            if (burying := delivery.expired()) is None:
-                return delivery.hand_out()
-            self._spawn(self._moves, burying)
+            if (move := delivery.expired()) is None:
+                return delivery.deliver()
+            self._spawn(self._moves, move)
         return None
 
     # Methods called by deliveries
@@ -126,18 +125,18 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         self._in_flight.discard(delivery)
         self._freed()
 
-    async def give_back(self, delivery: "RedisDelivery") -> bool:
+    async def requeue(self, delivery: "RedisDelivery") -> bool:
         """Requeue the delivery locally, ahead of later entries; return whether we own it."""
         entry = delivery.entry
-        if self._is_stale() and await self.member.hold(entry.topic, [entry.id]):
+        if self._is_stale() and await self.consumer.heartbeat(entry.topic, [entry.id]):
             return False
-        self._admit([delivery.again()])
+        self._buffer([delivery.redelivery()])
         return True
 
     async def delay(self, entry: Entry, attempt: int, milliseconds: int) -> bool:
         """Schedule the entry for a retry; return whether we owned it."""
-        ours = await self.member.delay(entry, attempt, milliseconds)
-        self._look_within(milliseconds / 1000)
+        ours = await self.consumer.delay(entry, attempt, milliseconds)
+        self._claim_within(milliseconds / 1000)
         return ours
 
     # Reading
@@ -148,48 +147,48 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
                 self._room.clear()
                 await self._room.wait()
             count = max(1, (self._prefetch - self.unacknowledged) // len(self._topics))
-            wanted = self.member.read(self._topics, count, int(self._block * 1000))
-            [reply] = await self._reading.run(wanted, timeout=self._block + self._patience)
-            await self._receive(self.member.arrived(self._topics, reply))
+            wanted = self.consumer.read(self._topics, count, int(self._block * 1000))
+            [reply] = await self._reader.run(wanted, timeout=self._block + self._timeout)
+            await self._receive(self.consumer.arrived(self._topics, reply))
 
     async def _receive(self, entries: Iterable[Entry]) -> None:
         """Buffer entries for delivery; acknowledge those that were replayed for another group."""
         mine, others = [], []
         for entry in entries:
             only = mapping.named(entry.fields).get(mapping.ONLY) if entry.fields else None
-            if only is None or decode_text(only) == self.member.group:
+            if only is None or decode_text(only) == self.consumer.group:
                 mine.append(RedisDelivery(self, entry))
             else:
                 others.append(entry)
-        self._admit(mine)
+        self._buffer(mine)
         for entry in others:
-            await self.member.ack(entry.topic, [entry.id])
+            await self.consumer.ack(entry.topic, [entry.id])
 
-    def _admit(self, deliveries: Iterable["RedisDelivery"]) -> None:
+    def _buffer(self, deliveries: Iterable["RedisDelivery"]) -> None:
         for delivery in deliveries:
-            insort(self._ready, delivery, key=lambda one: one.entry.place)
+            insort(self._ready, delivery, key=lambda one: one.entry.order)
         self._changed.set()
 
     # Heartbeats and claims
 
-    async def _keep(self) -> None:
+    async def _maintain(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
             self._wake.clear()
-            if not self._hurry and loop.time() < self._look_at:
+            if not self._claim_due and loop.time() < self._claim_at:
                 try:
-                    async with asyncio.timeout_at(self._look_at):
+                    async with asyncio.timeout_at(self._claim_at):
                         await self._wake.wait()
                 except TimeoutError:
                     pass
                 continue
-            self._hurry = False
+            self._claim_due = False
             takeover = loop.time() >= self._takeover_at or self._is_stale()
             if takeover:
-                await self._live()
-            await self._take(takeover=takeover)
+                await self._heartbeat()
+            await self._claim(takeover=takeover)
 
-    async def _live(self) -> None:
+    async def _heartbeat(self) -> None:
         """Send a heartbeat for our entries, and drop those that other consumers have claimed."""
         at = self._clock.elapsed()
         here: dict[str, dict[bytes, RedisDelivery]] = {topic: {} for topic in self._topics}
@@ -197,25 +196,27 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
             here[delivery.entry.topic][delivery.entry.id] = delivery
         for topic, mine in here.items():
             if mine:
-                for entry in await self.member.hold(topic, tuple(mine)):
+                for entry in await self.consumer.heartbeat(topic, tuple(mine)):
                     mine[entry].lost = True
         self._ready = [one for one in self._ready if not one.lost]
         self._in_flight = {one for one in self._in_flight if not one.lost}
-        self._lived_at = at
+        self._heartbeat_at = at
         for topic in self._topics:
-            await self.member.look_around(topic)
+            await self.consumer.refresh_groups(topic)
         now = asyncio.get_running_loop().time()
-        if now >= self._tidy_at:
-            self._tidy_at = now + self._lease * _FORGOTTEN
+        if now >= self._cleanup_at:
+            self._cleanup_at = now + self._lease * _IDLE_LEASES
             for topic in self._topics:
-                await self.member.tidy(topic, max(self._lease * _FORGOTTEN, _LEAST_FORGOTTEN))
+                await self.consumer.delete_idle_consumers(
+                    topic, max(self._lease * _IDLE_LEASES, _MIN_IDLE)
+                )
 
-    async def _take(self, *, takeover: bool) -> None:
+    async def _claim(self, *, takeover: bool) -> None:
         now = asyncio.get_running_loop().time()
         if takeover:
             self._takeover_at = now + self._lease / 3
-        self._look_at = now + min(_LOOK, self._lease / 3)
-        if self._single and not await self._lead():
+        self._claim_at = now + min(_CLAIM_INTERVAL, self._lease / 3)
+        if self._single and not await self._renew_lease():
             self._behind = True
             return
         behind = False
@@ -225,59 +226,59 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
                 behind = True
                 break
             sweep = topic in self._to_sweep
-            taken = await self.member.take(
+            claimed = await self.consumer.claim(
                 topic, room, takeover=takeover or sweep, everything=sweep
             )
             self._to_sweep.discard(topic)
-            behind = behind or len(taken.entries) >= room
-            await self._receive(taken.entries)
-            if taken.due_in is not None:
-                self._look_within(taken.due_in)
+            behind = behind or len(claimed.entries) >= room
+            await self._receive(claimed.entries)
+            if claimed.due_in is not None:
+                self._claim_within(claimed.due_in)
         self._behind = behind
         self._freed()
 
-    async def _lead(self) -> bool:
+    async def _renew_lease(self) -> bool:
         at = self._clock.elapsed()
-        before, self._leading = self._leading, await self.member.lead()
-        self._led_at = at
-        if self._leading and not before:
+        before, self._active = self._active, await self.consumer.lease_active()
+        self._lease_renewed_at = at
+        if self._active and not before:
             self._to_sweep = set(self._topics)
-        return self._leading
+        return self._active
 
     def _may_read(self) -> bool:
         if not self._single:
             return True
-        return self._leading and self._clock.elapsed() - self._led_at < self._lease
+        return self._active and self._clock.elapsed() - self._lease_renewed_at < self._lease
 
     def _freed(self) -> None:
         """If the prefetch has room, trigger a claim of older entries, or else a new read."""
         if self.unacknowledged < self._prefetch:
             if self._behind:
-                if self._leading or not self._single:
-                    self._look_now()
+                if self._active or not self._single:
+                    self._claim_now()
             else:
                 self._room.set()
         self._changed.set()
 
-    def _look_now(self) -> None:
-        self._hurry = True
+    def _claim_now(self) -> None:
+        self._claim_due = True
         self._wake.set()
 
-    def _look_within(self, seconds: float) -> None:
+    def _claim_within(self, seconds: float) -> None:
         at = asyncio.get_running_loop().time() + seconds
-        if at < self._look_at:
-            self._look_at = at
+        if at < self._claim_at:
+            self._claim_at = at
             self._wake.set()
 
     def _is_stale(self) -> bool:
-        return self._clock.elapsed() - self._lived_at > self._lease
+        return self._clock.elapsed() - self._heartbeat_at > self._lease
 
     async def _guarded(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
         except BrokerUnavailable as error:
             self.fail(error.reason)
-        except GroupGone:
+        except GroupMissing:
             await self._restore()
 
     def _stopped(self, task: "asyncio.Task[None]") -> None:
@@ -288,12 +289,12 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         """Recreate the groups of our streams, then fail the subscription to report the loss."""
         try:
             for topic in self._topics:
-                await self.member.restore(topic)
-        except (BrokerUnavailable, GroupGone) as error:
+                await self.consumer.restore(topic)
+        except (BrokerUnavailable, GroupMissing) as error:
             self.fail(str(error))
             return
         self.fail(
-            f"the group {self.member.group!r} or a stream of its was deleted or flushed, or a "
+            f"the group {self.consumer.group!r} or a stream of its was deleted or flushed, or a "
             "server took over that did not have it; it was made again and begins with the oldest "
             "entry that there is"
         )
@@ -310,7 +311,7 @@ class RedisDelivery:
         """Convert the entry to a message."""
         self.entry = entry
         self.message: Message = mapping.message_of(entry.topic, entry.fields)
-        self.redelivered = entry.again
+        self.redelivered = entry.redelivered
         self.lost = False
         """Whether another consumer is known to have claimed the entry."""
         self._subscription = subscription
@@ -331,12 +332,12 @@ class RedisDelivery:
         """The topic and the entry id in its stream."""
         return f"topic {self.entry.topic}, entry {self.entry.id.decode()}"
 
-    def hand_out(self) -> Self:
+    def deliver(self) -> Self:
         """Mark the delivery as open and in flight, and return it."""
         self._reopen()
         return self
 
-    def again(self) -> "RedisDelivery":
+    def redelivery(self) -> "RedisDelivery":
         """Return a redelivery of the same entry."""
         other = RedisDelivery(self._subscription, self.entry)
         other.redelivered = True
@@ -348,15 +349,15 @@ class RedisDelivery:
         if moment is None or moment > datetime.now(UTC):
             return None
         self._reopen()
-        return self._bury("expired", self.entry.attempt - 1)
+        return self._dead_letter("expired", self.entry.attempt - 1)
 
     async def ack(self) -> None:
         """Acknowledge the message."""
-        await self._answer(lambda: self._subscription.acks.ack(self.entry.topic, self.entry.id))
+        await self._settle(lambda: self._subscription.acks.ack(self.entry.topic, self.entry.id))
 
     async def retry(self, delay: timedelta, reason: str) -> None:
         """Redeliver the message after the delay, and count a failed attempt."""
-        milliseconds = -(-max(min(delay, LONGEST_SPAN), timedelta(0)) // _MILLISECOND)
+        milliseconds = -(-max(min(delay, LONGEST), timedelta(0)) // _MILLISECOND)
 
         async def wait() -> bool:
             attempt = self.entry.attempt + 1
@@ -364,26 +365,30 @@ class RedisDelivery:
                 return await self._subscription.delay(self.entry, attempt, milliseconds)
             except Trimmed:
                 why = f"trimmed or deleted before its retry; it had failed: {printable(reason)}"
-                return await self._subscription.member.bury(self.entry, why, self.entry.attempt)
+                return await self._subscription.consumer.dead_letter(
+                    self.entry, why, self.entry.attempt
+                )
 
-        await self._answer(wait)
+        await self._settle(wait)
 
     async def release(self) -> None:
         """Requeue the message within this consumer immediately, without counting an attempt."""
-        await self._answer(lambda: self._subscription.give_back(self))
+        await self._settle(lambda: self._subscription.requeue(self))
 
     async def reject(self, reason: str) -> None:
         """Move the message to its group's dead letters, with the reason."""
-        await self._bury(printable(reason), self.entry.attempt)
+        await self._dead_letter(printable(reason), self.entry.attempt)
 
-    async def _bury(self, reason: str, attempts: int) -> None:
-        await self._answer(lambda: self._subscription.member.bury(self.entry, reason, attempts))
+    async def _dead_letter(self, reason: str, attempts: int) -> None:
+        await self._settle(
+            lambda: self._subscription.consumer.dead_letter(self.entry, reason, attempts)
+        )
 
-    async def _answer(self, tell: Callable[[], Awaitable[bool]]) -> None:
+    async def _settle(self, operation: Callable[[], Awaitable[bool]]) -> None:
         self._end()
         try:
-            ours = await tell()
-        except GroupGone as error:
+            ours = await operation()
+        except GroupMissing as error:
             raise DeliveryLost("its stream or its group was deleted") from error
         except BaseException:
             self._reopen()

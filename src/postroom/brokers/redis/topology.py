@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from postroom.broker import TopologyPart
 
-GIVEN_BACK, LATER = b"postroom:given-back", b"postroom:later"
+REQUEUED, DELAYED = b"postroom:given-back", b"postroom:later"
 """The pseudo-consumers that hold requeued entries, and entries that wait for a retry."""
 
 

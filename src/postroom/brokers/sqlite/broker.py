@@ -21,11 +21,11 @@ from postroom.brokers.client import (
 from postroom.brokers.sqlite import admin, deliveries, publisher
 from postroom.brokers.sqlite.deliveries import Consumer
 from postroom.brokers.sqlite.file import SCHEMA_VERSION, check_library
-from postroom.brokers.sqlite.heartbeats import Lives
+from postroom.brokers.sqlite.heartbeats import Heartbeats
 from postroom.brokers.sqlite.mapping import refusal
-from postroom.brokers.sqlite.publisher import Horizon
+from postroom.brokers.sqlite.publisher import PruneCutoffs
 from postroom.brokers.sqlite.subscription import Subscription
-from postroom.brokers.sqlite.watcher import Watch
+from postroom.brokers.sqlite.watcher import Watcher
 from postroom.brokers.sqlite.worker import Work, Worker
 from postroom.errors import BrokerError, BrokerUnavailable, NotAttempted, OutcomeUnknown
 from postroom.message import Message
@@ -33,7 +33,7 @@ from postroom.message import Message
 T = TypeVar("T")
 
 _ABANDONED: list[Worker] = []
-_BEATS_PER_LEASE = 4
+_HEARTBEATS_PER_LEASE = 4
 _SHORTEST_LEASE = timedelta(milliseconds=100)
 _PRUNE_EVERY = 60.0
 _LARGEST_LIMIT = 500_000_000  # SQLite's own row limit is just under 1 GB
@@ -89,14 +89,14 @@ class EmbeddedBroker:
         self._clock = clock or SystemClock()
         self._lease = lease
         self._limit = max_message_bytes
-        self._patience = busy_timeout.total_seconds()
+        self._lock_timeout = busy_timeout.total_seconds()
         self._retention = retention
         self._unclaimed_retention = unclaimed_retention
-        self._interval = lease.total_seconds() / _BEATS_PER_LEASE
-        self._lives = Lives(late=self._interval * 2)
+        self._interval = lease.total_seconds() / _HEARTBEATS_PER_LEASE
+        self._heartbeats = Heartbeats(late=self._interval * 2)
         self._worker: Worker | None = None
         self._pid = os.getpid()
-        self._watch: Watch | None = None
+        self._watcher: Watcher | None = None
         self._closed = False
         self._subscriptions: tuple[Subscription, ...] = ()  # immutable: other threads read it
         self._prune_at = 0.0
@@ -128,11 +128,11 @@ class EmbeddedBroker:
         self._closed = True
         for subscription in self._subscriptions:
             subscription.fail(BrokerUnavailable("the embedded broker was closed"))
-            self._give_back(subscription)
-        watch, self._watch = self._watch, None
+            self._requeue(subscription)
+        watcher, self._watcher = self._watcher, None
         worker, self._worker = self._worker, None
-        if watch is not None:
-            await asyncio.to_thread(watch.stop)
+        if watcher is not None:
+            await asyncio.to_thread(watcher.stop)
         if worker is not None:
             await asyncio.to_thread(worker.stop)
 
@@ -140,18 +140,18 @@ class EmbeddedBroker:
         """Raise BrokerUnavailable if the file is not writable now; never creates the file."""
         check_library(self.path)
         if not await self._is_unused():
-            await self._change(_write_something)
+            await self._change(_test_write)
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:
         """Commit the messages in one transaction; the result is None for each one on disk."""
         refused = self._refusals(messages)
-        good = [message for message, no in zip(messages, refused, strict=True) if no is None]
+        good = [message for message, error in zip(messages, refused, strict=True) if error is None]
         if not good:
             return refused
-        verdict = await self._publish(good, timeout.total_seconds())
-        return [verdict if no is None else no for no in refused]
+        result = await self._publish(good, timeout.total_seconds())
+        return [result if error is None else error for error in refused]
 
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
@@ -215,17 +215,17 @@ class EmbeddedBroker:
             if message.key in stopped:
                 results.append(NotAttempted("an earlier message of its key was refused"))
                 continue
-            no = refusal(message, self._limit)
-            if no is not None and message.key is not None:
+            error = refusal(message, self._limit)
+            if error is not None and message.key is not None:
                 stopped.add(message.key)
-            results.append(no)
+            results.append(error)
         return results
 
     async def _publish(self, messages: Sequence[Message], seconds: float) -> BrokerError | None:
         work = partial(publisher.publish, messages=messages, now=self._now())
-        patience = min(seconds * 0.9, self._patience)  # fail before the caller's timeout
+        lock_timeout = min(seconds * 0.9, self._lock_timeout)  # fail before the caller's timeout
         try:
-            job = self._working().write(work, patience=patience, durable=True)
+            job = self._get_worker().write(work, lock_timeout=lock_timeout, durable=True)
         except BrokerUnavailable as closed:
             return closed
         future = _wrapped(job)
@@ -235,12 +235,12 @@ class EmbeddedBroker:
             job.cancel()
             raise
         if future.done():
-            return self._verdict(future)
+            return self._result(future)
         if job.cancel():
             return BrokerUnavailable(f"{self.path}: not even begun within the time-out")
         return OutcomeUnknown(f"{self.path}: no answer within the time-out", timed_out=True)
 
-    def _verdict(self, future: "asyncio.Future[None]") -> BrokerError | None:
+    def _result(self, future: "asyncio.Future[None]") -> BrokerError | None:
         failure = future.exception()
         if failure is None:
             self._prune_if_due()
@@ -253,44 +253,44 @@ class EmbeddedBroker:
     async def _subscribe(
         self, consumer: Consumer, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
-        worker = self._working()
+        worker = self._get_worker()
         join = partial(deliveries.join, consumer=consumer, now=self._now())
         await self._change(join)
         self._prune_if_due()
         subscription = Subscription(
-            worker, consumer, prefetch=prefetch, clock=self._clock, patience=self._patience
+            worker, consumer, prefetch=prefetch, clock=self._clock, lock_timeout=self._lock_timeout
         )
         self._subscriptions = (*self._subscriptions, subscription)
-        if self._watch is None:
-            self._watch = Watch(self.path, self._hint)
+        if self._watcher is None:
+            self._watcher = Watcher(self.path, self._notify)
         try:
             yield subscription
         finally:
-            left = self._give_back(subscription)
+            left = self._requeue(subscription)
             with suppress(BrokerError):  # the deliveries are then requeued when the lease expires
                 await asyncio.shield(left)
 
-    def _give_back(self, subscription: Subscription) -> "asyncio.Future[None]":
+    def _requeue(self, subscription: Subscription) -> "asyncio.Future[None]":
         others = (one for one in self._subscriptions if one is not subscription)
         self._subscriptions = tuple(others)
         return _wrapped(subscription.leave())
 
     async def _is_unused(self) -> bool:
         """Return whether the file is absent but creatable; read-only calls do not create it."""
-        self._working()
-        return await asyncio.to_thread(_could_be_made, self.path)
+        self._get_worker()
+        return await asyncio.to_thread(_is_creatable, self.path)
 
     async def _read(self, work: Work[T]) -> T:
-        return await _wrapped(self._working().read(work, patience=self._patience))
+        return await _wrapped(self._get_worker().read(work, lock_timeout=self._lock_timeout))
 
     async def _change(self, work: Work[T]) -> T:
-        job = self._working().write(work, patience=self._patience, durable=True)
+        job = self._get_worker().write(work, lock_timeout=self._lock_timeout, durable=True)
         try:
             return await _wrapped(job)
         except OutcomeUnknown as unknown:
             raise BrokerUnavailable(unknown.reason) from unknown
 
-    def _working(self) -> Worker:
+    def _get_worker(self) -> Worker:
         if self._closed:
             raise BrokerUnavailable("the embedded broker is closed")
         if self._worker is not None and self._pid != os.getpid():
@@ -300,7 +300,10 @@ class EmbeddedBroker:
         if self._worker is None:
             self._pid = os.getpid()
             self._worker = Worker(
-                self.path, beat=self._beat, interval=self._interval, committed=self._hint
+                self.path,
+                heartbeat=self._heartbeat,
+                interval=self._interval,
+                committed=self._notify,
             )
         return self._worker
 
@@ -309,7 +312,7 @@ class EmbeddedBroker:
         if self._worker is None or self._pid == os.getpid():
             return
         _ABANDONED.append(self._worker)
-        self._worker = self._watch = None
+        self._worker = self._watcher = None
         self._subscriptions = ()
 
     def _now(self) -> int:
@@ -317,19 +320,19 @@ class EmbeddedBroker:
 
     # These run on the worker thread or the watch thread.
 
-    def _hint(self) -> None:
+    def _notify(self) -> None:
         for subscription in self._subscriptions:
-            subscription.hint()
+            subscription.notify()
 
-    def _beat(self) -> Work[None] | None:
+    def _heartbeat(self) -> Work[None] | None:
         ours = [subscription.consumer for subscription in self._subscriptions]
         if not ours:
             return None
 
-        def beat(connection: Connection) -> None:  # read the time once the lock is held
-            self._lives.beat(connection, ours, now=self._now(), elapsed=time.monotonic())
+        def heartbeat(connection: Connection) -> None:  # read the time once the lock is held
+            self._heartbeats.heartbeat(connection, ours, now=self._now(), elapsed=time.monotonic())
 
-        return beat
+        return heartbeat
 
     def _prune_if_due(self) -> None:
         if time.monotonic() >= self._prune_at:
@@ -340,12 +343,12 @@ class EmbeddedBroker:
         if (worker := self._worker) is None:
             return
         now = self._clock.now()
-        horizon = Horizon(
+        cutoffs = PruneCutoffs(
             claimed_before=to_micros(now - self._retention),
             unclaimed_before=to_micros(now - max(self._retention, self._unclaimed_retention)),
         )
-        work = partial(publisher.prune, low=low, horizon=horizon)
-        worker.write(work, patience=self._patience).add_done_callback(self._pruned)
+        work = partial(publisher.prune, low=low, cutoffs=cutoffs)
+        worker.write(work, lock_timeout=self._lock_timeout).add_done_callback(self._pruned)
 
     def _pruned(self, job: "Future[int | None]") -> None:
         if job.cancelled() or job.exception() is not None:
@@ -357,18 +360,18 @@ class EmbeddedBroker:
 def _wrapped(job: "Future[T]") -> "asyncio.Future[T]":
     """Wrap the job in an asyncio future whose exception need not be retrieved."""
     future = asyncio.wrap_future(job)
-    future.add_done_callback(_look_at_failure)
+    future.add_done_callback(_retrieve_exception)
     return future
 
 
-def _look_at_failure(future: "asyncio.Future[T]") -> None:
+def _retrieve_exception(future: "asyncio.Future[T]") -> None:
     if not future.cancelled():
         future.exception()
 
 
-def _could_be_made(path: Path) -> bool:
+def _is_creatable(path: Path) -> bool:
     return not path.exists() and os.access(path.parent, os.W_OK | os.X_OK)
 
 
-def _write_something(connection: Connection) -> None:
+def _test_write(connection: Connection) -> None:
     connection.execute(f"PRAGMA user_version = {SCHEMA_VERSION}")

@@ -12,7 +12,7 @@ from heapq import merge
 from itertools import islice
 from sqlite3 import Connection
 
-from postroom.brokers.sqlite.mapping import COLUMNS, PLACES, Row, from_row
+from postroom.brokers.sqlite.mapping import COLUMNS, PLACEHOLDERS, Row, from_row
 from postroom.errors import DeliveryLost
 from postroom.message import Message
 
@@ -32,7 +32,7 @@ class Consumer:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Handed:
+class DeliveryRow:
     """One delivery of a message. `number` distinguishes it from the message's other ones."""
 
     position: int
@@ -43,10 +43,10 @@ class Handed:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Taken:
+class PollResult:
     """The result of polling the queue."""
 
-    handed: Sequence[Handed] = ()
+    delivered: Sequence[DeliveryRow] = ()
     more: bool = False
     """Whether polling again immediately may find more."""
     next_at: int | None = None
@@ -55,7 +55,7 @@ class Taken:
     """Whether the subscription is missing: file replaced, group dropped or lease expired."""
 
 
-_BELONGS = """
+_IS_REGISTERED = """
 SELECT EXISTS (SELECT 1 FROM consumer WHERE name = ?)
    AND ? = (SELECT count(*) FROM group_topic
              WHERE grp = ? AND topic IN (SELECT value FROM json_each(?)))
@@ -89,7 +89,7 @@ SELECT d.attempts, d.handed_out, m.sent_at,
   FROM delivery d JOIN message m ON m.position = d.position WHERE d.grp = ? AND d.position = ?
 """
 
-_HAND_OUT = """
+_DELIVER = """
 UPDATE delivery SET state = 'out', owner = ?, handed_out = handed_out + 1
  WHERE grp = ? AND position = ?
 """
@@ -100,7 +100,7 @@ UPDATE delivery SET state = 'ready'
    AND position = (SELECT min(position) FROM delivery WHERE grp = :grp AND key = :key)
 """
 
-_FIRSTS_OF_KEYS = """
+_PROMOTE_HEADS = """
 UPDATE delivery SET state = 'ready'
  WHERE grp = :grp
    AND position IN (SELECT min(position) FROM delivery
@@ -114,12 +114,12 @@ SELECT :grp, position, topic, key, CASE WHEN key IS NULL THEN 'ready' ELSE 'behi
   FROM message WHERE topic = :topic AND only_grp IS NULL
 """
 
-_BURY = f"""
+_DEAD_LETTER = f"""
 INSERT INTO dead_letter (grp, position, reason, attempts, died_at, {COLUMNS})
-VALUES (?, ?, ?, ?, ?, {PLACES})
+VALUES (?, ?, ?, ?, ?, {PLACEHOLDERS})
 """
 
-_MINE = "grp = ? AND position = ? AND state = 'out' AND owner = ? AND handed_out = ?"
+_OWNED = "grp = ? AND position = ? AND state = 'out' AND owner = ? AND handed_out = ?"
 
 
 def join(connection: Connection, consumer: Consumer, now: int) -> None:
@@ -143,107 +143,109 @@ def join(connection: Connection, consumer: Consumer, now: int) -> None:
 
 def free_keys(connection: Connection, group: str) -> None:
     """Make the first message of a key ready if all its messages are in state `behind`."""
-    connection.execute(_FIRSTS_OF_KEYS, {"grp": group})
+    connection.execute(_PROMOTE_HEADS, {"grp": group})
 
 
-def show_life(connection: Connection, consumer: Consumer, now: int) -> None:
+def record_heartbeat(connection: Connection, consumer: Consumer, now: int) -> None:
     """Record a heartbeat; a consumer that was removed is not registered again."""
     connection.execute("UPDATE consumer SET seen_at = ? WHERE name = ?", (now, consumer.name))
 
 
-def look(connection: Connection, consumer: Consumer, now: int) -> Taken:
+def peek(connection: Connection, consumer: Consumer, now: int) -> PollResult:
     """Check whether there is anything to take, without writing."""
-    if not _belongs(connection, consumer):
-        return Taken(gone=True)
+    if not _is_registered(connection, consumer):
+        return PollResult(gone=True)
     next_at: int | None = connection.execute(_NEXT_DELAY, (consumer.group,)).fetchone()[0]
     if next_at is not None and next_at <= now:
-        return Taken(more=True)
+        return PollResult(more=True)
     for topic in consumer.topics:
         if connection.execute(_HAS_WORK, (consumer.group, topic)).fetchone()[0]:
-            return Taken(more=True)
-    return Taken(next_at=next_at)
+            return PollResult(more=True)
+    return PollResult(next_at=next_at)
 
 
-def take(connection: Connection, consumer: Consumer, room: int, now: int) -> Taken:
+def take(connection: Connection, consumer: Consumer, room: int, now: int) -> PollResult:
     """Deliver at most `room` messages, in order; expired ones become dead letters.
 
     An unregistered consumer gets nothing. Its deliveries may come from a replaced file, and their
     acknowledgements must not be applied to messages of this one.
     """
-    if not _belongs(connection, consumer):
-        return Taken(gone=True)
-    show_life(connection, consumer, now)
+    if not _is_registered(connection, consumer):
+        return PollResult(gone=True)
+    record_heartbeat(connection, consumer, now)
     connection.execute(_END_DELAYS, {"grp": consumer.group, "now": now})
-    handed: list[Handed] = []
-    buried = 0
-    while len(handed) < room and buried < _EXPIRED_AT_ONCE:
-        positions = _ready(connection, consumer, room - len(handed))
+    delivered: list[DeliveryRow] = []
+    expired = 0
+    while len(delivered) < room and expired < _EXPIRED_AT_ONCE:
+        positions = _ready(connection, consumer, room - len(delivered))
         for position in positions:
             row = connection.execute(_LOAD, (consumer.group, position)).fetchone()
-            one = _handed(position, row)
+            one = _row(position, row)
             if (expires_at := row[-1]) is not None and expires_at <= now:
-                _bury(connection, consumer.group, position, row, reason="expired", now=now)
-                buried += 1
+                _dead_letter(connection, consumer.group, position, row, reason="expired", now=now)
+                expired += 1
             else:
-                connection.execute(_HAND_OUT, (consumer.name, consumer.group, position))
-                handed.append(one)
+                connection.execute(_DELIVER, (consumer.name, consumer.group, position))
+                delivered.append(one)
         if not positions:
             break
     next_at = connection.execute(_NEXT_DELAY, (consumer.group,)).fetchone()[0]
-    full = len(handed) == room or buried >= _EXPIRED_AT_ONCE
-    return Taken(handed=handed, more=full, next_at=next_at)
+    full = len(delivered) == room or expired >= _EXPIRED_AT_ONCE
+    return PollResult(delivered=delivered, more=full, next_at=next_at)
 
 
-def ack(connection: Connection, consumer: Consumer, handed: Handed) -> None:
+def ack(connection: Connection, consumer: Consumer, delivered: DeliveryRow) -> None:
     """Delete the delivery, and make the next message of its key ready."""
-    _own(
-        connection.execute(f"DELETE FROM delivery WHERE {_MINE}", _mine(consumer, handed)).rowcount
+    _check_owned(
+        connection.execute(
+            f"DELETE FROM delivery WHERE {_OWNED}", _ownership(consumer, delivered)
+        ).rowcount
     )
-    _promote(connection, consumer.group, handed.message.key)
+    _promote(connection, consumer.group, delivered.message.key)
 
 
 def retry(
-    connection: Connection, consumer: Consumer, handed: Handed, *, free_at: int, reason: str
+    connection: Connection, consumer: Consumer, delivered: DeliveryRow, *, free_at: int, reason: str
 ) -> None:
     """Count a failed attempt, and block the message and its key until `free_at`."""
-    _own(
+    _check_owned(
         connection.execute(
             "UPDATE delivery SET state = 'delayed', owner = NULL, free_at = ?,"
-            f" attempts = attempts + 1, last_error = ? WHERE {_MINE}",
-            (free_at, reason, *_mine(consumer, handed)),
+            f" attempts = attempts + 1, last_error = ? WHERE {_OWNED}",
+            (free_at, reason, *_ownership(consumer, delivered)),
         ).rowcount
     )
 
 
-def release(connection: Connection, consumer: Consumer, handed: Handed) -> None:
+def release(connection: Connection, consumer: Consumer, delivered: DeliveryRow) -> None:
     """Requeue the message at its original position."""
-    _own(
+    _check_owned(
         connection.execute(
-            f"UPDATE delivery SET state = 'ready', owner = NULL WHERE {_MINE}",
-            _mine(consumer, handed),
+            f"UPDATE delivery SET state = 'ready', owner = NULL WHERE {_OWNED}",
+            _ownership(consumer, delivered),
         ).rowcount
     )
 
 
 def reject(
-    connection: Connection, consumer: Consumer, handed: Handed, *, reason: str, now: int
+    connection: Connection, consumer: Consumer, delivered: DeliveryRow, *, reason: str, now: int
 ) -> None:
     """Make the message a dead letter of the group."""
-    mine = _mine(consumer, handed)
-    _own(
+    ownership = _ownership(consumer, delivered)
+    _check_owned(
         connection.execute(
-            f"UPDATE delivery SET attempts = attempts + 1 WHERE {_MINE}", mine
+            f"UPDATE delivery SET attempts = attempts + 1 WHERE {_OWNED}", ownership
         ).rowcount
     )
-    row = connection.execute(_LOAD, (consumer.group, handed.position)).fetchone()
-    _bury(connection, consumer.group, handed.position, row, reason=reason, now=now)
+    row = connection.execute(_LOAD, (consumer.group, delivered.position)).fetchone()
+    _dead_letter(connection, consumer.group, delivered.position, row, reason=reason, now=now)
 
 
-def leave(connection: Connection, consumer: Consumer, unseen: Sequence[Handed]) -> None:
+def leave(connection: Connection, consumer: Consumer, unseen: Sequence[DeliveryRow]) -> None:
     """Requeue the consumer's deliveries and remove it; `unseen` ones count as undelivered."""
     connection.executemany(
-        f"UPDATE delivery SET handed_out = handed_out - 1 WHERE {_MINE}",
-        (_mine(consumer, handed) for handed in unseen),
+        f"UPDATE delivery SET handed_out = handed_out - 1 WHERE {_OWNED}",
+        (_ownership(consumer, delivered) for delivered in unseen),
     )
     remove(connection, [consumer.name])
 
@@ -259,10 +261,10 @@ def remove(connection: Connection, names: Collection[str]) -> None:
     connection.executemany("DELETE FROM consumer WHERE name = ?", rows)
 
 
-def _belongs(connection: Connection, consumer: Consumer) -> bool:
+def _is_registered(connection: Connection, consumer: Consumer) -> bool:
     topics = consumer.topics
     values = (consumer.name, len(topics), consumer.group, json.dumps(topics))
-    return bool(connection.execute(_BELONGS, values).fetchone()[0])
+    return bool(connection.execute(_IS_REGISTERED, values).fetchone()[0])
 
 
 def _ready(connection: Connection, consumer: Consumer, room: int) -> list[int]:
@@ -273,9 +275,9 @@ def _ready(connection: Connection, consumer: Consumer, room: int) -> list[int]:
     return list(islice(merge(*found), room))
 
 
-def _handed(position: int, row: Row) -> Handed:
+def _row(position: int, row: Row) -> DeliveryRow:
     attempts, handed_out, sent_at, *columns = row
-    return Handed(
+    return DeliveryRow(
         position=position,
         number=handed_out + 1,
         sent_at=sent_at,
@@ -284,11 +286,11 @@ def _handed(position: int, row: Row) -> Handed:
     )
 
 
-def _bury(
+def _dead_letter(
     connection: Connection, group: str, position: int, row: Row, *, reason: str, now: int
 ) -> None:
     attempts, _, _, *columns = row
-    connection.execute(_BURY, (group, position, reason, attempts, now, *columns))
+    connection.execute(_DEAD_LETTER, (group, position, reason, attempts, now, *columns))
     connection.execute("DELETE FROM delivery WHERE grp = ? AND position = ?", (group, position))
     _promote(connection, group, columns[1])
 
@@ -298,10 +300,10 @@ def _promote(connection: Connection, group: str, key: str | None) -> None:
         connection.execute(_PROMOTE, {"grp": group, "key": key})
 
 
-def _mine(consumer: Consumer, handed: Handed) -> Row:
-    return (consumer.group, handed.position, consumer.name, handed.number)
+def _ownership(consumer: Consumer, delivered: DeliveryRow) -> Row:
+    return (consumer.group, delivered.position, consumer.name, delivered.number)
 
 
-def _own(changed: int) -> None:
+def _check_owned(changed: int) -> None:
     if changed != 1:
         raise DeliveryLost("the broker has given this delivery to another consumer")

@@ -49,7 +49,7 @@ class BrokerFile(Forkable):
         super().__init__(path)
         self.path = path
         self._connection: sqlite3.Connection | None = None
-        self._place: Place = None
+        self._file_id: Place = None
         self._durable: bool | None = None
 
     @contextmanager
@@ -88,7 +88,7 @@ class BrokerFile(Forkable):
         self.close()
 
     def _opened(self, deadline: float) -> sqlite3.Connection:
-        if self._connection is not None and self._place == place_of(self.path):
+        if self._connection is not None and self._file_id == place_of(self.path):
             return self._connection
         self.close()
         check(self.path)
@@ -100,14 +100,14 @@ class BrokerFile(Forkable):
             check_same_thread=False,  # a fork closes it from the forking thread
         )
         try:
-            patience = max(int((deadline - time.monotonic()) * 1000), 0)
-            connection.execute(f"PRAGMA busy_timeout = {patience}")
+            timeout = max(int((deadline - time.monotonic()) * 1000), 0)
+            connection.execute(f"PRAGMA busy_timeout = {timeout}")
             _prepare(connection, self.path)
             connection.execute("PRAGMA busy_timeout = 0")
         except BaseException:
             connection.close()
             raise
-        self._connection, self._place = connection, place_of(self.path)
+        self._connection, self._file_id = connection, place_of(self.path)
         self._durable = None
         return connection
 
@@ -186,7 +186,7 @@ def _roll_back(connection: sqlite3.Connection) -> None:
 
 def _prepare(connection: sqlite3.Connection, path: Path) -> None:
     """Create the tables in a new file; refuse a file of another program or a newer version."""
-    if _looked_at_once(connection, path):
+    if _check_schema(connection, path):
         connection.execute("PRAGMA journal_mode = WAL")
         return
     mode = connection.execute("PRAGMA journal_mode = WAL").fetchone()[0]
@@ -202,7 +202,7 @@ def _prepare(connection: sqlite3.Connection, path: Path) -> None:
         raise
 
 
-def _looked_at_once(connection: sqlite3.Connection, path: Path) -> bool:
+def _check_schema(connection: sqlite3.Connection, path: Path) -> bool:
     """Check in one read transaction, because another process may be creating the tables."""
     connection.execute("BEGIN")
     try:

@@ -4,16 +4,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from sqlite3 import Connection
 
-from postroom.brokers.sqlite.deliveries import Consumer, remove, show_life
+from postroom.brokers.sqlite.deliveries import Consumer, record_heartbeat, remove
 
 
 @dataclass(frozen=True, slots=True)
-class _Sighting:
+class _Observation:
     seen_at: int
     first: float
 
 
-class Lives:
+class Heartbeats:
     """Renews this process's consumers and removes dead ones, which requeues their deliveries.
 
     A consumer is dead if its lease has expired by the wall clock *and* it sent no heartbeat between
@@ -27,28 +27,28 @@ class Lives:
         """Treat renewals that are more than `late` seconds apart as late."""
         self._late = late
         self._last = 0.0
-        self._sightings: dict[str, _Sighting] = {}
+        self._observations: dict[str, _Observation] = {}
 
-    def beat(
+    def heartbeat(
         self, connection: Connection, ours: Sequence[Consumer], *, now: int, elapsed: float
     ) -> None:
         """Renew our consumers and remove dead ones. `elapsed` is monotonic time in seconds."""
         if elapsed - self._last > self._late:
-            self._sightings = {}
+            self._observations = {}
         self._last = elapsed
         for consumer in ours:
-            show_life(connection, consumer, now)
+            record_heartbeat(connection, consumer, now)
         rows = connection.execute("SELECT name, seen_at, lease FROM consumer").fetchall()
-        before, self._sightings = self._sightings, {}
+        before, self._observations = self._observations, {}
         own = {consumer.name for consumer in ours}
         dead: list[str] = []
         for name, seen_at, lease in rows:
             if name in own:
                 continue
-            sighting = before.get(name)
-            if sighting is None or sighting.seen_at != seen_at:
-                sighting = _Sighting(seen_at, elapsed)
-            elif seen_at + lease < now or elapsed - sighting.first > lease / 1_000_000:
+            observation = before.get(name)
+            if observation is None or observation.seen_at != seen_at:
+                observation = _Observation(seen_at, elapsed)
+            elif seen_at + lease < now or elapsed - observation.first > lease / 1_000_000:
                 dead.append(name)
-            self._sightings[name] = sighting
+            self._observations[name] = observation
         remove(connection, dead)

@@ -12,10 +12,10 @@ from postroom.message import NO_HEADERS, Message
 
 COLUMNS = "topic, key, id, type, version, content_type, payload, headers, deliver_at, expires_at"
 """The columns of a message, in the order of `to_row` and `from_row`."""
-PLACES = ", ".join("?" * 10)
+PLACEHOLDERS = ", ".join("?" * 10)
 
 Row = tuple[Any, ...]
-_LARGEST = 2**63
+_INT64_LIMIT = 2**63
 _encode = json.JSONEncoder().encode
 _decode = json.JSONDecoder().decode
 
@@ -25,7 +25,7 @@ def refusal(message: Message, limit: int) -> RefusedForGood | None:
     size = len(message.payload)
     if size > limit:
         return too_large(size, limit)
-    if message.version is not None and not -_LARGEST <= message.version < _LARGEST:
+    if message.version is not None and not -_INT64_LIMIT <= message.version < _INT64_LIMIT:
         return RefusedForGood("its version does not fit into 64 bits")
     texts = (message.id, message.type, message.topic, message.key, message.content_type)
     try:

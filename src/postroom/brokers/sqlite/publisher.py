@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from sqlite3 import Connection
 
-from postroom.brokers.sqlite.mapping import COLUMNS, PLACES, to_row
+from postroom.brokers.sqlite.mapping import COLUMNS, PLACEHOLDERS, to_row
 from postroom.message import Message
 
 _CHUNK = 500
 
-_INSERT = f"INSERT INTO message (position, sent_at, {COLUMNS}) VALUES (?, ?, {PLACES})"
+_INSERT = f"INSERT INTO message (position, sent_at, {COLUMNS}) VALUES (?, ?, {PLACEHOLDERS})"
 
 _FAN_OUT = """
 INSERT INTO delivery (grp, position, topic, key, state)
@@ -32,7 +32,7 @@ DELETE FROM message
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Horizon:
+class PruneCutoffs:
     """The cutoff times for pruning, in microseconds since 1970."""
 
     claimed_before: int
@@ -43,10 +43,10 @@ def publish(connection: Connection, messages: Sequence[Message], now: int) -> No
     """Add the messages in order, and one delivery for every group that receives their topic."""
     first = next_position(connection)
     numbered = list(enumerate(messages, first))
-    connection.executemany(_INSERT, ((place, now, *to_row(one)) for place, one in numbered))
+    connection.executemany(_INSERT, ((position, now, *to_row(one)) for position, one in numbered))
     connection.executemany(
         _FAN_OUT,
-        ({"position": place, "topic": one.topic, "key": one.key} for place, one in numbered),
+        ({"position": position, "topic": one.topic, "key": one.key} for position, one in numbered),
     )
 
 
@@ -56,7 +56,7 @@ def next_position(connection: Connection) -> int:
     return 1 if row is None else int(row[0]) + 1
 
 
-def prune(connection: Connection, low: int, horizon: Horizon) -> int | None:
+def prune(connection: Connection, low: int, cutoffs: PruneCutoffs) -> int | None:
     """Prune one chunk of old, finished messages; return the next `low`, or None at the end."""
     row = connection.execute(
         "SELECT position, sent_at FROM message WHERE position > ?"
@@ -69,9 +69,9 @@ def prune(connection: Connection, low: int, horizon: Horizon) -> int | None:
         {
             "low": low,
             "high": high,
-            "claimed_before": horizon.claimed_before,
-            "unclaimed_before": horizon.unclaimed_before,
+            "claimed_before": cutoffs.claimed_before,
+            "unclaimed_before": cutoffs.unclaimed_before,
         },
     )
-    finished = row is None or row[1] >= horizon.claimed_before
+    finished = row is None or row[1] >= cutoffs.claimed_before
     return None if finished else int(high)

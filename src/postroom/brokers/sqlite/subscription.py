@@ -11,7 +11,7 @@ from typing import Self
 
 from postroom._clock import LONGEST, Clock, to_micros
 from postroom.brokers.sqlite import deliveries
-from postroom.brokers.sqlite.deliveries import Consumer, Handed, Taken
+from postroom.brokers.sqlite.deliveries import Consumer, DeliveryRow, PollResult
 from postroom.brokers.sqlite.worker import Worker
 from postroom.errors import BrokerUnavailable, DeliveryLost, OutcomeUnknown
 from postroom.message import Message
@@ -28,24 +28,30 @@ class Subscription:
     """Iterates over deliveries; stops after `leave`, and raises if the file cannot be used."""
 
     def __init__(
-        self, worker: Worker, consumer: Consumer, *, prefetch: int, clock: Clock, patience: float
+        self,
+        worker: Worker,
+        consumer: Consumer,
+        *,
+        prefetch: int,
+        clock: Clock,
+        lock_timeout: float,
     ) -> None:
         """Keep at most `prefetch` deliveries in flight for this consumer."""
         self.consumer = consumer
         self.clock = clock
         self._worker = worker
         self._prefetch = prefetch
-        self._patience = patience
+        self._lock_timeout = lock_timeout
         self._loop = asyncio.get_running_loop()
         self._changed = asyncio.Event()
-        self._ready: deque[Handed] = deque()
-        self._out: set[EmbeddedDelivery] = set()
-        self._looking: asyncio.Future[Taken] | None = None
+        self._ready: deque[DeliveryRow] = deque()
+        self._in_flight: set[EmbeddedDelivery] = set()
+        self._polling: asyncio.Future[PollResult] | None = None
         self._stale = True
-        self._look_at = 0.0
+        self._poll_at = 0.0
         self._next_at: int | None = None
-        self._hinted = False
-        self._left = False
+        self._notified = False
+        self._closed = False
         self._failure: BaseException | None = None
 
     def __aiter__(self) -> Self:
@@ -57,29 +63,29 @@ class Subscription:
         while True:
             if self._failure is not None:
                 raise self._failure
-            if self._left:
+            if self._closed:
                 raise StopAsyncIteration
             if self._ready:
                 delivery = EmbeddedDelivery(self, self._ready.popleft())
-                self._out.add(delivery)
+                self._in_flight.add(delivery)
                 return delivery
-            if self._stale and self._looking is None:
-                self._look()
+            if self._stale and self._polling is None:
+                self._poll()
             await self._wait()
 
     def now(self) -> int:
         """Return the time in microseconds."""
         return to_micros(self.clock.now())
 
-    def hint(self) -> None:
+    def notify(self) -> None:
         """Signal that there may be new messages; safe to call from any thread."""
-        if self._hinted or self._stale:  # a poll is already due and will see the commit
+        if self._notified or self._stale:  # a poll is already due and will see the commit
             return
-        self._hinted = True
+        self._notified = True
         try:
-            self._loop.call_soon_threadsafe(self._look_again)
+            self._loop.call_soon_threadsafe(self._poll_again)
         except RuntimeError:  # the loop was closed without leaving the subscription
-            self._left = True
+            self._closed = True
 
     def fail(self, failure: BrokerUnavailable) -> None:
         """Make the iterator raise `failure` from now on."""
@@ -88,16 +94,16 @@ class Subscription:
 
     def leave(self) -> Future[None]:
         """Stop the iteration and requeue the deliveries in flight."""
-        self._left = True
+        self._closed = True
         self._changed.set()
         work = partial(deliveries.leave, consumer=self.consumer, unseen=tuple(self._ready))
-        return self._worker.write(work, patience=self._patience)
+        return self._worker.write(work, lock_timeout=self._lock_timeout)
 
     async def settle(
         self, delivery: "EmbeddedDelivery", work: Callable[[Connection], None]
     ) -> None:
         """End a delivery; the write completes even if the caller is cancelled."""
-        future = asyncio.wrap_future(self._worker.write(work, patience=self._patience))
+        future = asyncio.wrap_future(self._worker.write(work, lock_timeout=self._lock_timeout))
         future.add_done_callback(partial(self._settled, delivery))
         try:
             await asyncio.shield(future)
@@ -109,37 +115,37 @@ class Subscription:
             return
         failure = future.exception()
         if failure is None or isinstance(failure, DeliveryLost):
-            self._out.discard(delivery)
-            if self._stale and self._looking is None:
+            self._in_flight.discard(delivery)
+            if self._stale and self._polling is None:
                 self._changed.set()  # prefetch has room; the commit signals unblocked messages
 
-    def _look_again(self) -> None:
-        self._hinted = False
+    def _poll_again(self) -> None:
+        self._notified = False
         self._stale = True
         self._changed.set()
 
-    def _look(self) -> None:
-        room = self._prefetch - len(self._out)
+    def _poll(self) -> None:
+        room = self._prefetch - len(self._in_flight)
         now = self._loop.time()
-        if room < 1 or (room * _FEW < self._prefetch and now < self._look_at):
+        if room < 1 or (room * _FEW < self._prefetch and now < self._poll_at):
             return
         self._stale = False
-        self._look_at = now + _PAUSE
+        self._poll_at = now + _PAUSE
         job = self._worker.write_unless(
-            self._nothing_to_take, partial(self._take, room), patience=self._patience
+            self._nothing_to_take, partial(self._take, room), lock_timeout=self._lock_timeout
         )
-        self._looking = asyncio.wrap_future(job)
-        self._looking.add_done_callback(self._looked)
+        self._polling = asyncio.wrap_future(job)
+        self._polling.add_done_callback(self._polled)
 
-    def _nothing_to_take(self, connection: Connection) -> Taken | None:
-        found = deliveries.look(connection, self.consumer, self.now())
+    def _nothing_to_take(self, connection: Connection) -> PollResult | None:
+        found = deliveries.peek(connection, self.consumer, self.now())
         return None if found.more else found
 
-    def _take(self, room: int, connection: Connection) -> Taken:
+    def _take(self, room: int, connection: Connection) -> PollResult:
         return deliveries.take(connection, self.consumer, room, self.now())
 
-    def _looked(self, future: asyncio.Future[Taken]) -> None:
-        self._looking = None
+    def _polled(self, future: asyncio.Future[PollResult]) -> None:
+        self._polling = None
         self._changed.set()
         if future.cancelled():
             return
@@ -157,18 +163,18 @@ class Subscription:
                 )
             )
             return
-        self._ready.extend(taken.handed)
+        self._ready.extend(taken.delivered)
         self._stale = self._stale or taken.more
         self._next_at = taken.next_at
 
     async def _wait(self) -> None:
-        patience = _POLL
+        seconds = _POLL
         if self._next_at is not None:
-            patience = min(patience, max((self._next_at - self.now()) / 1_000_000, 0.001))
-        if self._stale and self._looking is None and len(self._out) < self._prefetch:
-            patience = min(patience, max(self._look_at - self._loop.time(), 0.001))
+            seconds = min(seconds, max((self._next_at - self.now()) / 1_000_000, 0.001))
+        if self._stale and self._polling is None and len(self._in_flight) < self._prefetch:
+            seconds = min(seconds, max(self._poll_at - self._loop.time(), 0.001))
         try:
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(seconds):
                 await self._changed.wait()
         except TimeoutError:
             self._stale = True
@@ -182,30 +188,30 @@ class EmbeddedDelivery:
     Call it again, or leave the subscription, which requeues the message.
     """
 
-    def __init__(self, subscription: Subscription, handed: Handed) -> None:
+    def __init__(self, subscription: Subscription, delivered: DeliveryRow) -> None:
         """Bind the delivery to its subscription."""
         self._subscription = subscription
-        self._handed = handed
+        self._row = delivered
 
     @property
     def message(self) -> Message:
         """The delivered message."""
-        return self._handed.message
+        return self._row.message
 
     @property
     def attempt(self) -> int | None:
         """The attempt number: 1 plus the number of earlier `retry` calls."""
-        return self._handed.attempts + 1
+        return self._row.attempts + 1
 
     @property
     def redelivered(self) -> bool:
         """Whether the message was delivered before, and so may already have been handled."""
-        return self._handed.number > 1
+        return self._row.number > 1
 
     @property
     def native_id(self) -> str | None:
         """The position in the file, plus the publish time in case the file is recreated."""
-        return f"{self._handed.position}@{self._handed.sent_at}"
+        return f"{self._row.position}@{self._row.sent_at}"
 
     async def ack(self) -> None:
         """Acknowledge the message."""
@@ -227,7 +233,7 @@ class EmbeddedDelivery:
 
     async def _settle(self, work: Callable[..., None]) -> None:
         consumer = self._subscription.consumer
-        await self._subscription.settle(self, partial(work, consumer=consumer, handed=self._handed))
+        await self._subscription.settle(self, partial(work, consumer=consumer, delivered=self._row))
 
 
 def printable(reason: str) -> str:

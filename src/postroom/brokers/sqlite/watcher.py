@@ -15,7 +15,7 @@ _CHECK = 0.5
 _REOPEN = 0.1
 
 
-class Watch(Forkable):
+class Watcher(Forkable):
     """Calls `changed` within milliseconds of each commit to the file, by any connection.
 
     This is only a hint; subscriptions also poll periodically.

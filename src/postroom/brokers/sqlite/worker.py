@@ -18,7 +18,7 @@ from postroom.errors import BrokerUnavailable, DeliveryLost
 T = TypeVar("T")
 Work = Callable[[sqlite3.Connection], T]
 
-_TOGETHER = 256
+_MAX_BATCH = 256
 
 
 @dataclass(slots=True, eq=False)
@@ -48,7 +48,7 @@ class Worker:
     """Runs jobs on one thread and one connection.
 
     Jobs that are queued together share a transaction, so the acknowledgements and publishes of many
-    tasks cost one commit. Every `interval` seconds, between jobs, it runs the work that `beat`
+    tasks cost one commit. Every `interval` seconds, between jobs, it runs the work that `heartbeat`
     returns. `committed` is called after each commit, except one of only `write_unless` jobs. Both
     callbacks run on the worker thread.
     """
@@ -57,13 +57,13 @@ class Worker:
         self,
         path: Path,
         *,
-        beat: Callable[[], Work[None] | None],
+        heartbeat: Callable[[], Work[None] | None],
         interval: float,
         committed: Callable[[], None],
     ) -> None:
         """Start the thread; the file is opened by the first job."""
         self._file = BrokerFile(path)
-        self._beat = beat
+        self._heartbeat = heartbeat
         self._interval = interval
         self._committed = committed
         self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
@@ -72,22 +72,24 @@ class Worker:
         self._thread = threading.Thread(target=self._run, name="postroom-broker", daemon=True)
         self._thread.start()
 
-    def write(self, work: Work[T], *, patience: float, durable: bool = False) -> Future[T]:
-        """Run the work in a write transaction, waiting up to `patience` seconds for the lock.
+    def write(self, work: Work[T], *, lock_timeout: float, durable: bool = False) -> Future[T]:
+        """Run the work in a write transaction, waiting up to `lock_timeout` seconds for the lock.
 
         The future can be cancelled until the lock is acquired. It fails with BrokerUnavailable or
         OutcomeUnknown, as in `BrokerFile.transaction`, or with a DeliveryLost from the work, which
         must not have written anything before raising it.
         """
-        return self._submit(work, patience, writes=True, durable=durable)
+        return self._submit(work, lock_timeout, writes=True, durable=durable)
 
-    def write_unless(self, peek: Work[T | None], work: Work[T], *, patience: float) -> Future[T]:
+    def write_unless(
+        self, peek: Work[T | None], work: Work[T], *, lock_timeout: float
+    ) -> Future[T]:
         """Run the work in a write transaction, unless the read-only `peek` returns a result."""
-        return self._submit(work, patience, peek=peek, writes=True)
+        return self._submit(work, lock_timeout, peek=peek, writes=True)
 
-    def read(self, work: Work[T], *, patience: float) -> Future[T]:
+    def read(self, work: Work[T], *, lock_timeout: float) -> Future[T]:
         """Run the work without a transaction."""
-        return self._submit(work, patience)
+        return self._submit(work, lock_timeout)
 
     def stop(self) -> None:
         """Finish the queued jobs, then stop the thread and wait for it."""
@@ -100,13 +102,13 @@ class Worker:
     def _submit(
         self,
         work: Work[T],
-        patience: float,
+        lock_timeout: float,
         *,
         peek: Work[T | None] | None = None,
         writes: bool = False,
         durable: bool = False,
     ) -> Future[T]:
-        job = _Job(work, peek, writes, durable, time.monotonic() + patience)
+        job = _Job(work, peek, writes, durable, time.monotonic() + lock_timeout)
         with self._lock:
             if self._stopped:
                 job.settle(None, BrokerUnavailable("the embedded broker is closed"))
@@ -115,16 +117,18 @@ class Worker:
         return job.future
 
     def _run(self) -> None:
-        beat_at = time.monotonic() + self._interval
+        heartbeat_at = time.monotonic() + self._interval
         try:
             while True:
-                jobs = self._gather(beat_at)
+                jobs = self._gather(heartbeat_at)
                 stop = None in jobs
                 self._perform([job for job in jobs if job is not None])
                 if stop:
                     return
-                if time.monotonic() >= beat_at:
-                    beat_at = time.monotonic() + self._interval * (1 if self._do_beat() else 0.1)
+                if time.monotonic() >= heartbeat_at:
+                    heartbeat_at = time.monotonic() + self._interval * (
+                        1 if self._run_heartbeat() else 0.1
+                    )
         finally:
             self._file.close()
 
@@ -132,12 +136,12 @@ class Worker:
         jobs: list[_Job | None] = []
         with suppress(Empty):
             jobs.append(self._jobs.get(timeout=max(until - time.monotonic(), 0.0)))
-            while len(jobs) < _TOGETHER and jobs[-1] is not None:
+            while len(jobs) < _MAX_BATCH and jobs[-1] is not None:
                 jobs.append(self._jobs.get_nowait())
         return jobs
 
-    def _do_beat(self) -> bool:
-        if (work := self._beat()) is None:
+    def _run_heartbeat(self) -> bool:
+        if (work := self._heartbeat()) is None:
             return True
         try:
             deadline = time.monotonic() + self._interval / 2

@@ -3,7 +3,7 @@
 local count = 0
 for _, one in ipairs(consumers(KEYS[1], ARGV[1])) do
   if one.pending == 0 and one.idle > tonumber(ARGV[2])
-      and one.name ~= GIVEN_BACK and one.name ~= LATER then
+      and one.name ~= REQUEUED and one.name ~= DELAYED then
     redis.call('XGROUP', 'DELCONSUMER', KEYS[1], ARGV[1], one.name)
     count = count + 1
   end

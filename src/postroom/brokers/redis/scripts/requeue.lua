@@ -7,7 +7,7 @@ while true do
   for _, row in ipairs(rows) do
     after = '(' .. row[1]
     if entry(KEYS[1], row[1]) then
-      hand(KEYS[1], ARGV[1], row[1], GIVEN_BACK)
+      transfer(KEYS[1], ARGV[1], row[1], REQUEUED)
       count = count + 1
     end
   end

@@ -1,12 +1,12 @@
 -- Prepended to every script. Only the owner of a pending entry may acknowledge or move it.
 
-local GIVEN_BACK, LATER = 'postroom:given-back', 'postroom:later'
+local REQUEUED, DELAYED = 'postroom:given-back', 'postroom:later'
 
 local function pending(stream, group, id)
   return redis.call('XPENDING', stream, group, id, id, 1)[1]
 end
 
-local function mine(stream, group, me, id)
+local function owns(stream, group, me, id)
   local row = pending(stream, group, id)
   return row ~= nil and row[2] == me
 end
@@ -17,7 +17,7 @@ local function entry(stream, id)
 end
 
 -- XCLAIM drops a trimmed entry from the pending list, so check first that the entry exists.
-local function hand(stream, group, id, to)
+local function transfer(stream, group, id, to)
   redis.call('XCLAIM', stream, group, to, 0, id, 'JUSTID')
 end
 
