@@ -42,8 +42,8 @@ class InheritedTransaction(sqlite3.OperationalError):
 
     def __init__(self, path: str | PathLike[str]) -> None:
         super().__init__(
-            f"{path} was in a transaction when this process was forked, and cannot be used in it: "
-            "fork before the transaction, or after it"
+            f"{path} was in a transaction when this process was forked, so the child cannot use "
+            "it: fork before the transaction, or after it"
         )
 
 

@@ -296,7 +296,7 @@ class TopologyPart:
     """Whether all groups share it."""
 
 
-APPLY = "`postroom topology MODULE:CONSUMER --apply` makes what is missing"
+APPLY = "`postroom topology MODULE:CONSUMER --apply` creates what is missing"
 """The hint that ends a `Builder`'s error about missing topology."""
 
 

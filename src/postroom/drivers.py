@@ -313,7 +313,9 @@ def _construct(what: str, driver: _Driver, url: str, options: Mapping[str, objec
     elif driver.server:
         arguments = (f"{scheme_of(url)}:{rest}{foreign and '?'}{foreign}",)
     elif rest.strip("/"):
-        raise SettingsError(f"{what}: nothing follows 'memory:', it has no name and no place")
+        raise SettingsError(
+            f"{what}: write 'memory:' with nothing after it; it takes no name or path"
+        )
     try:
         return make(*arguments, **given)
     except ValueError as error:
@@ -334,7 +336,7 @@ def _check_server(what: str, url: str) -> None:
         or not all("=" in field for field in fields if field)
     ):
         raise SettingsError(
-            f"{what}: the address cannot be read: in a user or password write / as %2F, ? as %3F, "
+            f"{what}: the URL is malformed: in a user or password write / as %2F, ? as %3F, "
             "# as %23, @ as %40, : as %3A, [ as %5B, ] as %5D and % as %25; a port is a number; "
             # The example comes last: redaction would treat a later `@` as part of this URL.
             f"write it as in {scheme_of(url)}://user:password@host:port/name"
@@ -362,8 +364,8 @@ def _import_class(what: str, driver: _Driver) -> Callable[..., Any]:
         ) from error
     except (ImportError, AttributeError) as error:
         raise SettingsError(
-            f"{what}: the installed client library does not fit: {error}: "
-            f"install the extra `{driver.extra}` of postroom, which brings a version that does"
+            f"{what}: the installed client library is incompatible: {error}: "
+            f"install the extra `{driver.extra}` of postroom, which requires a compatible version"
         ) from error
 
 
@@ -385,11 +387,11 @@ def _query(what: str, driver: _Driver, query: str) -> dict[str, object]:
     for name, text in parse_qsl(query, keep_blank_values=True):
         if name not in driver.options:
             hint = suggestion(name, driver.options)
-            raise SettingsError(f"{what}: unknown option {name!r} in the address; {hint}")
+            raise SettingsError(f"{what}: unknown option {name!r} in the URL; {hint}")
         try:
             given[name] = driver.options[name](text)
         except ValueError as error:
-            raise SettingsError(f"{what}: option {name!r} in the address: {error}") from error
+            raise SettingsError(f"{what}: option {name!r} in the URL: {error}") from error
     return given
 
 
@@ -397,14 +399,14 @@ def _path(what: str, rest: str) -> str:
     path = unquote(rest.removeprefix("///"))
     if path == ":memory:" or not rest.strip("/"):
         raise SettingsError(
-            f"{what}: a sqlite address needs a file, as in sqlite:///postroom.db; "
+            f"{what}: a sqlite URL needs a file, as in sqlite:///postroom.db; "
             "memory: keeps everything in this process"
         )
     if not rest.startswith("///"):
         # Do not echo what may be a user and password.
         meant = "postroom.db" if "@" in path else path.lstrip("/")
         raise SettingsError(
-            f"{what}: a sqlite address has three slashes before a relative path and four before "
+            f"{what}: a sqlite URL has three slashes before a relative path and four before "
             f"an absolute one; did you mean 'sqlite:///{meant}'?"
         )
     return path
@@ -430,7 +432,7 @@ def _unknown_scheme(what: str, url: str, known: Iterable[str]) -> str:
     plain = scheme.partition("+")[0]
     if plain != scheme and plain in known:
         meant = redacted(f"{plain}:{url.partition(':')[2]}")
-        return f"{what}: Postroom brings its own client: write {meant}, without '+...'"
+        return f"{what}: Postroom uses its own client: write {meant}, without '+...'"
     if plain in _UNSUPPORTED:
         return f"{what}: {scheme} is not supported by this version; known: {names}"
     return f"{what}: unknown scheme {scheme!r}; {suggestion(scheme, known)}"

@@ -106,7 +106,7 @@ async def test_a_database_of_another_program_is_left_alone(path: Path) -> None:
         [result] = await broker.publish([message("a")], timeout=PATIENCE)
 
     assert isinstance(result, BrokerUnavailable)
-    assert "a file of its own" in result.reason
+    assert "its own file" in result.reason
     with closing(sqlite3.connect(path)) as other:
         assert other.execute("PRAGMA journal_mode").fetchone() == ("delete",)
 

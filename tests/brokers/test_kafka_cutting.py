@@ -174,7 +174,7 @@ async def test_who_was_cut_off_while_its_topic_was_made_again_begins_anew(
         await make_again(own_kafka.servers, topic, *values)
         own_kafka.proxy.restore()
 
-        with pytest.raises(BrokerUnavailable, match="made again"):
+        with pytest.raises(BrokerUnavailable, match="recreated"):
             await drain(box)
 
     async with broker.subscribe([topic], group="anew", prefetch=10) as box:

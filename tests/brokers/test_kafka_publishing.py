@@ -234,10 +234,10 @@ async def test_a_key_that_goes_to_two_topics_stops_in_both(
         ({"headers": {"a\0b": ""}}, "NUL"),
         ({"key": "\ud83d"}, "not valid Unicode"),
         ({"type": "\ud83d"}, "not valid Unicode"),
-        ({"topic": "\ud83d"}, "cannot be a topic"),
-        ({"topic": "t" * 250}, "cannot be a topic"),
-        ({"topic": "with space"}, "cannot be a topic"),
-        ({"topic": ".."}, "cannot be a topic"),
+        ({"topic": "\ud83d"}, "is not a valid Kafka topic"),
+        ({"topic": "t" * 250}, "is not a valid Kafka topic"),
+        ({"topic": "with space"}, "is not a valid Kafka topic"),
+        ({"topic": ".."}, "is not a valid Kafka topic"),
     ],
 )
 async def test_what_kafka_cannot_carry_is_refused_for_good(

@@ -117,7 +117,7 @@ async def test_a_killed_server_ends_the_subscription_and_nothing_is_lost(
             received.append(delivery.message.id)
             await delivery.ack()
         await until(lambda: committed(own_kafka.servers, "billing", topic) == 3)
-        with patch.object(broker, "_patience", NEVER.total_seconds()):  # no probe times out
+        with patch.object(broker, "_timeout", NEVER.total_seconds()):  # no probe times out
             await asyncio.to_thread(own_kafka.server.stop, how=signal.SIGKILL)
 
             with pytest.raises(BrokerUnavailable):
@@ -162,7 +162,7 @@ async def test_a_consumer_does_not_believe_what_another_client_says(
     monkeypatch.setattr(broker, "ping", believe)
     async with broker.subscribe([topic], group="billing", prefetch=10) as box:
         await asyncio.to_thread(own_kafka.server.kill)
-        with pytest.raises(BrokerUnavailable, match="not come back"):
+        with pytest.raises(BrokerUnavailable, match="could not reconnect"):
             await drain(box)
     await asyncio.to_thread(own_kafka.server.start)
 
@@ -335,7 +335,7 @@ async def test_without_the_right_to_write_only_that_topic_is_refused(
         await broker.close()
 
     assert kinds(results) == [RefusedForNow, None]
-    assert "not allowed to write" in str(results[0])
+    assert "no permission to write" in str(results[0])
     assert ids(own_kafka.servers, closed) == []
 
 

@@ -120,9 +120,9 @@ async def test_nothing_is_let_go_of_before_it_is_kept(
             await context.delete_stream(f"{jetstream.stream}-dead")
             await context.delete_stream(f"{jetstream.stream}-tries")
 
-        with pytest.raises(BrokerUnavailable, match="no stream takes"):
+        with pytest.raises(BrokerUnavailable, match="no stream stores"):
             await delivery.reject("poison")
-        with pytest.raises(BrokerUnavailable, match="no stream takes"):
+        with pytest.raises(BrokerUnavailable, match="no stream stores"):
             await delivery.retry(SOON, "not yet")
         [status] = await broker.queues()
         assert status.out == 1
@@ -314,5 +314,5 @@ async def test_a_silent_wire_is_noticed(
         await other.open()
         async with other.subscribe([topic], group="billing", prefetch=1) as box:
             proxy.silence()
-            with pytest.raises(BrokerUnavailable, match="no sign of life"):
+            with pytest.raises(BrokerUnavailable, match="heartbeat"):
                 await receive(box)

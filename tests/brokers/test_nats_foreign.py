@@ -117,7 +117,7 @@ async def test_a_foreign_message_that_leaves_no_room_for_a_reason_is_told_of(
 
     [letter] = await broker.dead_letters("billing")
     assert letter.message.payload == b""
-    assert letter.reason == f"never (its payload of {limit} bytes lies in the stream at 1)"
+    assert letter.reason == f"never (its payload of {limit} bytes is in the stream at sequence 1)"
     assert await broker.replay_dead("billing") == 0
 
 
@@ -137,5 +137,5 @@ async def test_a_letter_too_large_to_replay_is_named_and_hides_no_other(
     assert await pile.replay(selected(), limit=chunk, dry_run=False) == 1
 
     assert [one.message.id for one in await broker.dead_letters("billing")] == ["large"]
-    assert "'large' of billing stays dead: dead letter 1 " in caplog.text
+    assert "'large' of billing was not replayed: dead letter 1 " in caplog.text
     assert "max_payload" in caplog.text

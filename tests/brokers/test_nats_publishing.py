@@ -44,7 +44,7 @@ async def test_no_stream_for_the_subject_is_refused_for_now_and_others_are_confi
     results = await outcome(broker, *batch)
 
     assert kinds(results) == [None if n % 3 else RefusedForNow for n in range(300)]
-    assert "no stream takes messages of topic 'nobody.cares'" in str(results[0])
+    assert "no stream stores messages of topic 'nobody.cares'" in str(results[0])
     assert await jetstream.count() == 200
 
 
@@ -155,7 +155,7 @@ async def test_the_word_of_another_stream_counts_for_nothing(
     results = await outcome(broker, message("a", topic=topic), message("b", topic=f"{topic}.ours"))
 
     assert kinds(results) == [RefusedForNow, None]
-    assert "another stream" in str(results[0])
+    assert "belongs to a stream other than" in str(results[0])
     assert await jetstream.count(f"{jetstream.stream}-dead") == 0
 
 
@@ -253,7 +253,7 @@ async def test_what_the_server_would_not_take_is_refused_before_it_is_sent(
     results = await outcome(broker, small, large, message("next", topic=topic))
 
     assert kinds(results) == [None, RefusedForGood, None]
-    assert "the server takes" in str(results[1])
+    assert "the server allows" in str(results[1])
     assert await outcome(broker, message("after", topic=topic)) == [None]
 
 
@@ -278,15 +278,15 @@ async def test_what_the_stream_finds_too_large_is_refused_for_good(
         ({"version": 2**63}, "its version does not fit"),
         ({"key": "\ud83d"}, "not valid Unicode"),
         ({"topic": "\ud83d"}, "not valid Unicode"),
-        ({"topic": ""}, "cannot be a subject"),
-        ({"topic": "a b"}, "cannot be a subject"),
-        ({"topic": "a\r\nPUB b 1\r\nx"}, "cannot be a subject"),
-        ({"topic": "a..b"}, "cannot be a subject"),
-        ({"topic": "a.*"}, "cannot be a subject"),
-        ({"topic": "a.>"}, "cannot be a subject"),
-        ({"topic": ".a"}, "cannot be a subject"),
-        ({"topic": "$JS.API.STREAM.DELETE.postroom"}, "cannot be a subject"),
-        ({"topic": "t" * 1025}, "cannot be a subject"),
+        ({"topic": ""}, "is not a valid subject"),
+        ({"topic": "a b"}, "is not a valid subject"),
+        ({"topic": "a\r\nPUB b 1\r\nx"}, "is not a valid subject"),
+        ({"topic": "a..b"}, "is not a valid subject"),
+        ({"topic": "a.*"}, "is not a valid subject"),
+        ({"topic": "a.>"}, "is not a valid subject"),
+        ({"topic": ".a"}, "is not a valid subject"),
+        ({"topic": "$JS.API.STREAM.DELETE.postroom"}, "is not a valid subject"),
+        ({"topic": "t" * 1025}, "is not a valid subject"),
     ],
 )
 async def test_what_nats_cannot_carry_is_refused_for_good(

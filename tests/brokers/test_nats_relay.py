@@ -189,8 +189,8 @@ def test_from_the_topology_to_the_effect(shop: Shop, jetstream: Ground) -> None:
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [
-        (("topology", "--group", "audit=a b"), "cannot be a subject"),
-        (("topology", "--group", f"{'a' * 300}=a"), "its name is too long"),
+        (("topology", "--group", "audit=a b"), "is not a valid NATS subject"),
+        (("topology", "--group", f"{'a' * 300}=a"), "it is empty or too long"),
     ],
 )
 def test_what_cannot_be_made_is_refused(shop: Shop, arguments: tuple[str, ...], told: str) -> None:

@@ -193,7 +193,7 @@ async def test_a_message_on_which_the_server_closes_leaves_its_error_reply(
     assert "maximum payload" in result.error_reply
     assert not result.timed_out
     [again] = await outcome(broker, large)
-    assert "the server takes" in str(again)
+    assert "the server allows" in str(again)
     assert await outcome(broker, message("next", topic=TOPIC)) == [None]
 
 

@@ -168,8 +168,8 @@ async def test_what_is_made_differently_is_said_and_left(
     ("config", "said"),
     [
         ({"max_deliver": 5}, "drops a message after 5 deliveries"),
-        ({"ack_policy": "all"}, "does not wait for each acknowledgement"),
-        ({"deliver_subject": "somewhere"}, "pushes"),
+        ({"ack_policy": "all"}, "does not use ack_policy explicit"),
+        ({"deliver_subject": "somewhere"}, "is a push consumer"),
     ],
 )
 async def test_a_consumer_that_would_lose_messages_is_refused(

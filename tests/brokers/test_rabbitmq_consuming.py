@@ -109,7 +109,7 @@ async def test_a_copy_that_cannot_be_kept_leaves_the_delivery_open(
         delivery = await receive(box)
         await do(rabbit.url, commands.Queue.Delete(queue=f"{exchange}.billing.dead"))
 
-        with pytest.raises(BrokerUnavailable, match="no copy could be kept"):
+        with pytest.raises(BrokerUnavailable, match="the copy could not be stored"):
             await delivery.reject("poison")
         await delivery.retry(SOON, "then later")
 
@@ -177,7 +177,7 @@ async def test_a_silent_wire_is_noticed_by_the_heartbeat(
         async with other.subscribe([TOPIC], group="billing", prefetch=1) as box:
             proxy.silence()
             async with asyncio.timeout(15):
-                with pytest.raises(BrokerUnavailable, match="no sign of life"):
+                with pytest.raises(BrokerUnavailable, match="no heartbeat"):
                     await anext(box)
 
 

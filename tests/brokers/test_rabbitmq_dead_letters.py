@@ -105,7 +105,7 @@ async def test_letters_from_rabbitmq_itself_keep_order_and_position(dead, broker
 
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
         for _ in ids:
-            box.answer((await receive(box)).tag, frames.REJECT, b"\0")
+            box.settle((await receive(box)).tag, frames.REJECT, b"\0")
         await until(all_dead)
 
     letters = await broker.dead_letters("billing", limit=1000)
@@ -274,4 +274,4 @@ async def test_a_letter_too_large_to_replay_is_named(broker, rabbit, exchange, c
 
     assert await pile.replay(selected(), limit=1, dry_run=False) == 1
 
-    assert "'a' of billing stays dead" in caplog.text
+    assert "'a' of billing was not replayed" in caplog.text

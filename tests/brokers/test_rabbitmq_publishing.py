@@ -163,7 +163,7 @@ async def test_too_large_is_refused_for_good_before_it_is_sent(client: Client, q
     ("fields", "said"),
     [
         ({"headers": {"large": "x" * 200_000}}, "do not fit into one frame"),
-        ({"headers": {"n" * 256: ""}}, "name of a header has 256 bytes"),
+        ({"headers": {"n" * 256: ""}}, "header name has 256 bytes"),
         ({"version": 2**63}, "its version does not fit"),
         ({"content_type": "t" * 256}, "content type has 256 bytes"),
         ({"key": "\ud83d"}, "not valid Unicode"),

@@ -87,7 +87,7 @@ async def test_what_is_made_differently_is_said_and_left(
     await other.open()
     del broker
 
-    with pytest.raises(SettingsError, match="made differently"):
+    with pytest.raises(SettingsError, match="exists with different settings"):
         await other.apply_topology({"billing": [TOPIC]})
 
 

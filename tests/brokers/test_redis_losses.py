@@ -94,7 +94,7 @@ async def test_a_group_that_is_gone_is_told_and_made_again(
         delivery = await receive(box)
         await ask(server.url, *_LOSSES[loss](stream))
 
-        with pytest.raises(BrokerUnavailable, match="made again"):
+        with pytest.raises(BrokerUnavailable, match="recreated"):
             await receive(box)
         with pytest.raises(DeliveryLost):
             await delivery.ack()
@@ -109,7 +109,7 @@ async def come_back_empty(server: RedisServer, broker: RedisBroker) -> None:
     """Let the server lose its data while nobody listens, and a consumer find out."""
     server.stop()
     server.start()
-    with pytest.raises(BrokerUnavailable, match="made again"):
+    with pytest.raises(BrokerUnavailable, match="recreated"):
         async with billing(broker):
             pass
 
@@ -141,7 +141,7 @@ async def test_a_group_that_is_away_misses_nothing_after_a_loss(
     async with billing(broker) as box:
         if listening:
             await ask(server.url, "FLUSHALL")
-            with pytest.raises(BrokerUnavailable, match="made again"):
+            with pytest.raises(BrokerUnavailable, match="recreated"):
                 await receive(box)
     if not listening:
         await come_back_empty(server, broker)
@@ -170,7 +170,7 @@ async def test_a_group_that_was_dropped_stays_away_after_a_loss(
             [subscription] = broker._subscriptions
             await subscription._heartbeat()
         await ask(server.url, "FLUSHALL")
-        with pytest.raises(BrokerUnavailable, match="made again"):
+        with pytest.raises(BrokerUnavailable, match="recreated"):
             await receive(box)
 
     async with billing(broker):

@@ -66,23 +66,23 @@ def test_options_in_the_address_and_by_name() -> None:
             "ftp://host/",
             "store: unknown scheme 'ftp'; known here: sqlite, postgresql, postgres, memory",
         ),
-        ("shop.db", "store: 'shop.db' is not an address such as sqlite:///postroom.db"),
-        ("", "store: '' is not an address such as sqlite:///postroom.db"),
+        ("shop.db", "store: 'shop.db' is not a URL such as sqlite:///postroom.db"),
+        ("", "store: '' is not a URL such as sqlite:///postroom.db"),
         ("sqlite://shop.db", "did you mean 'sqlite:///shop.db'?"),
         ("sqlite:shop.db", "did you mean 'sqlite:///shop.db'?"),
-        ("sqlite://", "store: a sqlite address needs a file"),
+        ("sqlite://", "store: a sqlite URL needs a file"),
         ("sqlite:///:memory:", "memory: keeps everything in this process"),
-        ("memory:shop", "store: nothing follows 'memory:'"),
+        ("memory:shop", "store: write 'memory:' with nothing after it"),
         (
             "sqlite+pysqlcipher:///shop.db",
-            "store: Postroom brings its own client: write sqlite:///shop.db, without '+...'",
+            "store: Postroom uses its own client: write sqlite:///shop.db, without '+...'",
         ),
         (
             "sqlite:///shop.db?prefx=a",
-            "store: unknown option 'prefx' in the address; did you mean 'prefix'?",
+            "store: unknown option 'prefx' in the URL; did you mean 'prefix'?",
         ),
         ("sqlite:///shop.db?prefix=a;drop", "store: sqlite:///shop.db?prefix=a;drop: "),
-        ("sqlite:///shop.db?busy_timeout=5", "option 'busy_timeout' in the address: '5' is not a"),
+        ("sqlite:///shop.db?busy_timeout=5", "option 'busy_timeout' in the URL: '5' is not a"),
     ],
 )
 def test_an_address_that_cannot_be_used_is_refused_with_the_cure(url: str, expected: str) -> None:
@@ -131,9 +131,9 @@ def test_a_client_library_that_does_not_fit_is_refused(monkeypatch: pytest.Monke
         open_broker("nats://host")
 
     assert caught.value.reason == (
-        "broker: the installed client library does not fit: "
+        "broker: the installed client library is incompatible: "
         "this version of nats-py has no _process_msg: "
-        "install the extra `nats` of postroom, which brings a version that does"
+        "install the extra `nats` of postroom, which requires a compatible version"
     )
 
 
@@ -177,7 +177,7 @@ def test_a_number_of_connections_that_is_none_is_refused(count: str) -> None:
     reason = refusal(f"postgresql://host/shop?connections={count}")
 
     assert reason == (
-        "store: option 'connections' in the address: must be at least 1, and a whole number, "
+        "store: option 'connections' in the URL: must be at least 1, and a whole number, "
         f"not {count!r}"
     )
 
@@ -211,7 +211,7 @@ def test_a_wrong_address_of_the_settings_is_named_by_its_variable(tmp_path: Path
     path.write_text("")
     settings = Settings.load(path, {"POSTROOM_STORE": address})
 
-    with pytest.raises(SettingsError, match=r"^POSTROOM_STORE: the address cannot be read"):
+    with pytest.raises(SettingsError, match=r"^POSTROOM_STORE: the URL is malformed"):
         store_of(settings)
 
 

@@ -147,5 +147,5 @@ def test_a_group_has_a_name_of_its_own_that_leads_back(group: str) -> None:
 
 
 def test_a_group_whose_name_is_too_long_is_refused() -> None:
-    with pytest.raises(ValueError, match="its name is too long"):
+    with pytest.raises(ValueError, match="it is empty or too long"):
         Names(stream="postroom").consumer("ä" * 100)

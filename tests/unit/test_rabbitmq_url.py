@@ -83,17 +83,17 @@ def test_no_text_of_the_driver_holds_the_password() -> None:
 @pytest.mark.parametrize(
     ("query", "expected"),
     [
-        ("exchnge=a", "unknown option 'exchnge' in the address; did you mean 'exchange'?"),
+        ("exchnge=a", "unknown option 'exchnge' in the URL; did you mean 'exchange'?"),
         ("queue_type=lazy", "queue_type must be classic or quorum, not 'lazy'"),
-        ("heartbeat=soon", "option 'heartbeat' in the address: 'soon' is not a duration"),
+        ("heartbeat=soon", "option 'heartbeat' in the URL: 'soon' is not a duration"),
         ("auth_mechanism=gssapi", "auth_mechanism must be plain, amqplain or external"),
         ("ssl_options=x", "unknown option 'ssl_options'"),
         ("management=ftp://host", "management must be a port"),
         ("heartbeat=1ms", "heartbeat must be from 1 s to 3600 s"),
         ("max_in_flight=0", "must be at least 1"),
         ("exchange=", "exchange needs a name"),
-        ("declare=maybe", "option 'declare' in the address: 'maybe' is not true or false"),
-        ("cacertfile=/no/such/file", "certificates need an amqps:// address"),
+        ("declare=maybe", "option 'declare' in the URL: 'maybe' is not true or false"),
+        ("cacertfile=/no/such/file", "certificates need an amqps:// URL"),
     ],
 )
 def test_options_are_checked(query: str, expected: str) -> None:

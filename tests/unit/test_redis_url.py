@@ -75,19 +75,19 @@ def test_no_text_of_the_driver_holds_the_password() -> None:
 @pytest.mark.parametrize(
     ("query", "expected"),
     [
-        ("prefx=a", "unknown option 'prefx' in the address; did you mean 'prefix'?"),
+        ("prefx=a", "unknown option 'prefx' in the URL; did you mean 'prefix'?"),
         ("prefix=", "prefix must not be empty"),
         ("missing_stream=keep", "missing_stream must be refuse or create, not 'keep'"),
-        ("lease=5", "option 'lease' in the address: '5' is not a duration"),
+        ("lease=5", "option 'lease' in the URL: '5' is not a duration"),
         ("lease=1ms", "lease must be from 1 s to 1 days"),
         ("connect_timeout=1ms", "connect_timeout must be from 0.1 s"),
         ("max_in_flight=0", "must be at least 1"),
         ("maxlen=0", "must be at least 1"),
         ("max_message_bytes=1000MiB", "max_message_bytes must be from 1 to 536870912"),
         ("replicas=one", "must be at least 1"),
-        ("fsync=maybe", "option 'fsync' in the address"),
-        ("cacertfile=/tmp/ca.pem", "certificates need a rediss:// address"),
-        ("verify=false", "certificates need a rediss:// address"),
+        ("fsync=maybe", "option 'fsync' in the URL"),
+        ("cacertfile=/tmp/ca.pem", "certificates need a rediss:// URL"),
+        ("verify=false", "certificates need a rediss:// URL"),
     ],
 )
 def test_an_option_that_cannot_be_used_is_refused_with_the_cure(query: str, expected: str) -> None:

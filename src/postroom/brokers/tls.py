@@ -32,7 +32,7 @@ class Tls:
             if self.certfile is not None:
                 context.load_cert_chain(self.certfile, self.keyfile)
         except (ssl.SSLError, OSError) as error:
-            raise ValueError(f"certificate or key cannot be used: {error}") from error
+            raise ValueError(f"the certificate or key cannot be loaded: {error}") from error
         if not self.verify:
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE

@@ -308,11 +308,11 @@ class KafkaBroker:
             except BrokerUnavailable:
                 continue  # the subscription detects outages itself
             except Exception as error:  # noqa: BLE001 - it would be lost with this task
-                subscription.fail(f"its topics cannot be watched: {error!r}")
+                subscription.fail(f"checking the subscription's topics failed: {error!r}")
                 return
             for name, topic in found.items():
                 if isinstance(topic, Topic) and topic.id not in {ids[name], ""}:
-                    subscription.fail(f"the topic {name} was deleted and made again")
+                    subscription.fail(f"the topic {name} was deleted and recreated")
                     return
 
     def _consumer_config(self, group: str, prefetch: int) -> dict[str, Any]:
@@ -351,7 +351,7 @@ class KafkaBroker:
         )
         result = await writer.write(copy)
         if result is not None:
-            raise BrokerUnavailable(f"the dead letter was not kept: {result.reason}")
+            raise BrokerUnavailable(f"the dead letter was not stored: {result.reason}")
 
     def _admin(self) -> TopicAdmin:
         return opened(self._topics)

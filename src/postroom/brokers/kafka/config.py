@@ -175,12 +175,12 @@ class Security(Tls):
             raise ValueError("certificates need the option tls=true")
         self.check_files()
         if (self.certfile is None) != (self.keyfile is None):
-            raise ValueError("certfile and keyfile go together")
+            raise ValueError("certfile and keyfile must be given together")
         if self.sasl is not None and self.sasl not in MECHANISMS:
             raise ValueError(f"sasl must be one of {', '.join(MECHANISMS)}, not {self.sasl!r}")
         if self.sasl not in {None, "OAUTHBEARER"} and not (url.username and url.password):
             raise ValueError(
-                f"sasl needs a name and a password, in the URL or in {USERNAME} and {PASSWORD}"
+                f"sasl needs a user and a password, in the URL or in {USERNAME} and {PASSWORD}"
             )
 
 

@@ -109,8 +109,8 @@ def check_topic(topic: str) -> None:
         or set(topic) - _TOPIC_CHARACTERS
     ):
         raise RefusedForGood(
-            f"{topic[:100]!r} cannot be a topic of Kafka: up to {_LONGEST_TOPIC} letters, digits "
-            "and the signs . _ -"
+            f"{topic[:100]!r} is not a valid Kafka topic: use up to {_LONGEST_TOPIC} letters, "
+            "digits and the characters . _ -"
         )
 
 
@@ -129,7 +129,7 @@ _RESERVED_BYTES = sum(_HEADER + len(name) + len(str(2**63)) + 10 for name in RES
 def _header_name(name: str) -> str:
     """Return a header's name in Kafka, escaped if it is reserved."""
     if "\0" in name:
-        raise RefusedForGood("the name of a header has a NUL in it")
+        raise RefusedForGood("a header name contains a NUL character")
     name.encode()
     if (event := _EVENTS.sent(name)) is not None:
         return event

@@ -176,9 +176,7 @@ class Poller:
         try:
             consumer.list_topics(next(iter(self._topics)), timeout=1)
         except KafkaException as error:
-            self._events.failed(
-                f"it has not come back for this client ({describe(error_of(error))})"
-            )
+            self._events.failed(f"the consumer could not reconnect ({describe(error_of(error))})")
 
     def _receive(self, messages: Iterable[KafkaMessage]) -> None:
         records = []

@@ -229,7 +229,9 @@ class Publisher:
                     results.put(
                         item.position,
                         item.key,
-                        _result(report) if refusal else NotAttempted("there was no time left"),
+                        _result(report)
+                        if refusal
+                        else NotAttempted("the publish timeout expired before it was sent"),
                     )
                 return
             reports = self._reports(wave, bounds, unbatched=True)
@@ -334,7 +336,7 @@ def _precheck(
         return topic
     if topic.limit is not None and (size := record.size) > topic.limit:
         return RefusedForGood(
-            f"it takes {size} bytes on the wire, and the topic {topic.name} takes "
+            f"its record has {size} bytes, but the topic {topic.name} allows "
             f"{topic.limit} (max.message.bytes)"
         )
     return None
@@ -372,7 +374,7 @@ def _result(report: Report, *, alone: bool = False) -> BrokerError | None:
 
 
 def _timed_out() -> OutcomeUnknown:
-    return OutcomeUnknown("Kafka has not confirmed it in time", timed_out=True)
+    return OutcomeUnknown("Kafka did not confirm it in time", timed_out=True)
 
 
 _NO_ANSWER = frozenset(

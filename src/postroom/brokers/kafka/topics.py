@@ -229,7 +229,7 @@ class TopicAdmin:
             operations = description.authorized_operations
             if operations and needed not in operations:
                 verb = "read from" if to_read else "write to"
-                found[name] = RefusedForNow(f"we are not allowed to {verb} the topic {name}")
+                found[name] = RefusedForNow(f"no permission to {verb} the topic {name}")
                 continue
             found[name] = Topic(
                 name=name,
@@ -342,5 +342,5 @@ class TopicAdmin:
 
 def _missing(name: str, error: KafkaError) -> str:
     if error.code() in _FORBIDDEN:
-        return f"we are not allowed to use the topic {name}: {describe(error)}"
+        return f"no permission to use the topic {name}: {describe(error)}"
     return f"there is no topic {name}; {APPLY}"

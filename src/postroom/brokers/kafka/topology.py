@@ -73,7 +73,7 @@ def parts(
         count = _DEAD_LETTER_PARTITIONS if name in dead else partitions
         how = [
             f"{count} partitions" if count else "the broker's number of partitions",
-            f"{replication} replicas" if replication else "its number of replicas",
+            f"{replication} replicas" if replication else "the broker's number of replicas",
             *(f"{key}={value}" for key, value in settings.items()),
         ]
         found.append(TopologyPart(kind="topic", name=name, detail=", ".join(how)))
@@ -97,8 +97,8 @@ async def create(
             missing[name] = settings
         elif not settings and partitions not in {None, answer.partitions}:
             raise SettingsError(
-                f"the topic {name} has {answer.partitions} partitions, not {partitions}; more "
-                "of them would send keys elsewhere, out of their order"
+                f"the topic {name} has {answer.partitions} partitions, not {partitions}; adding "
+                "partitions would reorder keys, so change the option partitions instead"
             )
     for dead in (False, True):
         some = {name: how for name, how in missing.items() if bool(how) is dead}
@@ -115,7 +115,7 @@ async def create(
         )
         for name, error in made.items():
             if error is not None and error.code() != KafkaError.TOPIC_ALREADY_EXISTS:
-                raise BrokerUnavailable(f"the topic {name} was not made: {describe(error)}")
+                raise BrokerUnavailable(f"the topic {name} was not created: {describe(error)}")
         await _wait_until_visible(topics, some, timeout)
 
 
@@ -129,6 +129,6 @@ async def _wait_until_visible(topics: TopicAdmin, names: Iterable[str], timeout:
         )
         left = [name for name in left if isinstance(answers[name], BrokerError)]
         if left and time.monotonic() > until:
-            raise BrokerUnavailable(f"the topic {left[0]} was made and cannot be seen yet")
+            raise BrokerUnavailable(f"the topic {left[0]} was created, but is not visible yet")
         if left:
             await asyncio.sleep(_CHECK_INTERVAL)

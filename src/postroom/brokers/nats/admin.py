@@ -38,7 +38,7 @@ class StoredLetter(NamedTuple):
         reason = self.read.text(mapping.REASON) or "unknown"
         if (left_out := self.read.number(mapping.LEFT_OUT)) is not None:
             at = self.read.number(mapping.SEQUENCE)
-            reason += f" (its payload of {left_out} bytes lies in the stream at {at})"
+            reason += f" (its payload of {left_out} bytes is in the stream at sequence {at})"
         return DeadLetter(
             group=self.read.text(mapping.GROUP) or "",
             position=self.stored.sequence,
@@ -108,7 +108,7 @@ class Admin:
                 await self._republish(api, letter, subject)
             except _UnreplayableError as error:
                 _log.warning(
-                    "message %r of %s stays dead: %s", letter.read.message.id, group, error
+                    "message %r of %s was not replayed: %s", letter.read.message.id, group, error
                 )
             else:
                 await api.delete_message(self._names.dead, letter.stored.sequence)

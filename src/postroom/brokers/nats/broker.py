@@ -83,7 +83,7 @@ class NatsBroker:
         check_positive(max_in_flight=max_in_flight, max_message_bytes=max_message_bytes)
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
         if not parsed.secure and (tls != Tls() or tls_first):
-            raise ValueError("certificates and tls_first need a tls:// address")
+            raise ValueError("certificates and tls_first need a tls:// URL")
         self.place = parsed.place
         self._names = Names(stream=stream)
         self._topology = TopologyOptions(
@@ -341,6 +341,6 @@ def _classify_unrouted(
         return outage
     if any_covers(subjects, unrouted.subject):
         return BrokerUnavailable(
-            f"nobody took {unrouted.subject!r}, though the stream does: it has no leader now"
+            f"no responders for {unrouted.subject!r}: its stream has no leader now"
         )
     return RefusedForNow(unrouted.reason, no_subscribers=True)

@@ -55,7 +55,7 @@ class Options:
         check_span("heartbeat", self.heartbeat, least=timedelta(seconds=1), most=_HOUR)
         check_connect_timeout(self.connect_timeout)
         if not is_subject(self.inbox_prefix):
-            raise ValueError(f"inbox_prefix {self.inbox_prefix[:40]!r} cannot be a subject")
+            raise ValueError(f"inbox_prefix {self.inbox_prefix[:40]!r} is not a valid subject")
         if self.creds is not None:
             login_options(self.creds)
 
@@ -227,7 +227,7 @@ class Connection:
         finally:
             del self._requests[token]
         if arrived.status == NO_RESPONDERS:
-            raise NoResponders(f"nobody answers to {message.subject}")
+            raise NoResponders(f"no responders for {message.subject}")
         return arrived
 
     def subscribe(self, subject: bytes, handler: Callable[[RawMessage], None]) -> int:
@@ -262,7 +262,9 @@ class Connection:
         try:
             listener(arrived)
         except Exception as error:  # noqa: BLE001 - it would end the client's read loop
-            self.abort(f"what came cannot be understood: {printable(repr(error))}")
+            self.abort(
+                f"a message from the server could not be processed: {printable(repr(error))}"
+            )
 
     def _answered(self, arrived: RawMessage) -> None:
         token = arrived.subject[len(self._inbox) :]
@@ -299,7 +301,7 @@ class Connection:
         if self._reply is not None:
             self._end(Closed(reason=self._reply, error_reply=_message_error(self._reply)))
         elif stale and not isinstance(error, errors.UnexpectedEOF):
-            self._end(Closed(reason="no sign of life from the server", timed_out=True))
+            self._end(Closed(reason="the server stopped answering heartbeats", timed_out=True))
         else:
             self._end(Closed(reason=f"connection lost: {_describe(error)}"))
 
@@ -344,7 +346,7 @@ def _message_error(text: str) -> str | None:
 def _describe(error: BaseException | None) -> str:
     """Return a client error's text, without the `nats: ` prefix and with secrets redacted."""
     if error is None or isinstance(error, errors.UnexpectedEOF):
-        return "the server has ended it"
+        return "closed by the server"
     if isinstance(error, errors.SecureConnWantedError):  # raised from nats-py 2.17 on
         return NO_TLS
     return redacted(printable(str(error).removeprefix("nats: ") or type(error).__name__))

@@ -115,7 +115,9 @@ def block(lines: bytes) -> bytes:
     """Return the header block for these lines. Raises RefusedForGood if it is too large."""
     whole = VERSION_LINE + lines + b"\r\n"
     if len(whole) > MAX_BYTES:
-        raise RefusedForGood(f"its headers have {len(whole)} bytes, JetStream takes {MAX_BYTES}")
+        raise RefusedForGood(
+            f"its headers have {len(whole)} bytes, but JetStream allows {MAX_BYTES}"
+        )
     return whole
 
 

@@ -60,9 +60,9 @@ class JetStream:
         try:
             answer = json.loads(arrived.data)
         except ValueError as error:
-            raise BrokerUnavailable(f"the answer to {subject} is no JSON") from error
+            raise BrokerUnavailable(f"the reply to {subject} is not JSON") from error
         if not isinstance(answer, dict):
-            raise BrokerUnavailable(f"the answer to {subject} is no object")
+            raise BrokerUnavailable(f"the reply to {subject} is not a JSON object")
         if isinstance(details := answer.get("error"), dict):
             raise ApiError(what, details)
         return answer
@@ -72,7 +72,9 @@ class JetStream:
         try:
             arrived = await self.connection.deliver(message, self._timeout)
         except NoResponders as error:
-            raise TopologyMissing(f"no stream takes {message.subject!r}; {APPLY}") from error
+            raise TopologyMissing(
+                f"no stream stores the subject {message.subject!r}; {APPLY}"
+            ) from error
         refusal = PubAckParser(stream).read(arrived, message.subject)
         if refusal is not None:
             raise BrokerUnavailable(refusal.reason) from refusal
@@ -175,7 +177,7 @@ class JetStream:
         except ApiError as refused:
             if refused.code == _BAD_REQUEST:
                 raise SettingsError(
-                    f"{kind} {name!r} cannot be made: {refused.reason}"
+                    f"{kind} {name!r} cannot be created or updated: {refused.reason}"
                 ) from refused
             raise
 

@@ -78,7 +78,7 @@ def encode_raw(
     size = len(head) + len(payload)
     if size > limit:
         raise RefusedForGood(
-            f"with its headers it has {size} bytes, the server takes {limit} of a message"
+            f"with its headers it has {size} bytes, but the server allows {limit} (max_payload)"
         )
     return EncodedMessage(before, b" %d %d\r\n%b%b\r\n" % (len(head), size, head, payload), subject)
 
@@ -92,8 +92,8 @@ def to_subject(subject: str) -> bytes:
 def _command_start(topic: str) -> bytes:
     if not is_subject(topic):
         raise RefusedForGood(
-            f"its topic {topic[:100]!r} cannot be a subject: words without blanks, * and >, with "
-            f"dots between them, at most {_LONGEST_SUBJECT} bytes, and none of the server's own"
+            f"its topic {topic[:100]!r} is not a valid subject: use dot-separated tokens without "
+            f"spaces, * or >, at most {_LONGEST_SUBJECT} bytes, and no system prefix such as $JS."
         )
     return to_subject(topic)
 

@@ -32,7 +32,7 @@ _WRONG_STREAM = 10060
 _ZERO = ord("0")
 _PERMANENT = {
     10054: "it is larger than the stream allows (max_msg_size)",
-    10097: "its headers are larger than JetStream takes",
+    10097: "its headers are larger than JetStream allows",
 }
 _UNAVAILABLE = frozenset({10008, 10023, 10028, 10039, 10047, 10076})
 """JetStream is unavailable, disabled, or out of resources or storage: no message causes these."""
@@ -43,7 +43,7 @@ class Unrouted(RefusedForNow):
 
     def __init__(self, subject: str) -> None:
         """Keep the subject, so that the cause can be found by querying the stream."""
-        super().__init__(f"no stream takes messages of topic {subject!r} (no responders)")
+        super().__init__(f"no stream stores messages of topic {subject!r} (no responders)")
         self.subject = subject
 
 
@@ -73,7 +73,7 @@ class PubAckParser:
         except ValueError:
             reply = None
         if not isinstance(reply, dict):
-            return OutcomeUnknown("what answered is no JetStream: it is not a PubAck")
+            return OutcomeUnknown("the reply is not a JetStream PubAck")
         error = reply.get("error")
         if isinstance(error, dict):
             return self._refusal(error)
@@ -88,10 +88,10 @@ class PubAckParser:
         if number in _PERMANENT and isinstance(number, int):
             return RefusedForGood(f"{_PERMANENT[number]}: {text}")
         if number in _UNAVAILABLE:
-            return BrokerUnavailable(f"JetStream takes nothing now: {text}")
+            return BrokerUnavailable(f"JetStream is not accepting messages: {text}")
         if number == _WRONG_STREAM:
             return RefusedForNow(
-                f"another stream than {self._stream!r} takes messages of its topic: {text}"
+                f"its topic belongs to a stream other than {self._stream!r}: {text}"
             )
         return RefusedForNow(f"the stream refused it: {text}")
 
@@ -295,13 +295,13 @@ class Publisher:
     def _unanswered(self, *, timed_out: bool) -> OutcomeUnknown:
         if timed_out:
             return OutcomeUnknown("JetStream did not confirm it in time", timed_out=True)
-        how = self.connection.ended or Closed(reason="the call was ended")
+        how = self.connection.ended or Closed(reason="the publish was interrupted")
         return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.timed_out)
 
     def _unsent(self, *, timed_out: bool) -> BrokerUnavailable:
         if not timed_out and self.connection.ended is not None:
             return BrokerUnavailable(self.connection.ended.reason)
-        return BrokerUnavailable("JetStream confirms too slowly: no room for more in flight")
+        return BrokerUnavailable("JetStream confirms too slowly: max_in_flight is reached")
 
 
 def _key_blocked() -> NotAttempted:
@@ -309,4 +309,4 @@ def _key_blocked() -> NotAttempted:
 
 
 def _too_late() -> NotAttempted:
-    return NotAttempted("the one before it in its key was confirmed too late to begin another")
+    return NotAttempted("too little time was left after the previous message of its key")

@@ -82,13 +82,13 @@ class PullRequests:
         if status == NO_RESPONDERS:
             self._lost("its consumer does not exist, or has no leader")
         elif status not in {_NOTHING, _EXPIRED} and not text.lower().startswith(_NORMAL_ENDS):
-            self._lost(f"the server ended the request for messages: {text} ({status})")
+            self._lost(f"the server ended the pull request: {text} ({status})")
         return False
 
     def check(self, now: float) -> None:
         """Call `lost` if a request has had no message or heartbeat for too long."""
         if self._outstanding and now - self._last_read_at > _IDLE_TIMEOUT:
-            self._lost("no sign of life from the consumer: no message and no heartbeat")
+            self._lost("the JetStream consumer sent no message or heartbeat in time")
 
 
 def _unanswered(arrived: RawMessage, outstanding: int) -> int:

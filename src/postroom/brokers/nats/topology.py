@@ -34,7 +34,9 @@ class Names:
         """Return a group's consumer name. Raises ValueError if it is empty or too long."""
         name = quote(group, safe="").replace(".", "%2E")
         if not name or len(name) > _LONGEST_NAME:
-            raise ValueError(f"the group {group[:40]!r} cannot be a consumer: its name is too long")
+            raise ValueError(
+                f"the group {group[:40]!r} cannot name a consumer: it is empty or too long"
+            )
         return name
 
     def group(self, consumer: str) -> str:
@@ -77,7 +79,7 @@ def check_stream_name(name: str) -> None:
         or not _FORBIDDEN_CHARACTERS.isdisjoint(name)
     ):
         raise ValueError(
-            f"stream {name[:40]!r} cannot be a name: no blanks, dots, *, > or slashes, at most "
+            f"stream {name[:40]!r} is not a valid name: no spaces, dots, *, > or slashes, at most "
             f"{_LONGEST_NAME - len('-attempts')} characters"
         )
 
@@ -116,7 +118,7 @@ class TopologyOptions:
         check_positive(replicas=self.replicas, max_bytes=self.max_bytes)
         for each in self.subjects:
             if not _is_pattern(each):
-                raise ValueError(f"subjects: {each[:40]!r} cannot be a subject")
+                raise ValueError(f"subjects: {each[:40]!r} is not a valid subject")
 
     def stream(self, names: Names, topics: Sequence[str]) -> dict[str, Any]:
         """Return the configuration of the main stream."""
@@ -213,8 +215,8 @@ async def _stream(api: JetStream, wanted: Mapping[str, Any], subjects: Sequence[
     ):
         if option in wanted and config.get(option) != wanted[option]:
             raise SettingsError(
-                f"stream {name!r} is there, but made differently: {option} is "
-                f"{config.get(option)}, not {wanted[option]}; change it or the settings"
+                f"stream {name!r} exists with different settings: {option} is "
+                f"{config.get(option)}, not {wanted[option]}; change it or the URL option"
             )
     ours = [each for each in wanted["subjects"] if each not in subjects]
     await add_subjects(api, config, [*ours, *subjects])
@@ -261,8 +263,8 @@ async def _consumer(api: JetStream, names: Names, wanted: Mapping[str, Any]) -> 
     check_consumer(config)
     if "ack_wait" in wanted and config.get("ack_wait") != wanted["ack_wait"]:
         raise SettingsError(
-            f"consumer {wanted['durable_name']!r} is there, but made differently: ack_wait is "
-            f"{config.get('ack_wait')}, not {wanted['ack_wait']} ns; change it or the settings"
+            f"consumer {wanted['durable_name']!r} exists with different settings: ack_wait is "
+            f"{config.get('ack_wait')}, not {wanted['ack_wait']} ns; change it or the URL option"
         )
     await add_filters(api, names, config, wanted["filter_subjects"])
 
@@ -282,15 +284,15 @@ async def add_filters(
 def check_consumer(config: Mapping[str, Any]) -> None:
     """Raise SettingsError for a push consumer, or for one that could lose messages."""
     name = config.get("durable_name")
-    fix = "delete it, and let `postroom topology MODULE:CONSUMER --apply` make it"
+    fix = "delete it, and let `postroom topology MODULE:CONSUMER --apply` recreate it"
     if config.get("deliver_subject"):
-        raise SettingsError(f"consumer {name!r} pushes; {fix}")
+        raise SettingsError(f"consumer {name!r} is a push consumer; {fix}")
     if config.get("ack_policy") != "explicit":
-        raise SettingsError(f"consumer {name!r} does not wait for each acknowledgement; {fix}")
+        raise SettingsError(f"consumer {name!r} does not use ack_policy explicit; {fix}")
     if config.get("max_deliver", -1) > 0:
         raise SettingsError(
-            f"consumer {name!r} drops a message after {config['max_deliver']} deliveries without "
-            f"a word (max_deliver); {fix}"
+            f"consumer {name!r} silently drops a message after {config['max_deliver']} "
+            f"deliveries (max_deliver); {fix}"
         )
 
 
@@ -304,7 +306,7 @@ def _topics(groups: Groups) -> list[str]:
     found = list(dict.fromkeys(topic for topics in groups.values() for topic in topics))
     for topic in found:
         if not is_subject(topic):
-            raise ValueError(f"the topic {topic[:40]!r} cannot be a subject of NATS")
+            raise ValueError(f"the topic {topic[:40]!r} is not a valid NATS subject")
     return found
 
 

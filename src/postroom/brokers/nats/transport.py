@@ -17,7 +17,7 @@ from nats.aio.client import Client
 from nats.aio.transport import Transport
 
 _PERMISSIONS = "permissions violation"
-NO_TLS = "the server offers no TLS, and the address asks for it"
+NO_TLS = "the server offers no TLS, but the URL requires it"
 _INNER = ("_transport", "_process_msg", "_process_err", "_process_info")
 """The private members of nats-py's client that `RawClient` overrides."""
 

@@ -159,7 +159,7 @@ async def _select(
 
 def _warn_skipped(letter: DeadLetter, cause: str) -> None:
     _log.warning(
-        "message %r of %s stays dead: dead letter %d %s",
+        "message %r of %s was not replayed: dead letter %d %s",
         letter.message.id,
         letter.group,
         letter.position,

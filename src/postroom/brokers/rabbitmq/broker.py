@@ -100,10 +100,10 @@ class RabbitmqBroker:
             raise ValueError(f"queue_type must be classic or quorum, not {queue_type!r}")
         check_positive(max_in_flight=max_in_flight, max_message_bytes=max_message_bytes)
         if not exchange:
-            raise ValueError("exchange needs a name; the default exchange knows no topics")
+            raise ValueError("exchange needs a name; the default exchange cannot route by topic")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
         if not parsed.secure and (tls != Tls() or external or server_name_indication):
-            raise ValueError("certificates need an amqps:// address")
+            raise ValueError("certificates need an amqps:// URL")
         self.place = parsed.place
         self._names = Names(
             exchange=exchange, queue_type=queue_type, single_active=single_active_consumer
@@ -339,7 +339,7 @@ class RabbitmqBroker:
             raise OversizedError(refusal.reason) from refusal
         if refusal is not None:
             raise BrokerUnavailable(
-                f"no copy could be kept in {exchange or key}: {refusal.reason}"
+                f"the copy could not be stored in {exchange or key}: {refusal.reason}"
             ) from refusal
 
     async def _prepare(self, client: PublishingClient) -> None:

@@ -140,7 +140,7 @@ class Channel:
         answer = await self.begin(method)
         if not isinstance(answer, kind):
             self.connection.abort(f"the broker answered {answer.name} to {method.name}")
-            raise BrokerUnavailable(f"unexpected {answer.name}")
+            raise BrokerUnavailable(f"unexpected reply from the broker: {answer.name}")
         return answer
 
     def write(self, data: bytes) -> None:
@@ -216,7 +216,7 @@ class Channel:
     def _complete(self) -> None:
         incoming, self._incoming = self._incoming, None
         if incoming is None:
-            raise frames.Malformed("a content without a method")
+            raise frames.Malformed("a content frame without a method frame")
         content = _arrived(*incoming, header=self._header, body=b"".join(self._body))
         if content.method == frames.GET_OK:
             answer = GetOk(content)

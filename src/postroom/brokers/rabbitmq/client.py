@@ -190,10 +190,10 @@ def _not_declared(what: Declaration, closed: Closed) -> BrokerUnavailable | Sett
     name = f"{what.part.kind} {what.part.name!r}"
     if closed.code == DIFFERENT:
         return SettingsError(
-            f"{name} is there, but made differently: {closed.reason}; delete it or change the "
-            "settings"
+            f"{name} exists with different settings: {closed.reason}; delete it or change the "
+            "URL options"
         )
-    return BrokerUnavailable(f"{name} cannot be made: {closed.reason}")
+    return BrokerUnavailable(f"{name} cannot be created: {closed.reason}")
 
 
 async def passive(connection: Connection, *queues: str) -> list[commands.Queue.DeclareOk]:
@@ -236,4 +236,4 @@ def _translate(closed: Closed, what: str) -> BrokerUnavailable:
 
 
 def _blocked(reason: str) -> BrokerUnavailable:
-    return BrokerUnavailable(f"the broker takes no messages now: {reason}")
+    return BrokerUnavailable(f"the broker is blocking publishers: {reason}")

@@ -162,11 +162,11 @@ class Connection(asyncio.Protocol):
                 if end >= size:
                     break
                 if data[end] != frames.END[0]:
-                    raise frames.Malformed("a frame without its end")
+                    raise frames.Malformed("a frame without a frame-end byte")
                 self._frame(kind, number, view[at + 7 : end], data, at)
                 at = end + 1
         except _NOT_AMQP as error:
-            self.abort(f"the broker sent what is not AMQP: {error}")
+            self.abort(f"the broker sent invalid AMQP: {error}")
             return
         self._rest = data[at:]
 
@@ -211,7 +211,7 @@ class Connection(asyncio.Protocol):
         idle = self._loop.time() - self.last_read_at
         if idle > pause * 4:
             self.abort(
-                f"connection lost: no sign of life from the broker for {idle:.0f} s", timed_out=True
+                f"connection lost: no heartbeat from the broker for {idle:.0f} s", timed_out=True
             )
             return
         self.write(frames.frame(frames.HEARTBEAT, 0, b""))
@@ -267,7 +267,7 @@ async def open_connection(
     except ChannelLost as lost:
         _refused(url, lost)
     except BaseException:
-        connection.abort("the handshake was given up")
+        connection.abort("the handshake was aborted")
         raise
     return connection
 

@@ -55,7 +55,7 @@ def short(text: str) -> bytes:
     """Encode a short string. Raises ValueError if it exceeds 255 bytes."""
     data = text.encode()
     if len(data) > 255:  # noqa: PLR2004 - one byte holds the length
-        raise ValueError(f"has {len(data)} bytes, 255 are possible")
+        raise ValueError(f"has {len(data)} bytes, but the limit is 255")
     return _SHORT[len(data)] + data
 
 
@@ -170,14 +170,14 @@ def read_header(content: bytes) -> tuple[int, Properties]:
                 continue
             end = _property_end(content, at, kind)
             if end > len(content):
-                raise Malformed("a property ends too early")
+                raise Malformed("a truncated property")
             if flag == HEADERS:
                 headers = read_table(content[at + 4 : end])
             else:
                 fields[flag] = content[at:end]
             at = end
     except (StructError, IndexError) as error:
-        raise Malformed(f"properties that end too early: {error}") from error
+        raise Malformed(f"truncated properties: {error}") from error
     return size, Properties(fields=fields, headers=headers)
 
 
@@ -207,11 +207,11 @@ def read_table(data: bytes) -> Table:
             start = at + 1 + data[at]
             end = _value_end(data, start)
             if end > len(data):
-                raise Malformed("a table that ends too early")
+                raise Malformed("a truncated table")
             found[data[at + 1 : start]] = data[start:end]
             at = end
     except (StructError, IndexError) as error:
-        raise Malformed(f"a table that ends too early: {error}") from error
+        raise Malformed(f"a truncated table: {error}") from error
     return found
 
 
@@ -245,7 +245,7 @@ def _value_end(data: bytes, at: int) -> int:
         return at + 6
     if kind == ord("V"):
         return at + 1
-    raise Malformed(f"a value of the unknown kind {chr(kind)!r}")
+    raise Malformed(f"a value of the unknown type {chr(kind)!r}")
 
 
 def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one return per type
@@ -284,7 +284,7 @@ def _items(data: bytes) -> Iterator[bytes]:
     while at < len(data):
         end = _value_end(data, at)
         if end > len(data):
-            raise Malformed("an array that ends too early")
+            raise Malformed("a truncated array")
         yield data[at:end]
         at = end
 

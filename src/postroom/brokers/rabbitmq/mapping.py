@@ -106,7 +106,7 @@ def _name(name: str) -> bytes:
         data = _ESCAPE + data
     if len(data) > _MAX_NAME_BYTES:
         raise RefusedForGood(
-            f"the name of a header has {len(data)} bytes, {_MAX_NAME_BYTES} are possible"
+            f"a header name has {len(data)} bytes, but the limit is {_MAX_NAME_BYTES}"
         )
     return bytes((len(data),)) + data + b"S"
 

@@ -91,7 +91,7 @@ class _Batch:
             position = waiting.popleft()
             if self.results[position] is _PENDING:
                 self.returned[position] = RefusedForNow(
-                    f"no queue takes messages of topic {name[1]!r} "
+                    f"no queue is bound to the topic {name[1]!r} "
                     f"({content.code} {content.text}); {APPLY}. If no subscriber is needed, "
                     "set allow_no_subscribers on the route",
                     no_subscribers=True,
@@ -248,9 +248,9 @@ class Publisher:
             return result
         if timed_out:
             blocked = self.connection.blocked
-            why = f"; it takes no messages now ({blocked})" if blocked else ""
+            why = f"; it is blocking publishers ({blocked})" if blocked else ""
             return OutcomeUnknown(f"the broker did not confirm it in time{why}", timed_out=True)
-        how = self._ended or Closed(reason="the call was ended")
+        how = self._ended or Closed(reason="the publish was interrupted")
         if (limit := how.size_limit) is not None:
             if sent.body_size <= limit:
                 return OutcomeUnknown(f"another message closed the channel: {how.reason}")
@@ -264,8 +264,10 @@ class Publisher:
         if self._ended is not None:
             return BrokerUnavailable(self._ended.reason)
         if self.connection.blocked is not None:
-            return BrokerUnavailable(f"the broker takes no messages: {self.connection.blocked}")
-        return BrokerUnavailable("the broker confirms too slowly: no room for more in flight")
+            return BrokerUnavailable(
+                f"the broker is blocking publishers: {self.connection.blocked}"
+            )
+        return BrokerUnavailable("the broker confirms too slowly: max_in_flight is reached")
 
     @staticmethod
     def _now() -> float:

@@ -110,7 +110,7 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
 
     def cancelled(self) -> None:
         """Fail the subscription, because its queue was deleted or the queue's leader moved."""
-        self.fail("the broker ended the consumer: its queue was deleted or has moved")
+        self.fail("the broker cancelled the consumer: its queue was deleted or has moved")
 
     def channel_closed(self, how: Closed) -> None:
         """Fail the subscription, unless `leave` closed the channel."""

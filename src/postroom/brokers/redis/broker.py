@@ -87,11 +87,11 @@ class RedisBroker:
         if missing_stream not in {"refuse", "create"}:
             raise ValueError(f"missing_stream must be refuse or create, not {missing_stream!r}")
         if not prefix:
-            raise ValueError("prefix must not be empty: keys of other programs are there too")
+            raise ValueError("prefix must not be empty: it separates Postroom's keys from others")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
         tls = replace(tls, **parsed.tls_options)
         if not parsed.secure and (parsed.tls_options or tls != Tls()):
-            raise ValueError("certificates need a rediss:// address")
+            raise ValueError("certificates need a rediss:// URL")
         tls.check_files()
         self.place = parsed.place
         self._names = Names(prefix)
@@ -299,7 +299,7 @@ class RedisBroker:
             try:
                 await subscription.join()
             except GroupMissing as error:
-                raise BrokerUnavailable("a stream was deleted at this moment") from error
+                raise BrokerUnavailable("a stream was deleted while subscribing") from error
             yield subscription
         finally:
             self._subscriptions.pop(subscription, None)
@@ -314,9 +314,9 @@ class RedisBroker:
             if pair in self._joined:
                 await consumer.restore(topic)
                 raise BrokerUnavailable(
-                    f"the group {consumer.group!r} of topic {topic!r} was not there any more "
-                    "(deleted, flushed, or a server that does not have it); it was made again, "
-                    "and begins with the oldest entry that there is"
+                    f"the group {consumer.group!r} of topic {topic!r} no longer existed "
+                    "(deleted, flushed, or lost in a failover); it was recreated, "
+                    "and starts at the oldest entry"
                 ) from error
             if not self._declare:
                 raise consumer.missing_error(topic) from error

@@ -69,7 +69,9 @@ def encode(message: Message, max_bulk_bytes: int | None) -> tuple[int, bytes]:
 def _check_parts(parts: Iterable[bytes], limit: int) -> None:
     longest = max(map(len, parts))
     if longest > limit or sum(map(len, parts)) > _MAX_ENTRY_BYTES:
-        raise RefusedForGood(f"a part of it, or all of it, is over the server's limit of {limit}")
+        raise RefusedForGood(
+            f"one field or the whole entry is over the server's limit of {limit} bytes"
+        )
 
 
 @lru_cache(maxsize=4096)

@@ -23,13 +23,13 @@ QUEUED = b"QUEUED"
 MULTI, EXEC, DISCARD = b"*1\r\n$5\r\nMULTI\r\n", b"*1\r\n$4\r\nEXEC\r\n", b"*1\r\n$7\r\nDISCARD\r\n"
 
 _EXPLANATIONS = {
-    OutOfMemoryError: "OOM: it is short of memory (maxmemory), and takes no messages",
-    ReadOnlyError: "READONLY: it is a replica, which takes no messages",
-    BusyLoadingError: "LOADING: it reads its data from disk, and takes no messages yet",
-    MasterDownError: "MASTERDOWN: it is a replica that has lost its primary",
-    MovedError: "MOVED: it is a node of a Redis Cluster, which this driver cannot use",
-    AuthenticationError: "it does not believe who we are",
-    NoPermissionError: "NOPERM: we have no right to do this",
+    OutOfMemoryError: "OOM: the server is out of memory (maxmemory) and refuses writes",
+    ReadOnlyError: "READONLY: the server is a replica and refuses writes",
+    BusyLoadingError: "LOADING: the server is still loading its data from disk",
+    MasterDownError: "MASTERDOWN: the server is a replica that has lost its primary",
+    MovedError: "MOVED: the server is a Redis Cluster node, which this driver does not support",
+    AuthenticationError: "authentication failed: check the user and password",
+    NoPermissionError: "NOPERM: the user lacks permission",
 }
 _SERVER_ERRORS = (
     *("MISCONF", "NOREPLICAS", "BUSY", "CLUSTERDOWN", "CROSSSLOT", "ASK", "TRYAGAIN"),

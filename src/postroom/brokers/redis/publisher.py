@@ -152,7 +152,9 @@ class Publisher:
             if isinstance(reply, ResponseError) and not is_message_error(reply):
                 self._client.checked(reply)
         if confirm and (missing := self._publish_options.missing(replies[3])):
-            raise BrokerUnavailable(f"{self._client.place} cannot confirm as asked: {missing}")
+            raise BrokerUnavailable(
+                f"{self._client.place} cannot confirm as `replicas` and `fsync` require: {missing}"
+            )
 
     def _encode_all(self, messages: Sequence[Message], batch: "Batch") -> list[Outgoing]:
         found = []
@@ -225,11 +227,13 @@ class Publisher:
             if isinstance(reply, ResponseError) and "Protocol error" in str(reply):
                 # The server stopped reading here, so it never reached EXEC.
                 batch.refuse(
-                    one.position, one.key, RefusedForGood(f"the server said: {describe(reply)}")
+                    one.position,
+                    one.key,
+                    RefusedForGood(f"the server refused it: {describe(reply)}"),
                 )
                 return [other for other in part if other is not one]
         batch.fail(
-            BrokerUnavailable(f"the connection ended before: {broken.reason}"),
+            BrokerUnavailable(f"the connection ended before it was sent: {broken.reason}"),
             unknown=part,
             why=OutcomeUnknown(
                 f"{self._client.place}: {broken.reason}", timed_out=broken.timed_out
@@ -268,7 +272,7 @@ class Publisher:
             )
         else:
             text = describe(reply) if isinstance(reply, ResponseError) else f"{reply!r}"
-            batch.refuse(one.position, one.key, RefusedForNow(f"the server said: {text}"))
+            batch.refuse(one.position, one.key, RefusedForNow(f"the server refused it: {text}"))
 
     def _discarded(
         self, part: list[Outgoing], queued: Iterable[Reply], executed: Reply, batch: "Batch"
@@ -280,7 +284,9 @@ class Publisher:
                 resend.append(one)
             elif isinstance(reply, ResponseError) and is_message_error(reply):
                 batch.refuse(
-                    one.position, one.key, RefusedForNow(f"the server said: {describe(reply)}")
+                    one.position,
+                    one.key,
+                    RefusedForNow(f"the server refused it: {describe(reply)}"),
                 )
             elif isinstance(reply, bytes):
                 batch.sent(one, "")  # there was no transaction

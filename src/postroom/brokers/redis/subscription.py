@@ -294,9 +294,8 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
             self.fail(str(error))
             return
         self.fail(
-            f"the group {self.consumer.group!r} or a stream of its was deleted or flushed, or a "
-            "server took over that did not have it; it was made again and begins with the oldest "
-            "entry that there is"
+            f"the group {self.consumer.group!r} or one of its streams was deleted, flushed, or "
+            "lost in a failover; it was recreated, and starts at the oldest entry"
         )
 
 
@@ -408,4 +407,4 @@ class RedisDelivery:
 
 
 def _lost() -> DeliveryLost:
-    return DeliveryLost("another consumer of the group has taken this delivery over")
+    return DeliveryLost("another consumer of the group has claimed this delivery")

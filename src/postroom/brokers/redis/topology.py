@@ -53,11 +53,15 @@ def parts(names: Names, groups: Mapping[str, Sequence[str]]) -> list[TopologyPar
             stream = _text(names, topic)
             group.encode()
             for part in (
-                TopologyPart(kind="stream", name=stream, detail="of a topic, never trimmed by us"),
+                TopologyPart(
+                    kind="stream",
+                    name=stream,
+                    detail="holds one topic; trimmed only with maxlen or delete_acked",
+                ),
                 TopologyPart(
                     kind="group",
                     name=f"{group} of {stream}",
-                    detail="begins with the oldest entry; is told when entries are done",
+                    detail="starts at the oldest entry; entries are acknowledged explicitly",
                 ),
             ):
                 found.setdefault((part.kind, part.name), part)

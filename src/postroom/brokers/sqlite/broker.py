@@ -78,7 +78,9 @@ class EmbeddedBroker:
         another process holds the file's write lock.
         """
         if str(path) == ":memory:":
-            raise ValueError("the embedded broker needs a file; for memory there is MemoryBroker")
+            raise ValueError(
+                "the embedded broker needs a file; use MemoryBroker to keep messages in memory"
+            )
         if not 0 < max_message_bytes <= _LARGEST_LIMIT:
             raise ValueError(f"max_message_bytes must be from 1 to {_LARGEST_LIMIT}")
         check_span("lease", lease, least=_SHORTEST_LEASE)
@@ -237,8 +239,10 @@ class EmbeddedBroker:
         if future.done():
             return self._result(future)
         if job.cancel():
-            return BrokerUnavailable(f"{self.path}: not even begun within the time-out")
-        return OutcomeUnknown(f"{self.path}: no answer within the time-out", timed_out=True)
+            return BrokerUnavailable(f"{self.path}: the write did not start within the timeout")
+        return OutcomeUnknown(
+            f"{self.path}: the write did not finish within the timeout", timed_out=True
+        )
 
     def _result(self, future: "asyncio.Future[None]") -> BrokerError | None:
         failure = future.exception()

@@ -25,11 +25,11 @@ _REASONS = {
     sqlite3.SQLITE_READONLY: "it is read-only",
     sqlite3.SQLITE_PERM: "access is not permitted",
     sqlite3.SQLITE_AUTH: "access is not permitted",
-    sqlite3.SQLITE_CANTOPEN: "it cannot be opened; is its directory there, and may we write to it?",
+    sqlite3.SQLITE_CANTOPEN: "it cannot be opened; check that its directory exists and is writable",
     sqlite3.SQLITE_FULL: "the disk is full",
     sqlite3.SQLITE_IOERR: "the disk reports an error",
     sqlite3.SQLITE_NOTADB: "it is not a SQLite database",
-    sqlite3.SQLITE_CORRUPT: "it is damaged",
+    sqlite3.SQLITE_CORRUPT: "it is corrupt",
 }
 _BUSY = frozenset({sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_PROTOCOL})
 _UNDONE_AT_COMMIT = _BUSY | {sqlite3.SQLITE_FULL, sqlite3.SQLITE_READONLY}
@@ -140,7 +140,7 @@ class BrokerFile(Forkable):
             if primary_code(error) in _UNDONE_AT_COMMIT:
                 raise self._unavailable(error) from error
             self.close()
-            raise OutcomeUnknown(f"{self.path}: {explain(error)}, at the commit") from error
+            raise OutcomeUnknown(f"{self.path}: {explain(error)}, during the commit") from error
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
@@ -191,7 +191,7 @@ def _prepare(connection: sqlite3.Connection, path: Path) -> None:
         return
     mode = connection.execute("PRAGMA journal_mode = WAL").fetchone()[0]
     if mode != "wal":
-        raise BrokerUnavailable(f"{path}: no write-ahead log here; use a local, writable disk")
+        raise BrokerUnavailable(f"{path}: WAL mode is not available; use a local, writable disk")
     connection.execute("BEGIN IMMEDIATE")
     try:
         if not _is_current(connection, path):  # another process may have been faster
@@ -224,7 +224,7 @@ def _is_current(connection: sqlite3.Connection, path: Path) -> bool:
     tables = connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
     if application or version or tables:
         raise BrokerUnavailable(
-            f"{path}: belongs to another program; the embedded broker needs a file of its own"
+            f"{path}: belongs to another program; the embedded broker needs its own file"
         )
     return False
 

@@ -159,7 +159,7 @@ class Subscription:
             self.fail(
                 BrokerUnavailable(
                     f"the subscription of group {self.consumer.group} is gone: the file was "
-                    "replaced, the group dropped, or its lease is over; subscribe again"
+                    "replaced, the group dropped, or its lease expired; subscribe again"
                 )
             )
             return
