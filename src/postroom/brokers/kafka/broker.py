@@ -10,13 +10,7 @@ from typing import Any
 
 from postroom._clock import check_span
 from postroom.broker import APPLY, BrokerFeatures, Delivery, TopologyPart
-from postroom.brokers.client import (
-    CLOSED,
-    NOT_OPEN,
-    check_connect_timeout,
-    check_positive,
-    opened,
-)
+from postroom.brokers.client import CLOSED, NOT_OPEN, check_connect_timeout, check_positive, opened
 from postroom.brokers.kafka import topology
 from postroom.brokers.kafka.config import Security, checked, client_config, merged
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter

@@ -3,9 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from postroom.brokers.client import (
-    CLOSED,
-)
+from postroom.brokers.client import CLOSED
 from postroom.brokers.kafka.mapping import OFFSET, PARTITION, RESERVED, TOPIC, Record
 from postroom.brokers.kafka.publisher import Deadline, Publisher
 from postroom.brokers.kafka.topics import TopicAdmin

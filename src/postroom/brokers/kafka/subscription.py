@@ -54,11 +54,6 @@ class Subscription:
             config, topics, self, prefetch=prefetch, session_timeout=session_timeout
         )
 
-    @property
-    def in_flight(self) -> int:
-        """The number of deliveries in flight."""
-        return len(self._in_flight)
-
     async def join(self) -> None:
         """Join the group, and wait briefly for partitions. Raises BrokerUnavailable."""
         self.poller.start()

@@ -9,11 +9,7 @@ from itertools import count
 
 from postroom._clock import Clock, SystemClock
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
-from postroom.brokers.client import (
-    check_positive,
-    oldest_first,
-    selection,
-)
+from postroom.brokers.client import check_positive, oldest_first, selection
 from postroom.brokers.mapping import too_large
 from postroom.brokers.memory.group import Group, Pending
 from postroom.brokers.memory.subscription import Subscription

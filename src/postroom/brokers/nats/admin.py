@@ -6,10 +6,7 @@ from datetime import datetime
 from typing import Any, NamedTuple
 
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
-from postroom.brokers.client import (
-    selection,
-    take,
-)
+from postroom.brokers.client import selection, take
 from postroom.brokers.nats import mapping
 from postroom.brokers.nats.failures import encode_lines
 from postroom.brokers.nats.headers import Lines, quoted

@@ -17,11 +17,7 @@ from nats.aio.client import RawCredentials
 
 from postroom._clock import check_span
 from postroom._redact import redacted
-from postroom.brokers.client import (
-    check_connect_timeout,
-    check_version,
-    respond_within,
-)
+from postroom.brokers.client import check_connect_timeout, check_version, respond_within
 from postroom.brokers.nats.mapping import EncodedMessage, is_subject
 from postroom.brokers.nats.transport import NO_TLS, RawClient, RawMessage, SocketTransport
 from postroom.brokers.nats.url import NatsUrl
@@ -203,7 +199,7 @@ class Connection:
     async def request(self, subject: str, data: bytes = b"", *, timeout: float) -> RawMessage:
         """Send a request and return its reply.
 
-        Raises NobodyAnswers, NotPermitted, ConnectionLost, or BrokerUnavailable on timeout.
+        Raises NoResponders, NotPermitted, ConnectionLost, or BrokerUnavailable on timeout.
         """
         after = b" %d\r\n%b\r\n" % (len(data), data)
         return await self.deliver(

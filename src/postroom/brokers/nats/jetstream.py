@@ -48,7 +48,7 @@ class JetStream:
         self._timeout = timeout
 
     async def request(self, what: str, body: object = None) -> dict[str, Any]:
-        """Send an API request and return its reply. Raises Refused or BrokerUnavailable."""
+        """Send an API request and return its reply. Raises ApiError or BrokerUnavailable."""
         data = b"" if body is None else json.dumps(body).encode()
         subject = f"$JS.API.{what}"
         try:

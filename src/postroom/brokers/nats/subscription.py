@@ -363,6 +363,5 @@ class NatsDelivery:
         except DeliveryLost:
             raise
         except BaseException:
-            self._open = True
-            self._subscription.track(self)
+            self.deliver()
             raise

@@ -11,9 +11,7 @@ from urllib.parse import quote, unquote
 
 from postroom._clock import check_span
 from postroom.broker import TopologyPart
-from postroom.brokers.client import (
-    check_positive,
-)
+from postroom.brokers.client import check_positive
 from postroom.brokers.nats.jetstream import MAX_BYTES_REQUIRED, ApiError, JetStream, any_covers
 from postroom.brokers.nats.mapping import is_subject
 from postroom.errors import SettingsError

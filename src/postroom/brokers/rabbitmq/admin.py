@@ -17,8 +17,7 @@ from postroom.brokers.rabbitmq.channel import ChannelLost
 from postroom.brokers.rabbitmq.client import PublishingClient, passive
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.dead_letters import DeadLetterBrowser, FetchedLetter
-from postroom.brokers.rabbitmq.mapping import Copy
-from postroom.brokers.rabbitmq.subscription import OversizedError
+from postroom.brokers.rabbitmq.subscription import OversizedError, PublishCopy
 from postroom.brokers.rabbitmq.topology import LEVELS, Names
 from postroom.errors import BrokerUnavailable
 
@@ -33,7 +32,7 @@ class Admin:
         names: Names,
         *,
         connect: Callable[[], Awaitable[Connection]],
-        copy: Callable[[str, str, Copy], Awaitable[None]],
+        copy: PublishCopy,
         publishing: Callable[[], PublishingClient],
     ) -> None:
         """Read through `connect`, and replay with `copy(exchange, routing_key, message)`."""
@@ -68,7 +67,7 @@ class Admin:
             consumers=sum(each.consumer_count or 0 for each in queues),
         )
 
-    async def letters(self, group: str, limit: int) -> list[DeadLetter]:
+    async def dead_letters(self, group: str, limit: int) -> list[DeadLetter]:
         """Return the dead letters of a group, the oldest first."""
         async with self._browse(group) as browser:
             return [held.letter for held in (await browser.read())[:limit]]

@@ -6,13 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from postroom._clock import check_span
-from postroom.broker import (
-    BrokerFeatures,
-    DeadLetter,
-    Delivery,
-    QueueStatus,
-    TopologyPart,
-)
+from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
     CLOSED,
     check_connect_timeout,
@@ -25,23 +19,16 @@ from postroom.brokers.client import (
 )
 from postroom.brokers.rabbitmq import admin
 from postroom.brokers.rabbitmq.bindings import Bindings, Management
-from postroom.brokers.rabbitmq.client import (
-    Client,
-    Options,
-    PublishingClient,
-    apply,
-    consume,
-)
+from postroom.brokers.rabbitmq.client import Client, Options, PublishingClient, apply, consume
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.publisher import Encoder, Outgoing, encode_copy
-from postroom.brokers.rabbitmq.subscription import CopyPublishers, OversizedError, Subscription
+from postroom.brokers.rabbitmq.subscription import OversizedError, Subscription
 from postroom.brokers.rabbitmq.topology import (
     MIN_VERSION,
     Names,
     QueueType,
     declarations,
-    delay_route,
 )
 from postroom.brokers.rabbitmq.url import parse
 from postroom.brokers.tls import Tls
@@ -123,7 +110,7 @@ class RabbitmqBroker:
         self._window = max_in_flight
         self._publishing_client: PublishingClient | None = None
         self._consuming_client: Client | None = None
-        self._subscriptions: dict[Subscription, str] = {}
+        self._subscriptions: set[Subscription] = set()
         self._encoder = Encoder(exchange, max_message_bytes)
         self._admin = admin.Admin(
             self._names,
@@ -255,9 +242,7 @@ class RabbitmqBroker:
         for group in sorted(self._groups):
             if (status := await self._admin.status(group)) is not None:
                 # Count last, so that messages delivered during the query are included.
-                out = sum(
-                    one.unacknowledged for one, name in self._subscriptions.items() if name == group
-                )
+                out = sum(one.unacknowledged for one in self._subscriptions if one.group == group)
                 found.append(replace(status, out=out, delayed=delayed))
         return found
 
@@ -266,7 +251,9 @@ class RabbitmqBroker:
     ) -> Sequence[DeadLetter]:
         """Return the dead letters of one group, or of all known groups, oldest first."""
         groups = [group] if group is not None else sorted(self._groups)
-        found = [letter for each in groups for letter in await self._admin.letters(each, limit)]
+        found = [
+            letter for each in groups for letter in await self._admin.dead_letters(each, limit)
+        ]
         return oldest_first(found, limit)
 
     async def replay_dead(
@@ -300,27 +287,17 @@ class RabbitmqBroker:
         connection = await self._consuming().connection()
         if self._declare:
             await self.apply_topology({group: topics})
-        subscription = Subscription(self._copies(group), self._names.queues(group))
+        subscription = Subscription(self._names, group, self._copy)
         channel = await connection.channel(subscription)
         subscription.attach(channel)
         self._groups.add(group)
-        self._subscriptions[subscription] = group
+        self._subscriptions.add(subscription)
         try:
             await consume(channel, self._names.queue(group), prefetch)
             yield subscription
         finally:
-            self._subscriptions.pop(subscription, None)
+            self._subscriptions.discard(subscription)
             await subscription.leave()
-
-    def _copies(self, group: str) -> CopyPublishers:
-        async def delayed(copy: Copy, delay: timedelta) -> None:
-            exchange, key = delay_route(self._names, group, delay)
-            await self._copy(exchange, key, copy)
-
-        async def dead(copy: Copy) -> None:
-            await self._copy("", self._names.dead(group), copy)
-
-        return CopyPublishers(delayed=delayed, dead=dead)
 
     async def _copy(self, exchange: str, key: str, copy: Copy) -> None:
         """Publish a copy and wait for its confirm. Raises BrokerUnavailable."""

@@ -5,12 +5,13 @@ import re
 from collections import deque
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from pamqp import commands
 from pamqp import frame as codec
 from pamqp.base import Frame
 
+from postroom.brokers.client import retrieve_exception
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.rabbitmq import frames
 from postroom.errors import BrokerUnavailable
@@ -293,9 +294,3 @@ def _arrived(index: int, data: memoryview, *, header: bytes, body: bytes) -> Raw
 def _short(data: memoryview, at: int) -> tuple[bytes, int]:
     end = at + 1 + data[at]
     return bytes(data[at + 1 : end]), end
-
-
-def retrieve_exception(future: "asyncio.Future[Any]") -> None:
-    """Retrieve a future's exception, so that asyncio does not log it for an abandoned call."""
-    if not future.cancelled():
-        future.exception()

@@ -10,10 +10,7 @@ from typing import Any
 from pamqp import commands
 
 from postroom.broker import APPLY
-from postroom.brokers.client import (
-    Reconnecting,
-    respond_within,
-)
+from postroom.brokers.client import Reconnecting, respond_within
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed
 from postroom.brokers.rabbitmq.connection import Connection, open_connection

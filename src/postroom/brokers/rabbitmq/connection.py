@@ -11,15 +11,9 @@ from pamqp import frame as codec
 from pamqp.base import Frame
 from pamqp.header import ProtocolHeader
 
+from postroom.brokers.client import retrieve_exception
 from postroom.brokers.rabbitmq import frames
-from postroom.brokers.rabbitmq.channel import (
-    Channel,
-    ChannelLost,
-    Closed,
-    Listener,
-    closed_by,
-    retrieve_exception,
-)
+from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed, Listener, closed_by
 from postroom.brokers.rabbitmq.url import AmqpUrl
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import count
 from typing import Any, Self
@@ -11,8 +10,9 @@ from typing import Any, Self
 from postroom._clock import LONGEST, to_micros
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
+from postroom.brokers.rabbitmq.frames import Table
 from postroom.brokers.rabbitmq.mapping import Copy
-from postroom.brokers.rabbitmq.topology import MAX_DELAY
+from postroom.brokers.rabbitmq.topology import MAX_DELAY, Names, delay_route
 from postroom.brokers.subscription import BufferedSubscription
 from postroom.errors import DeliveryLost, printable
 from postroom.message import Message
@@ -24,26 +24,24 @@ _CLOCK_TOLERANCE = timedelta(milliseconds=20)
 """Tolerance for clock differences: a message this close to its due time is delivered."""
 
 
+PublishCopy = Callable[[str, str, Copy], Awaitable[None]]
+"""Publishes to an exchange with a routing key. Raises BrokerUnavailable or OversizedError."""
+
+
 class OversizedError(Exception):
     """A copy's properties do not fit into one frame, or its body exceeds the server's limit."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CopyPublishers:
-    """Callbacks that publish copies. They raise BrokerUnavailable or OversizedError."""
-
-    delayed: Callable[[Copy, timedelta], Awaitable[None]]
-    dead: Callable[[Copy], Awaitable[None]]
 
 
 class Subscription(BufferedSubscription["RabbitmqDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the channel is lost."""
 
-    def __init__(self, copies: CopyPublishers, queues: tuple[str, str]) -> None:
-        """Publish copies through `copies`; `queues` are the names of the group's queues."""
+    def __init__(self, names: Names, group: str, publish_copy: PublishCopy) -> None:
+        """Consume for `group`; retries and dead letters are published with `publish_copy`."""
         super().__init__()
-        self.queues = queues
-        self.copies = copies
+        self.names = names
+        self.group = group
+        self.queues = names.queues(group)
+        self.publish_copy = publish_copy
         self._channel: Channel | None = None
 
     def attach(self, channel: Channel) -> None:
@@ -159,7 +157,8 @@ class RabbitmqDelivery:
 
     def deliver(self) -> Self:
         """Mark the delivery as in flight, and return it."""
-        self._reopen()
+        self._open = True
+        self._subscription.track(self)
         return self
 
     def redelivery(self) -> "RabbitmqDelivery":
@@ -172,11 +171,11 @@ class RabbitmqDelivery:
         """Return a coroutine that dead-letters or delays it if expired or not due, else None."""
         now = datetime.now(UTC)
         if self.message.expires_at is not None and self.message.expires_at <= now:
-            self._reopen()
+            self.deliver()
             return self._dead_letter("expired", self._failed)
         due = mapping.moment_of(self.properties, mapping.DUE_AT)
         if due is not None and due - now > _CLOCK_TOLERANCE:
-            self._reopen()
+            self.deliver()
             return self._delay(due - now, self._failed, self.properties.header(mapping.REASON))
         return None
 
@@ -205,8 +204,8 @@ class RabbitmqDelivery:
         headers = mapping.extras(
             attempts=failed, topic=self.message.topic, reason=reason, due_at=due
         )
-        copy = mapping.copy_of(self.properties, self._content.body, headers)
-        await self._replace(lambda: self._subscription.copies.delayed(copy, delay), reason)
+        exchange, key = delay_route(self._subscription.names, self._subscription.group, delay)
+        await self._replace(exchange, key, headers, reason)
 
     async def _dead_letter(self, reason: str, failed: int) -> None:
         now = to_micros(datetime.now(UTC))
@@ -217,14 +216,15 @@ class RabbitmqDelivery:
             died_at=now,
             position=_position(now),
         )
-        copy = mapping.copy_of(self.properties, self._content.body, headers)
-        await self._replace(lambda: self._subscription.copies.dead(copy), printable(reason))
+        queue = self._subscription.names.dead(self._subscription.group)
+        await self._replace("", queue, headers, printable(reason))
 
-    async def _replace(self, publish: Callable[[], Awaitable[None]], reason: str | None) -> None:
-        """Publish the copy, and acknowledge the original only after the confirm."""
+    async def _replace(self, exchange: str, key: str, headers: Table, reason: str | None) -> None:
+        """Publish a copy with these headers, and acknowledge the original after the confirm."""
+        copy = mapping.copy_of(self.properties, self._content.body, headers)
         self._end()
         try:
-            await publish()
+            await self._subscription.publish_copy(exchange, key, copy)
         except OversizedError as error:
             # The message fits only without our headers, so let RabbitMQ dead-letter it unchanged.
             self._subscription.settle(self.tag, frames.REJECT, b"\0")
@@ -237,7 +237,7 @@ class RabbitmqDelivery:
             )
             return
         except BaseException:
-            self._reopen()
+            self.deliver()
             raise
         self._done()
 
@@ -246,10 +246,6 @@ class RabbitmqDelivery:
             raise _lost()
         self._open = False
         self._subscription.untrack(self)
-
-    def _reopen(self) -> None:
-        self._open = True
-        self._subscription.track(self)
 
     def _done(self) -> None:
         self._subscription.settle(self.tag, frames.ACK, b"\0")

@@ -8,10 +8,7 @@ from redis.exceptions import ResponseError
 
 from postroom._clock import nearest_moment
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
-from postroom.brokers.client import (
-    selection,
-    take,
-)
+from postroom.brokers.client import selection, take
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Client
@@ -26,7 +23,7 @@ _MAX_LUA_ARGUMENTS = 7000
 
 
 class Admin:
-    """Runs administrative commands over one link. Every method can raise BrokerUnavailable."""
+    """Runs administrative commands. Every method can raise BrokerUnavailable."""
 
     def __init__(self, client: Client, names: Names) -> None:
         """Operate on the keys given by `names`."""
@@ -46,7 +43,7 @@ class Admin:
                 found.setdefault(decode_text(one[b"name"]), []).append(topic)
         return found
 
-    async def status(self) -> list[QueueStatus]:
+    async def queues(self) -> list[QueueStatus]:
         """Return each group's backlog per topic, and its dead letter count."""
         found = []
         groups: set[str] = set()
@@ -61,7 +58,7 @@ class Admin:
         found += [_dead_status(group, dead) for group, dead in dead_counts.items() if dead]
         return sorted(found, key=lambda status: (status.group, status.topic))
 
-    async def letters(self, group: str, limit: int) -> list[DeadLetter]:
+    async def dead_letters(self, group: str, limit: int) -> list[DeadLetter]:
         """Return the dead letters of a group, the oldest first."""
         return [_letter(group, *entry) for entry in await take(self._read_dead(group), limit)]
 

@@ -155,12 +155,8 @@ class RedisBroker:
         for subscription in list(self._subscriptions):
             subscription.fail(CLOSED)
             await subscription.leave()
-        clients, self._consuming_client, self._publishing_client, self._publisher = (
-            (self._consuming_client, self._publishing_client),
-            None,
-            None,
-            None,
-        )
+        clients = (self._consuming_client, self._publishing_client)
+        self._consuming_client = self._publishing_client = self._publisher = None
         for client in clients:
             if client is not None:
                 await client.close()
@@ -237,7 +233,7 @@ class RedisBroker:
 
     async def queues(self) -> Sequence[QueueStatus]:
         """Return each group's backlog per topic, and its dead letter count across all topics."""
-        return await self._admin().status()
+        return await self._admin().queues()
 
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
@@ -245,7 +241,7 @@ class RedisBroker:
         """Return the dead letters, oldest first."""
         admin = self._admin()
         groups = [group] if group is not None else sorted(await admin.groups())
-        found = [letter for each in groups for letter in await admin.letters(each, limit)]
+        found = [letter for each in groups for letter in await admin.dead_letters(each, limit)]
         return oldest_first(found, limit)
 
     async def replay_dead(
@@ -282,10 +278,10 @@ class RedisBroker:
             each for each in (f"{self._identity}-{n}" for n in count(1)) if each not in used
         )
         consumer = self._consumer(client, group, name)
-        reading = Client(self._options, "postroom-reader")
+        reader = Client(self._options, "postroom-reader")
         subscription = Subscription(
             consumer,
-            reading,
+            reader,
             topics,
             prefetch=prefetch,
             lease=self._lease,

@@ -22,11 +22,7 @@ from redis.exceptions import (
     ResponseError,
 )
 
-from postroom.brokers.client import (
-    CLOSED,
-    check_version,
-    respond_within,
-)
+from postroom.brokers.client import CLOSED, check_version, respond_within
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis.mapping import named
 from postroom.brokers.redis.protocol import Reply, command, describe, is_demoted
@@ -121,7 +117,7 @@ class Client:
     async def exchange(self, data: bytes, count: int, *, until: float) -> list[Reply]:
         """Send commands in one write and return their replies, with errors as values.
 
-        Raises BrokerUnavailable if nothing was sent, and Broken if the failure came later.
+        Raises BrokerUnavailable if nothing was sent, and ConnectionBroken on a later failure.
         """
         async with self._connection_until(until) as connection:
             return await self._exchange(connection, data, count, until)

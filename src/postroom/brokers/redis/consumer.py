@@ -84,7 +84,7 @@ class Claimed:
 
 
 class Consumer:
-    """Runs commands as one consumer. Its calls can raise BrokerUnavailable or GroupGone."""
+    """Runs commands as one consumer. Its calls can raise BrokerUnavailable or GroupMissing."""
 
     def __init__(
         self,
@@ -107,7 +107,7 @@ class Consumer:
         self._delete = "1" if delete else "0"
 
     async def check(self, topic: str) -> None:
-        """Raise GroupGone if the stream or the group is missing."""
+        """Raise GroupMissing if the stream or the group is missing."""
         [reply] = await self._client.run(command("XPENDING", self._names.stream(topic), self.group))
         self._checked(reply)
 
@@ -122,17 +122,17 @@ class Consumer:
             self._checked(reply)
 
     async def refresh_groups(self, topic: str) -> None:
-        """Record the topic's current groups in the roster."""
+        """Record the topic's current groups, for `restore`."""
         [reply] = await self._client.run(command("XINFO", "GROUPS", self._names.stream(topic)))
         if isinstance(reply, ResponseError):
             return
         groups = [mapping.named(one)[b"name"] for one in reply]
-        # If our group is missing, the server may have lost its data: keep the old roster.
+        # If our group is missing, the server may have lost its data: keep the known groups.
         if self.group in map(decode_text, groups):
             self._known_groups.update(topic, groups)
 
     async def restore(self, topic: str) -> None:
-        """Recreate the group, and all other groups that the roster lists for the topic."""
+        """Recreate the group, and the topic's other known groups."""
         stream = self._names.stream(topic)
         reply = await self._client.script(
             scripts.RESTORE, [stream], self.group, *self._known_groups.of(topic)
@@ -285,7 +285,7 @@ class AckBatcher:
     async def ack(self, topic: str, entry: bytes) -> bool:
         """Acknowledge an entry; return whether we owned it.
 
-        Raises BrokerUnavailable or GroupGone.
+        Raises BrokerUnavailable or GroupMissing.
         """
         answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(topic, []).append((entry, answer))

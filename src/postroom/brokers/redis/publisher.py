@@ -14,9 +14,7 @@ from typing import NamedTuple
 from redis.exceptions import ResponseError
 
 from postroom.broker import APPLY
-from postroom.brokers.client import (
-    check_positive,
-)
+from postroom.brokers.client import check_positive
 from postroom.brokers.mapping import invalid_unicode, too_large
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Client, ConnectionBroken
@@ -109,7 +107,7 @@ class Outgoing(NamedTuple):
 
 
 class Publisher:
-    """Publishes over one link."""
+    """Publishes over one connection."""
 
     def __init__(self, client: Client, names: Names, options: PublishOptions) -> None:
         """Publish to the streams given by `names`, with the options in `options`."""

@@ -39,7 +39,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         timeout: float,
         single: bool = False,
     ) -> None:
-        """Receive as `consumer`, over the dedicated link `reader`.
+        """Receive as `consumer`, over the dedicated connection `reader`.
 
         With `single`, receive only while this is the group's active consumer.
         """
@@ -68,7 +68,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         self._claim_at = self._takeover_at = self._cleanup_at = 0.0
 
     async def join(self) -> None:
-        """Claim available entries and start reading. Raises BrokerUnavailable or GroupGone."""
+        """Claim available entries and start reading. Raises BrokerUnavailable or GroupMissing."""
         for topic in self._topics:
             # Requeue entries left by an earlier subscription of this name that was disconnected.
             await self.consumer.requeue(topic)
@@ -333,7 +333,8 @@ class RedisDelivery:
 
     def deliver(self) -> Self:
         """Mark the delivery as open and in flight, and return it."""
-        self._reopen()
+        self._open = True
+        self._subscription.track(self)
         return self
 
     def redelivery(self) -> "RedisDelivery":
@@ -347,7 +348,7 @@ class RedisDelivery:
         moment = self.message.expires_at
         if moment is None or moment > datetime.now(UTC):
             return None
-        self._reopen()
+        self.deliver()
         return self._dead_letter("expired", self.entry.attempt - 1)
 
     async def ack(self) -> None:
@@ -390,7 +391,7 @@ class RedisDelivery:
         except GroupMissing as error:
             raise DeliveryLost("its stream or its group was deleted") from error
         except BaseException:
-            self._reopen()
+            self.deliver()
             raise
         if not ours:
             raise _lost()
@@ -400,10 +401,6 @@ class RedisDelivery:
             raise _lost()
         self._open = False
         self._subscription.untrack(self)
-
-    def _reopen(self) -> None:
-        self._open = True
-        self._subscription.track(self)
 
 
 def _lost() -> DeliveryLost:

@@ -7,9 +7,7 @@ from sqlite3 import Connection
 
 from postroom._clock import from_micros
 from postroom.broker import DeadLetter, QueueStatus
-from postroom.brokers.client import (
-    selection,
-)
+from postroom.brokers.client import selection
 from postroom.brokers.sqlite.deliveries import free_keys
 from postroom.brokers.sqlite.mapping import COLUMNS, Row, from_row
 from postroom.brokers.sqlite.publisher import next_position

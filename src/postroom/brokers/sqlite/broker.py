@@ -15,9 +15,7 @@ from uuid import uuid4
 
 from postroom._clock import LONGEST_PATIENCE, Clock, SystemClock, check_span, to_micros
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
-from postroom.brokers.client import (
-    check_positive,
-)
+from postroom.brokers.client import check_positive, retrieve_exception
 from postroom.brokers.sqlite import admin, deliveries, publisher
 from postroom.brokers.sqlite.deliveries import Consumer
 from postroom.brokers.sqlite.file import SCHEMA_VERSION, check_library
@@ -364,13 +362,8 @@ class EmbeddedBroker:
 def _wrapped(job: "Future[T]") -> "asyncio.Future[T]":
     """Wrap the job in an asyncio future whose exception need not be retrieved."""
     future = asyncio.wrap_future(job)
-    future.add_done_callback(_retrieve_exception)
+    future.add_done_callback(retrieve_exception)
     return future
-
-
-def _retrieve_exception(future: "asyncio.Future[T]") -> None:
-    if not future.cancelled():
-        future.exception()
 
 
 def _is_creatable(path: Path) -> bool:

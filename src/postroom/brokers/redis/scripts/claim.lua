@@ -7,7 +7,7 @@ local stream, waiting, dead_stream = KEYS[1], KEYS[2], KEYS[3]
 local group, me, lease, limit = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
 local now, found = milliseconds(), {}
 
-local function dead_letter_missing(row)
+local function dead_letter(row)
   redis.call('XACK', stream, group, row[1])
   redis.call('ZREM', waiting, row[1])
   redis.call('XADD', dead_stream, '*', 'postroom-topic', ARGV[5], 'postroom-entry', row[1],
@@ -17,14 +17,14 @@ end
 
 local function take(row)
   local fields = entry(stream, row[1])
-  if not fields then return dead_letter_missing(row) end
+  if not fields then return dead_letter(row) end
   transfer(stream, group, row[1], me)
   redis.call('ZREM', waiting, row[1])
   found[#found + 1] = {row[1], row[4], fields}
 end
 
 local function requeue(row)
-  if entry(stream, row[1]) then transfer(stream, group, row[1], REQUEUED) else dead_letter_missing(row) end
+  if entry(stream, row[1]) then transfer(stream, group, row[1], REQUEUED) else dead_letter(row) end
 end
 
 -- First move all abandoned entries to REQUEUED, so that the oldest is claimed first.
@@ -33,7 +33,8 @@ if ARGV[6] == '1' then
     if one.name == DELAYED then
       -- Entries without a due time (the sorted set was deleted) are due now.
       if one.pending > redis.call('ZCARD', waiting) then
-        for _, row in ipairs(redis.call('XPENDING', stream, group, '-', '+', one.pending, DELAYED)) do
+        for _, row in ipairs(redis.call('XPENDING', stream, group, '-', '+',
+            one.pending, DELAYED)) do
           if not redis.call('ZSCORE', waiting, row[1]) then requeue(row) end
         end
       end
