@@ -170,7 +170,7 @@ async def test_a_short_time_out_is_kept_while_the_file_is_locked(path: Path) -> 
             with paused_loop_clock(), patch.object(worker, "write", wraps=worker.write) as write:
                 [result] = await broker.publish(messages(1), timeout=timedelta(seconds=0.2))
 
-        assert write.call_args.kwargs["patience"] < 0.2
+        assert write.call_args.kwargs["lock_timeout"] < 0.2
         assert isinstance(result, BrokerUnavailable)
         async with broker.subscribe(["orders"], group="billing", prefetch=2) as box:
             await broker.publish(messages(2)[1:], timeout=PATIENCE)
