@@ -285,7 +285,7 @@ def _build(what: str, driver: _Driver, url: str, options: Mapping[str, object]) 
     try:
         return _construct(what, driver, url, options)
     except SettingsError:
-        if not _NEXT_URL.search(url.partition("?")[2]):
+        if not re.search(r"[,;] *[\w+]+://", url.partition("?")[2]):
             raise
     # The original error may quote an option's value, which includes the next URL's password.
     raise SettingsError(f"{what}: in a list of URLs, write the options once, after the last URL")

@@ -88,6 +88,7 @@ def test_kafka_properties_reach_the_client(url, expected):
         ("kafka://a?sasl=OAUTHBEARER", "oauth_cb"),
         ("nats://ann:s3cr3t@a,nats://bob:s3cr3t@b", "same credentials"),
         ("nats://a?declare=true,nats://ann:s3cr3t@b", "after the last URL"),
+        ("kafka://a?tls=true;kafka://ann:s3cr3t@b", "after the last URL"),
         ("nats//ann:s3cr3t@a", "is not a URL"),
         ("nats://a?creds=/no/such/file", "cannot be read"),
         ("redis://ann:s3cr3t@a,b", "one Redis endpoint"),
