@@ -12,8 +12,8 @@ import redis.asyncio as client
 
 from bench.brokers.course import TOPIC, Course, Stretch, serving
 from postroom.brokers.redis import RedisBroker, mapping
-from postroom.brokers.redis.names import Names
-from postroom.brokers.redis.wire import bulk
+from postroom.brokers.redis.protocol import bulk
+from postroom.brokers.redis.topology import Names
 from postroom.lab.servers.redis import any_server
 
 
@@ -50,7 +50,7 @@ async def ceiling(stretch: Stretch) -> float:
     for part in stretch.parts():
         made = []
         for message in part:
-            count, fields = mapping.packed(message, None)
+            count, fields = mapping.encode(message, None)
             made.append(b"*%d\r\n%b%b%b" % (count + 3, bulk(b"XADD"), bulk(stream), bulk(b"*")))
             made.append(fields)
         parts.append((b"".join(made), len(part) * 2))

@@ -50,7 +50,7 @@ _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", N
 LONGEST = timedelta(days=36_500)
 """The longest configurable duration: now plus the duration must still fit in a datetime."""
 
-LONGEST_PATIENCE = timedelta(days=1)
+LONGEST_TIMEOUT = timedelta(days=1)
 """The longest lock timeout; SQLite stores it as milliseconds in 32 bits."""
 
 

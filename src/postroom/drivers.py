@@ -71,11 +71,17 @@ _STORES = {
     "postgres": _POSTGRESQL,
     MEMORY: _Driver(module="postroom.stores.memory", name="MemoryStore", options={}),
 }
+_TLS_OPTIONS: Mapping[str, Callable[[str], object]] = {
+    "cacertfile": str,
+    "certfile": str,
+    "keyfile": str,
+    "verify": flag,
+}
 _RABBITMQ = _Driver(
     module="postroom.brokers.rabbitmq",
     name="RabbitmqBroker",
     server=True,
-    normalizer="postroom.brokers.rabbitmq.address",
+    normalizer="postroom.brokers.rabbitmq.url",
     extra="rabbitmq",
     options={
         "exchange": str,
@@ -87,10 +93,7 @@ _RABBITMQ = _Driver(
         "max_in_flight": _count,
         "heartbeat": duration,
         "connect_timeout": duration,
-        "cacertfile": str,
-        "certfile": str,
-        "keyfile": str,
-        "verify": flag,
+        **_TLS_OPTIONS,
         "external": flag,
         "server_name_indication": str,
         "management": str,
@@ -111,10 +114,7 @@ _KAFKA = _Driver(
         "session_timeout": duration,
         "connect_timeout": duration,
         "tls": flag,
-        "cacertfile": str,
-        "certfile": str,
-        "keyfile": str,
-        "verify": flag,
+        **_TLS_OPTIONS,
         "sasl": str,
         "compression": str,
     },
@@ -137,10 +137,7 @@ _NATS = _Driver(
         "heartbeat": duration,
         "connect_timeout": duration,
         "inbox_prefix": str,
-        "cacertfile": str,
-        "certfile": str,
-        "keyfile": str,
-        "verify": flag,
+        **_TLS_OPTIONS,
         "tls_first": flag,
         "creds": str,
         "max_bytes": size,
@@ -168,10 +165,7 @@ _REDIS = _Driver(
         "single_active_consumer": flag,
         "lease": duration,
         "connect_timeout": duration,
-        "cacertfile": str,
-        "certfile": str,
-        "keyfile": str,
-        "verify": flag,
+        **_TLS_OPTIONS,
     },
 )
 _BROKERS = {
@@ -210,7 +204,7 @@ _WITH_TLS = {
     "redis": "rediss",
     "valkey": "valkeys",
 }
-_NOT_YET = frozenset(
+_UNSUPPORTED = frozenset(
     {
         *("cockroachdb", "mysql", "mariadb", "mssql", "sqlserver"),
         *("oracle", "mongodb"),
@@ -276,7 +270,7 @@ def _make(what: str, own: Mapping[str, _Driver], url: str, options: Mapping[str,
         scheme = scheme.partition("+")[0]
     if scheme in own:
         return _build(what, own[scheme], f"{scheme}:{url.partition(':')[2]}", options)
-    raise SettingsError(_refusal(what, url, [*own, *others]))
+    raise SettingsError(_unknown_scheme(what, url, [*own, *others]))
 
 
 def _warn_if_plaintext(url: str, given: Mapping[str, object]) -> None:
@@ -288,8 +282,18 @@ def _warn_if_plaintext(url: str, given: Mapping[str, object]) -> None:
 
 
 def _build(what: str, driver: _Driver, url: str, options: Mapping[str, object]) -> Any:
+    try:
+        return _construct(what, driver, url, options)
+    except SettingsError:
+        if not re.search(r"[,;] *[\w+]+://", url.partition("?")[2]):
+            raise
+    # The original error may quote an option's value, which includes the next URL's password.
+    raise SettingsError(f"{what}: in a list of URLs, write the options once, after the last URL")
+
+
+def _construct(what: str, driver: _Driver, url: str, options: Mapping[str, object]) -> Any:
     if driver.normalizer:
-        _imported(what, driver)  # explains a missing client library
+        _import_class(what, driver)  # explains a missing client library
         try:
             url = import_module(driver.normalizer).normalized(url.strip())
         except ValueError as error:
@@ -299,17 +303,19 @@ def _build(what: str, driver: _Driver, url: str, options: Mapping[str, object]) 
         for one in _NEXT_URL.split(url):
             _check_server(what, one)
     rest, _, query = url.partition(":")[2].partition("?")
-    query, foreign = _divided(driver, query)
+    query, foreign = _split_query(driver, query)
     given = {**_query(what, driver, query), **options}
     _warn_if_plaintext(url, given)
-    make = _imported(what, driver)
+    make = _import_class(what, driver)
     arguments: tuple[str, ...] = ()
     if driver.path:
         arguments = (_path(what, rest),)
     elif driver.server:
         arguments = (f"{scheme_of(url)}:{rest}{foreign and '?'}{foreign}",)
     elif rest.strip("/"):
-        raise SettingsError(f"{what}: nothing follows 'memory:', it has no name and no place")
+        raise SettingsError(
+            f"{what}: write 'memory:' with nothing after it; it takes no name or path"
+        )
     try:
         return make(*arguments, **given)
     except ValueError as error:
@@ -330,7 +336,7 @@ def _check_server(what: str, url: str) -> None:
         or not all("=" in field for field in fields if field)
     ):
         raise SettingsError(
-            f"{what}: the address cannot be read: in a user or password write / as %2F, ? as %3F, "
+            f"{what}: the URL is malformed: in a user or password write / as %2F, ? as %3F, "
             "# as %23, @ as %40, : as %3A, [ as %5B, ] as %5D and % as %25; a port is a number; "
             # The example comes last: redaction would treat a later `@` as part of this URL.
             f"write it as in {scheme_of(url)}://user:password@host:port/name"
@@ -348,7 +354,7 @@ _SERVER = re.compile(
 )
 
 
-def _imported(what: str, driver: _Driver) -> Callable[..., Any]:
+def _import_class(what: str, driver: _Driver) -> Callable[..., Any]:
     try:
         return cast("Callable[..., Any]", getattr(import_module(driver.module), driver.name))
     except ModuleNotFoundError as error:
@@ -358,12 +364,12 @@ def _imported(what: str, driver: _Driver) -> Callable[..., Any]:
         ) from error
     except (ImportError, AttributeError) as error:
         raise SettingsError(
-            f"{what}: the installed client library does not fit: {error}: "
-            f"install the extra `{driver.extra}` of postroom, which brings a version that does"
+            f"{what}: the installed client library is incompatible: {error}: "
+            f"install the extra `{driver.extra}` of postroom, which requires a compatible version"
         ) from error
 
 
-def _divided(driver: _Driver, query: str) -> tuple[str, str]:
+def _split_query(driver: _Driver, query: str) -> tuple[str, str]:
     """Split the query into Postroom's options and those of the client library."""
     if not driver.client_options:
         return query, ""
@@ -381,11 +387,11 @@ def _query(what: str, driver: _Driver, query: str) -> dict[str, object]:
     for name, text in parse_qsl(query, keep_blank_values=True):
         if name not in driver.options:
             hint = suggestion(name, driver.options)
-            raise SettingsError(f"{what}: unknown option {name!r} in the address; {hint}")
+            raise SettingsError(f"{what}: unknown option {name!r} in the URL; {hint}")
         try:
             given[name] = driver.options[name](text)
         except ValueError as error:
-            raise SettingsError(f"{what}: option {name!r} in the address: {error}") from error
+            raise SettingsError(f"{what}: option {name!r} in the URL: {error}") from error
     return given
 
 
@@ -393,14 +399,14 @@ def _path(what: str, rest: str) -> str:
     path = unquote(rest.removeprefix("///"))
     if path == ":memory:" or not rest.strip("/"):
         raise SettingsError(
-            f"{what}: a sqlite address needs a file, as in sqlite:///postroom.db; "
+            f"{what}: a sqlite URL needs a file, as in sqlite:///postroom.db; "
             "memory: keeps everything in this process"
         )
     if not rest.startswith("///"):
         # Do not echo what may be a user and password.
         meant = "postroom.db" if "@" in path else path.lstrip("/")
         raise SettingsError(
-            f"{what}: a sqlite address has three slashes before a relative path and four before "
+            f"{what}: a sqlite URL has three slashes before a relative path and four before "
             f"an absolute one; did you mean 'sqlite:///{meant}'?"
         )
     return path
@@ -416,15 +422,17 @@ def _load(what: str, point: EntryPoint) -> Callable[..., Any]:
         ) from error
 
 
-def _refusal(what: str, url: str, known: Iterable[str]) -> str:
+def _unknown_scheme(what: str, url: str, known: Iterable[str]) -> str:
     scheme = scheme_of(url)
     names = ", ".join(f"{name}:" for name in known)
     if not scheme or "/" in scheme:
-        return f"{what}: {redacted(url)!r} is not an address such as sqlite:///postroom.db"
+        # Without a valid scheme, `redacted` cannot tell where the credentials begin.
+        shown = redacted(f"***@{url.rpartition('@')[2]}" if "@" in url else url)
+        return f"{what}: {shown!r} is not a URL such as sqlite:///postroom.db"
     plain = scheme.partition("+")[0]
     if plain != scheme and plain in known:
         meant = redacted(f"{plain}:{url.partition(':')[2]}")
-        return f"{what}: Postroom brings its own client: write {meant}, without '+...'"
-    if plain in _NOT_YET:
+        return f"{what}: Postroom uses its own client: write {meant}, without '+...'"
+    if plain in _UNSUPPORTED:
         return f"{what}: {scheme} is not supported by this version; known: {names}"
     return f"{what}: unknown scheme {scheme!r}; {suggestion(scheme, known)}"

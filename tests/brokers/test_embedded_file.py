@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from postroom.broker import Broker
-from postroom.brokers.sqlite import EmbeddedBroker, publishing
+from postroom.brokers.sqlite import EmbeddedBroker, publisher
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -106,7 +106,7 @@ async def test_a_database_of_another_program_is_left_alone(path: Path) -> None:
         [result] = await broker.publish([message("a")], timeout=PATIENCE)
 
     assert isinstance(result, BrokerUnavailable)
-    assert "a file of its own" in result.reason
+    assert "its own file" in result.reason
     with closing(sqlite3.connect(path)) as other:
         assert other.execute("PRAGMA journal_mode").fetchone() == ("delete",)
 
@@ -226,7 +226,9 @@ async def test_a_full_disk_is_an_outage(path: Path) -> None:
 def _limit_pages(broker: EmbeddedBroker) -> None:
     worker = broker._worker
     assert worker is not None
-    pages = worker.read(lambda c: c.execute("PRAGMA max_page_count = 60").fetchone(), patience=5)
+    pages = worker.read(
+        lambda c: c.execute("PRAGMA max_page_count = 60").fetchone(), lock_timeout=5
+    )
     pages.result(5)
 
 
@@ -288,14 +290,14 @@ class Gate:
         """Stand in the way of every publish."""
         self.reached = threading.Event()
         self.opened = threading.Event()
-        real = publishing.publish
+        real = publisher.publish
 
         def publish(*args: Any, **kwargs: Any) -> None:
             self.reached.set()
             assert self.opened.wait(10)
             real(*args, **kwargs)
 
-        monkeypatch.setattr(publishing, "publish", publish)
+        monkeypatch.setattr(publisher, "publish", publish)
 
 
 async def test_a_publish_that_is_late_has_an_unknown_outcome(

@@ -105,7 +105,9 @@ async def test_a_consumer_whose_wire_goes_dead_is_told_in_time(
     try:
         async with broker.subscribe([topic], group="silent", prefetch=1) as box:
             [subscription] = broker._subscriptions
-            subscription.listener._wire.noted = lambda _error: None  # only silence starts a probe
+            subscription.poller._state.record_error = lambda _error: (
+                None
+            )  # only silence starts a probe
             wire()
             with pytest.raises(BrokerUnavailable) as raised:
                 await _next(box)
@@ -135,7 +137,7 @@ async def test_who_is_cut_off_commits_nothing_over_the_new_owner(
                 for one in taken:
                     await one.ack()
                 await until(lambda: committed(own_kafka.servers, "cut", topic) == 3)
-                await until(lambda: not subscription.listener.partitions)
+                await until(lambda: not subscription.poller.partitions)
                 with pytest.raises(DeliveryLost):
                     await mine.ack()
 
@@ -172,7 +174,7 @@ async def test_who_was_cut_off_while_its_topic_was_made_again_begins_anew(
         await make_again(own_kafka.servers, topic, *values)
         own_kafka.proxy.restore()
 
-        with pytest.raises(BrokerUnavailable, match="made again"):
+        with pytest.raises(BrokerUnavailable, match="recreated"):
             await drain(box)
 
     async with broker.subscribe([topic], group="anew", prefetch=10) as box:

@@ -109,7 +109,7 @@ async def test_letters_from_rabbitmq_itself_keep_order_and_position(dead, broker
 
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
         for _ in ids:
-            box.answer((await receive(box)).tag, frames.REJECT, b"\0")
+            box.settle((await receive(box)).tag, frames.REJECT, b"\0")
         await until(all_dead)
 
     letters = await broker.dead_letters("billing", limit=1000)
@@ -166,9 +166,8 @@ async def test_a_failed_replay_loses_nothing(broker, rabbit, exchange):
     assert await listed(broker) == ids
 
 
-@pytest.mark.usefixtures("dead")
-async def test_a_cancelled_read_loses_nothing(broker, monkeypatch):
-    ids = await bury(broker, 3)
+async def cancel_a_read(broker, monkeypatch):
+    """List the dead letters, and cancel the call at its first `basic.get`."""
     reading = asyncio.create_task(listed(broker))
     begin = Channel.begin
 
@@ -180,6 +179,13 @@ async def test_a_cancelled_read_loses_nothing(broker, monkeypatch):
     monkeypatch.setattr(Channel, "begin", cancel_at_first_get)
     with pytest.raises(asyncio.CancelledError):
         await reading
+
+
+@pytest.mark.usefixtures("dead")
+async def test_a_cancelled_read_loses_nothing(broker, monkeypatch):
+    ids = await bury(broker, 3)
+
+    await cancel_a_read(broker, monkeypatch)
 
     assert await listed(broker) == ids
 
@@ -234,18 +240,9 @@ async def test_a_cancelled_read_keeps_the_order_of_equally_old_letters(
     dead, broker, rabbit, monkeypatch
 ):
     ids = await bury_within_one_second(rabbit, dead, 5)
-    reading = asyncio.create_task(listed(broker))
-    begin = Channel.begin
-
-    def cancel_at_first_get(channel, method):
-        if isinstance(method, commands.Basic.Get) and not reading.cancelling():
-            reading.cancel()
-        return begin(channel, method)
-
     monkeypatch.setattr("postroom.brokers.rabbitmq.dead_letters._BATCH", 2)
-    monkeypatch.setattr(Channel, "begin", cancel_at_first_get)
-    with pytest.raises(asyncio.CancelledError):
-        await reading
+
+    await cancel_a_read(broker, monkeypatch)
 
     assert await listed(broker) == ids
 
@@ -281,4 +278,4 @@ async def test_a_letter_too_large_to_replay_is_named(broker, rabbit, exchange, c
 
     assert await source.replay(Selection(), Desk(MemoryStore()), limit=1, dry_run=False) == 1
 
-    assert "'a' of billing stays dead" in caplog.text
+    assert "'a' of billing was not replayed" in caplog.text

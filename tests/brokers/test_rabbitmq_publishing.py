@@ -10,6 +10,7 @@ from uuid import uuid4
 import pytest
 from pamqp import commands
 
+from postroom.brokers.mapping import decode_text
 from postroom.brokers.rabbitmq import RabbitmqBroker, frames
 from postroom.errors import BrokerUnavailable, OutcomeUnknown, RefusedForGood, RefusedForNow
 from postroom.lab.servers.proxy import Proxy
@@ -162,7 +163,7 @@ async def test_too_large_is_refused_for_good_before_it_is_sent(client: Client, q
     ("fields", "said"),
     [
         ({"headers": {"large": "x" * 200_000}}, "do not fit into one frame"),
-        ({"headers": {"n" * 256: ""}}, "name of a header has 256 bytes"),
+        ({"headers": {"n" * 256: ""}}, "header name has 256 bytes"),
         ({"version": 2**63}, "its version does not fit"),
         ({"content_type": "t" * 256}, "content type has 256 bytes"),
         ({"key": "\ud83d"}, "not valid Unicode"),
@@ -372,7 +373,7 @@ async def test_native_fields_are_used(broker: RabbitmqBroker, rabbit: Ground, qu
         "postroom-version": 3,
         "postroom-deliver-at": int(moment.timestamp()) * 1_000_000,
     }
-    assert frames.readable(content.routing_key) == TOPIC
+    assert decode_text(content.routing_key) == TOPIC
 
 
 async def test_nothing_is_declared_unless_asked(client: Client, rabbit: Ground) -> None:

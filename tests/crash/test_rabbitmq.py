@@ -164,7 +164,7 @@ async def test_a_frozen_server_is_unknown_in_time_and_ends_the_subscription(
             [result] = await publish_in_time(broker, message("a"), timeout=SHORT)
             assert isinstance(result, BrokerUnavailable)
             async with asyncio.timeout(15):
-                with pytest.raises(BrokerUnavailable, match="no sign of life"):
+                with pytest.raises(BrokerUnavailable, match="no heartbeat"):
                     await anext(box)
         finally:
             server.signal(signal.SIGCONT)
@@ -186,13 +186,13 @@ async def test_a_server_that_is_short_of_memory_is_unavailable(
 
         await until(refuses, within=60)  # the alarm takes a moment
         [result] = await outcome(broker, message("d"), timeout=NEVER)
-        with pytest.raises(BrokerUnavailable, match="takes no messages"):
+        with pytest.raises(BrokerUnavailable, match="is blocking publishers"):
             await broker.ping()
         assert isinstance(result, BrokerUnavailable)
 
         fresh = client()
         await fresh.open()
-        with pytest.raises(BrokerUnavailable, match="takes no messages"):
+        with pytest.raises(BrokerUnavailable, match="is blocking publishers"):
             await fresh.ping()
         async with fresh.subscribe([TOPIC], group="billing", prefetch=1) as box:
             delivery = await anext(box)

@@ -191,7 +191,7 @@ def test_init_refuses_tables_of_a_newer_version(shop: Shop) -> None:
         (
             'broker = "sqlite:///b.db?max_message_bytes=many"',
             {},
-            "postroom.toml: broker: option 'max_message_bytes' in the address: 'many' is not a",
+            "postroom.toml: broker: option 'max_message_bytes' in the URL: 'many' is not a",
         ),
     ],
 )

@@ -297,7 +297,7 @@ def test_a_broker_that_lacks_its_exchange_is_not_away(shop: Shop, rabbitmq: str)
     assert "unreachable" not in status.out
     for said in (status.out, doctor.out, init.err):
         assert "the exchange 'sales' does not exist" in said
-        assert "`postroom topology MODULE:CONSUMER --apply` makes what is missing" in said
+        assert "`postroom topology MODULE:CONSUMER --apply` creates what is missing" in said
     for said in (doctor.out, init.err):
         assert "?exchange=NAME" in said
         assert "if another is meant" not in said

@@ -8,21 +8,23 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from postroom._clock import LONGEST_PATIENCE, check_span
+from postroom._clock import check_span
 from postroom.broker import APPLY, BrokerFeatures, Delivery, TopologyPart
-from postroom.brokers.kafka import properties, topology
-from postroom.brokers.kafka.address import Security, client_config, parse
+from postroom.brokers.client import CLOSED, NOT_OPEN, check_connect_timeout, check_positive, opened
+from postroom.brokers.kafka import topology
+from postroom.brokers.kafka.config import Security, checked, client_config, merged
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter
 from postroom.brokers.kafka.mapping import Record, dead_letter
 from postroom.brokers.kafka.partition import Partition, Received
-from postroom.brokers.kafka.producing import Deadline, Producing
+from postroom.brokers.kafka.publisher import Deadline, Publisher
 from postroom.brokers.kafka.subscription import Subscription
-from postroom.brokers.kafka.topics import Topic, Topics
+from postroom.brokers.kafka.topics import Topic, TopicAdmin
+from postroom.brokers.kafka.url import parse
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, SettingsError
 from postroom.message import Message
 
-_LOOK = 5.0
+_CHECK_INTERVAL = 5.0
 """Seconds between checks whether a subscription's topics were recreated."""
 
 
@@ -68,57 +70,51 @@ class KafkaBroker:
 
         Raises ValueError for an invalid URL or option, or one that would break a guarantee.
         """
-        address = parse(url)
-        given = {**address.properties, **(config or {})}
+        parsed = parse(url)
+        given = {**parsed.properties, **(config or {})}
         if compression is not None:
             given["compression.type"] = compression
-        extra = properties.checked(given, session_timeout)
-        address = replace(
-            address,
-            username=extra.get("sasl.username", address.username),
-            password=extra.get("sasl.password", address.password),
+        extra = checked(given, session_timeout)
+        parsed = replace(
+            parsed,
+            username=extra.get("sasl.username", parsed.username),
+            password=extra.get("sasl.password", parsed.password),
         )
         if extra.get("sasl.mechanism") == "OAUTHBEARER" or "oauth_cb" in extra:
             sasl = sasl or "OAUTHBEARER"
         security = Security(
-            tls=tls or address.secure or extra.get("security.protocol", "").endswith("ssl"),
+            tls=tls or parsed.secure or extra.get("security.protocol", "").endswith("ssl"),
             cacertfile=cacertfile,
             certfile=certfile,
             keyfile=keyfile,
             verify=verify,
             sasl=sasl and sasl.upper(),
         )
-        security.check(address)
-        check_span(
-            "connect_timeout", connect_timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE
-        )
+        security.check(parsed)
+        check_connect_timeout(connect_timeout)
         check_span(
             "session_timeout",
             session_timeout,
             least=timedelta(seconds=1),
             most=timedelta(minutes=30),
         )
-        for what, number in (
-            ("partitions", partitions),
-            ("replication", replication),
-            ("max_message_bytes", max_message_bytes),
-        ):
-            if number is not None and number < 1:
-                raise ValueError(f"{what} must be at least 1")
-        self.place = address.place
-        self._config = properties.merged(client_config(address, security), extra)
+        check_positive(
+            partitions=partitions, replication=replication, max_message_bytes=max_message_bytes
+        )
+        self.place = parsed.place
+        self._config = merged(client_config(parsed, security), extra)
         self._names = topology.Names(group_prefix)
         self._declare = declare
         self._partitions = partitions
         self._replication = replication
         self._limit = max_message_bytes
-        self._session = session_timeout.total_seconds()
-        self._patience = connect_timeout.total_seconds()
-        self._topics: Topics | None = None
-        self._producing: Producing | None = None
-        self._dead: DeadLetterWriter | None = None
+        self._session_timeout = session_timeout.total_seconds()
+        self._timeout = connect_timeout.total_seconds()
+        self._topics: TopicAdmin | None = None
+        self._publisher: Publisher | None = None
+        self._dead_letters: DeadLetterWriter | None = None
         self._subscriptions: set[Subscription] = set()
-        self._made: set[str] = set()
+        self._declared: set[str] = set()
         """Topics that the option `declare` has created or found."""
 
     def __repr__(self) -> str:
@@ -145,27 +141,27 @@ class KafkaBroker:
     async def open(self) -> None:
         """Prepare for use; connections are opened on demand."""
         if self._topics is None:
-            self._topics = Topics(self._config, self.place)
-            self._producing = Producing(self._config, self._topics, limit=self._limit)
-            self._dead = DeadLetterWriter(self._config, self._topics, self._producing)
+            self._topics = TopicAdmin(self._config, self.place)
+            self._publisher = Publisher(self._config, self._topics, limit=self._limit)
+            self._dead_letters = DeadLetterWriter(self._config, self._topics, self._publisher)
 
     async def close(self) -> None:
         """Disconnect; unacknowledged messages go to other consumers of the group."""
         topics, self._topics = self._topics, None
-        producing, self._producing = self._producing, None
-        dead, self._dead = self._dead, None
+        publisher, self._publisher = self._publisher, None
+        dead, self._dead_letters = self._dead_letters, None
         for subscription in tuple(self._subscriptions):
-            subscription.fail("the broker was closed")
+            subscription.fail(CLOSED)
         if dead is not None:
             await dead.close()
-        if producing is not None:
-            await producing.close()
+        if publisher is not None:
+            await publisher.close()
         if topics is not None:
             await topics.close()
 
     async def ping(self) -> None:
         """Check that a broker responds and accepts the login. Raises BrokerUnavailable."""
-        await self._known().ping(self._patience)
+        await self._admin().ping(self._timeout)
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
@@ -177,22 +173,21 @@ class KafkaBroker:
         if not messages:
             return []
         deadline = Deadline.after(timeout.total_seconds())
-        producing = self._producing
-        if producing is None:
-            return [_closed()] * len(messages)
+        publisher = self._publisher
+        if publisher is None:
+            return [BrokerUnavailable(NOT_OPEN)] * len(messages)
         if self._declare:
             # The publish below reports any failure for each message.
             with suppress(BrokerUnavailable, SettingsError, ValueError, TimeoutError):
                 async with asyncio.timeout(deadline.sending - time.monotonic()):
-                    await self._declared({message.topic for message in messages})
-        return await producing.publish(messages, deadline)
+                    await self._declare_topics({message.topic for message in messages})
+        return await publisher.publish(messages, deadline)
 
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
         """Consume these topics. A new group starts at the oldest record."""
-        if prefetch < 1:
-            raise ValueError("prefetch must be at least 1")
+        check_positive(prefetch=prefetch)
         return self._subscribe(tuple(topics), group, prefetch)
 
     async def check_subscription(
@@ -204,7 +199,7 @@ class KafkaBroker:
         """
         if repair or self._declare:
             return []
-        found = await self._known().look(topics, self._patience, to_read=True)
+        found = await self._admin().describe_topics(topics, self._timeout, to_read=True)
         return [
             Problem(
                 problem=f"the group {group!r} cannot subscribe: "
@@ -227,28 +222,30 @@ class KafkaBroker:
         Raises SettingsError if a topic's partition count differs from the option `partitions`, and
         leaves the topic unchanged.
         """
-        await self._make(groups, ())
+        await self._create_topics(groups, ())
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
         """Return the longest retention of these topics, or None if unlimited or unknown."""
-        return await self._known().kept_for(topics, self._patience)
+        return await self._admin().kept_for(topics, self._timeout)
 
     async def compacted(self, topics: Sequence[str]) -> Sequence[str]:
         """Return those of the topics whose `cleanup.policy` includes `compact`."""
-        return await self._known().compacted(topics, self._patience)
+        return await self._admin().compacted(topics, self._timeout)
 
-    async def _declared(self, topics: set[str]) -> None:
-        if missing := topics - self._made:
-            await self._make({}, missing)
-            self._made |= missing
+    async def _declare_topics(self, topics: set[str]) -> None:
+        if missing := topics - self._declared:
+            await self._create_topics({}, missing)
+            self._declared |= missing
 
-    async def _make(self, groups: Mapping[str, Sequence[str]], topics: Iterable[str]) -> None:
-        await topology.make(
-            self._known(),
-            topology.wanted(self._names, groups, topics),
+    async def _create_topics(
+        self, groups: Mapping[str, Sequence[str]], topics: Iterable[str]
+    ) -> None:
+        await topology.create(
+            self._admin(),
+            topology.required_topics(self._names, groups, topics),
             partitions=self._partitions,
             replication=self._replication,
-            timeout=self._patience,
+            timeout=self._timeout,
         )
 
     @asynccontextmanager
@@ -256,14 +253,16 @@ class KafkaBroker:
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
         if self._declare:
-            await self._make({group: topics}, ())
+            await self._create_topics({group: topics}, ())
         ids = await self._ids(topics)
         subscription = Subscription(
             self._consumer_config(group, prefetch),
             ids,
             prefetch=prefetch,
-            patience=self._session,
-            bury=lambda partition, record, reason: self._bury(group, partition, record, reason),
+            session_timeout=self._session_timeout,
+            write_dead_letter=lambda partition, record, reason: self._write_dead_letter(
+                group, partition, record, reason
+            ),
             probe=self.ping,
         )
         self._subscriptions.add(subscription)
@@ -284,7 +283,7 @@ class KafkaBroker:
         topics.
         """
         ids = {}
-        found = await self._known().look(topics, self._patience, to_read=True)
+        found = await self._admin().describe_topics(topics, self._timeout, to_read=True)
         for name, answer in found.items():
             if isinstance(answer, BrokerError):
                 raise BrokerUnavailable(answer.reason)
@@ -297,21 +296,21 @@ class KafkaBroker:
         The client would continue at the old offset if the new topic already has that many records.
         """
         while True:
-            await asyncio.sleep(_LOOK)
+            await asyncio.sleep(_CHECK_INTERVAL)
             try:
-                found = await self._known().look(ids, self._patience, to_read=True)
+                found = await self._admin().describe_topics(ids, self._timeout, to_read=True)
             except BrokerUnavailable:
                 continue  # the subscription detects outages itself
             except Exception as error:  # noqa: BLE001 - it would be lost with this task
-                subscription.fail(f"its topics cannot be watched: {error!r}")
+                subscription.fail(f"checking the subscription's topics failed: {error!r}")
                 return
             for name, topic in found.items():
                 if isinstance(topic, Topic) and topic.id not in {ids[name], ""}:
-                    subscription.fail(f"the topic {name} was deleted and made again")
+                    subscription.fail(f"the topic {name} was deleted and recreated")
                     return
 
     def _consumer_config(self, group: str, prefetch: int) -> dict[str, Any]:
-        session = int(self._session * 1000)
+        session = int(self._session_timeout * 1000)
         return {
             "heartbeat.interval.ms": min(max(session // 10, 100), 500),
             "fetch.wait.max.ms": 500,
@@ -330,10 +329,11 @@ class KafkaBroker:
             "max.poll.interval.ms": session,
         }
 
-    async def _bury(self, group: str, partition: Partition, record: Received, reason: str) -> None:
+    async def _write_dead_letter(
+        self, group: str, partition: Partition, record: Received, reason: str
+    ) -> None:
         """Write a dead letter. Raises BrokerUnavailable if it was not confirmed."""
-        if self._dead is None:
-            raise _closed()
+        writer = opened(self._dead_letters)
         copy = dead_letter(
             Record(partition.topic, record.key, record.value, record.headers),
             topic=self._names.dead(group),
@@ -343,15 +343,9 @@ class KafkaBroker:
             reason=reason,
             at=datetime.now(UTC),
         )
-        result = await self._dead.write(copy)
+        result = await writer.write(copy)
         if result is not None:
-            raise BrokerUnavailable(f"the dead letter was not kept: {result.reason}")
+            raise BrokerUnavailable(f"the dead letter was not stored: {result.reason}")
 
-    def _known(self) -> Topics:
-        if self._topics is None:
-            raise _closed()
-        return self._topics
-
-
-def _closed() -> BrokerUnavailable:
-    return BrokerUnavailable("the broker is not open: call `await broker.open()`")
+    def _admin(self) -> TopicAdmin:
+        return opened(self._topics)

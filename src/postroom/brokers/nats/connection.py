@@ -7,34 +7,38 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from importlib.util import find_spec
+from pathlib import Path
 from typing import Any, Protocol
 from uuid import uuid4
 
 from nats import errors
+from nats.aio.client import RawCredentials
 
-from postroom._clock import LONGEST_PATIENCE, check_span
+from postroom._clock import check_span
 from postroom._redact import redacted
-from postroom.brokers.nats.address import Address
-from postroom.brokers.nats.credentials import login_options
-from postroom.brokers.nats.mapping import Packed, is_subject
-from postroom.brokers.nats.wire import NO_TLS, Arrived, RawClient, Wire
+from postroom.brokers.client import check_connect_timeout, check_version, respond_within
+from postroom.brokers.nats.mapping import EncodedMessage, is_subject
+from postroom.brokers.nats.transport import NO_TLS, RawClient, RawMessage, SocketTransport
+from postroom.brokers.nats.url import NatsUrl
 from postroom.brokers.tls import Tls
-from postroom.brokers.versions import check_version
 from postroom.errors import BrokerUnavailable, printable
 
 NO_RESPONDERS = 503
 _DENIED = re.compile(r'permissions violation for (publish|subscription) to "([^"]*)"')
 _MINIMUM = (2, 10)
 """Older servers ignore `filter_subjects`, so every group would receive every topic."""
-_ASKED = b"r"
+_REQUEST = b"r"
 _HOUR = timedelta(hours=1)
+_JWT = re.compile(r"BEGIN NATS USER JWT-+\s+([\w.=-]+)", re.ASCII)
+_SEED = re.compile(r"(?<!\S)SU[A-Z2-7]{56}(?!\S)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
     """Connection options."""
 
-    address: Address
+    url: NatsUrl
     tls: Tls | None
     tls_first: bool
     heartbeat: timedelta
@@ -45,14 +49,9 @@ class Options:
     def __post_init__(self) -> None:
         """Raise ValueError for invalid options."""
         check_span("heartbeat", self.heartbeat, least=timedelta(seconds=1), most=_HOUR)
-        check_span(
-            "connect_timeout",
-            self.connect_timeout,
-            least=timedelta(seconds=0.1),
-            most=LONGEST_PATIENCE,
-        )
+        check_connect_timeout(self.connect_timeout)
         if not is_subject(self.inbox_prefix):
-            raise ValueError(f"inbox_prefix {self.inbox_prefix[:40]!r} cannot be a subject")
+            raise ValueError(f"inbox_prefix {self.inbox_prefix[:40]!r} is not a valid subject")
         if self.creds is not None:
             login_options(self.creds)
 
@@ -64,7 +63,7 @@ class Closed:
     reason: str
     error_reply: str | None = None
     """The server's error text, if something that was sent caused the close."""
-    silent: bool = False
+    timed_out: bool = False
     """Whether the client closed it because the server stopped responding."""
 
 
@@ -77,7 +76,7 @@ class ConnectionLost(BrokerUnavailable):
         self.closed = closed
 
 
-class NobodyAnswers(BrokerUnavailable):
+class NoResponders(BrokerUnavailable):
     """A request got *no responders*: the stream or consumer is missing, or has no leader."""
 
 
@@ -88,7 +87,7 @@ class NotPermitted(BrokerUnavailable):
 class Listener(Protocol):
     """Receives the results of numbered publishes."""
 
-    def answered(self, number: int, arrived: Arrived) -> None:
+    def answered(self, number: int, arrived: RawMessage) -> None:
         """Handle the reply to a message."""
 
     def denied(self, subject: str) -> None:
@@ -109,14 +108,14 @@ class Connection:
         self._options = options
         self._name = name
         self._loop = asyncio.get_running_loop()
-        self._wire = Wire(secure=options.tls is not None)
-        self._client = RawClient(self._wire, arrived=self._arrived, said=self._said)
+        self._socket = SocketTransport(secure=options.tls is not None)
+        self._client = RawClient(self._socket, arrived=self._arrived, on_error=self._on_error)
         self._inbox = f"{options.inbox_prefix}.{uuid4().hex}.".encode()
-        self._listeners: dict[int, Callable[[Arrived], None]] = {1: self._answered}
+        self._listeners: dict[int, Callable[[RawMessage], None]] = {1: self._answered}
         self._last_sid = 1
-        self._asked: dict[bytes, tuple[str, asyncio.Future[Arrived]]] = {}
-        self._last_asked = 0
-        self._trouble: str | None = None
+        self._requests: dict[bytes, tuple[str, asyncio.Future[RawMessage]]] = {}
+        self._last_request = 0
+        self._last_error: str | None = None
         self._reply: str | None = None
         self.listener: Listener | None = None
         self.ended: Closed | None = None
@@ -125,7 +124,7 @@ class Connection:
     @property
     def place(self) -> str:
         """Hosts and ports, safe to print."""
-        return self._options.address.place
+        return self._options.url.place
 
     @property
     def inbox(self) -> bytes:
@@ -139,22 +138,22 @@ class Connection:
         return limit if limit > 0 else self._client.max_payload
 
     @property
-    def heard_at(self) -> float:
+    def last_read_at(self) -> float:
         """The event loop time at which data was last received."""
-        return self._wire.heard_at
+        return self._socket.last_read_at
 
     async def open(self, server: str) -> None:
         """Connect and log in. The caller sets the timeout. Raises BrokerUnavailable."""
         try:
             await self._connect(server)
         except (errors.Error, OSError, ValueError, TimeoutError) as error:
-            self._wire.abort()
-            reason = self._trouble if isinstance(error, errors.NoServersError) else None
+            self._socket.abort()
+            reason = self._last_error if isinstance(error, errors.NoServersError) else None
             raise BrokerUnavailable(
-                f"cannot connect to {server}: {reason or _told(error)}"
+                f"cannot connect to {server}: {reason or _describe(error)}"
             ) from error
         except BaseException:
-            self._wire.abort()
+            self._socket.abort()
             raise
         try:
             check_version(server, "NATS", str(self._client.info.get("version")), _MINIMUM)
@@ -164,13 +163,13 @@ class Connection:
         self.write(b"SUB %b* 1\r\n" % self._inbox)
 
     async def _connect(self, server: str) -> None:
-        address, tls = self._options.address, self._options.tls
-        patience = self._options.connect_timeout.total_seconds()
+        url, tls = self._options.url, self._options.tls
+        timeout = self._options.connect_timeout.total_seconds()
         # Read for each connection, so that a rotated file is picked up.
         login = login_options(self._options.creds) if self._options.creds else {}
         # nats-py annotates these as int, but passes them to asyncio unchanged, so floats work.
         times: dict[str, Any] = {
-            "connect_timeout": patience,
+            "connect_timeout": timeout,
             "ping_interval": self._options.heartbeat.total_seconds(),
             "reconnect_time_wait": 0,
         }
@@ -184,9 +183,9 @@ class Connection:
             max_outstanding_pings=1,
             tls=tls.context() if tls is not None else None,
             tls_handshake_first=self._options.tls_first,
-            user=address.username,
-            password=address.password,
-            token=address.token,
+            user=url.username,
+            password=url.password,
+            token=url.token,
             **times,
             **login,
         )
@@ -195,23 +194,25 @@ class Connection:
         """Send bytes. Raises ConnectionLost."""
         if self.ended is not None:
             raise ConnectionLost(self.ended)
-        self._wire.write(data)
+        self._socket.write(data)
 
-    async def request(self, subject: str, data: bytes = b"", *, timeout: float) -> Arrived:
+    async def request(self, subject: str, data: bytes = b"", *, timeout: float) -> RawMessage:
         """Send a request and return its reply.
 
-        Raises NobodyAnswers, NotPermitted, ConnectionLost, or BrokerUnavailable on timeout.
+        Raises NoResponders, NotPermitted, ConnectionLost, or BrokerUnavailable on timeout.
         """
         after = b" %d\r\n%b\r\n" % (len(data), data)
-        return await self.deliver(Packed(b"PUB %b " % subject.encode(), after, subject), timeout)
+        return await self.deliver(
+            EncodedMessage(b"PUB %b " % subject.encode(), after, subject), timeout
+        )
 
-    async def deliver(self, message: Packed, timeout: float) -> Arrived:
+    async def deliver(self, message: EncodedMessage, timeout: float) -> RawMessage:
         """Publish an encoded message and return its reply; raises as `request` does."""
-        self._last_asked += 1
-        token = _ASKED + str(self._last_asked).encode()
-        future: asyncio.Future[Arrived] = self._loop.create_future()
+        self._last_request += 1
+        token = _REQUEST + str(self._last_request).encode()
+        future: asyncio.Future[RawMessage] = self._loop.create_future()
         self.write(message.sent(self._inbox + token))
-        self._asked[token] = message.subject, future
+        self._requests[token] = message.subject, future
         try:
             async with asyncio.timeout(timeout):
                 arrived = await future
@@ -220,27 +221,27 @@ class Connection:
                 f"{self.place} did not answer {message.subject} within {timeout:g} s"
             ) from error
         finally:
-            del self._asked[token]
+            del self._requests[token]
         if arrived.status == NO_RESPONDERS:
-            raise NobodyAnswers(f"nobody answers to {message.subject}")
+            raise NoResponders(f"no responders for {message.subject}")
         return arrived
 
-    def listen(self, subject: bytes, handler: Callable[[Arrived], None]) -> int:
-        """Subscribe, and return the subscription id for `unlisten`. Raises ConnectionLost."""
+    def subscribe(self, subject: bytes, handler: Callable[[RawMessage], None]) -> int:
+        """Subscribe, and return the subscription id for `unsubscribe`. Raises ConnectionLost."""
         self._last_sid += 1
         self.write(b"SUB %b %d\r\n" % (subject, self._last_sid))
         self._listeners[self._last_sid] = handler
         return self._last_sid
 
-    def unlisten(self, sid: int) -> None:
+    def unsubscribe(self, sid: int) -> None:
         """Unsubscribe; messages that the server has already sent still arrive."""
         if self.ended is None:
-            self._wire.write(b"UNSUB %d\r\n" % sid)
+            self._socket.write(b"UNSUB %d\r\n" % sid)
 
-    def abort(self, reason: str, *, silent: bool = False) -> None:
+    def abort(self, reason: str, *, timed_out: bool = False) -> None:
         """Close immediately, discarding unsent data."""
-        self._end(Closed(reason=reason, silent=silent))
-        self._wire.abort()
+        self._end(Closed(reason=reason, timed_out=timed_out))
+        self._socket.abort()
 
     async def close(self) -> None:
         """Flush and disconnect. The caller sets the timeout."""
@@ -250,59 +251,61 @@ class Connection:
 
     # Client callbacks
 
-    def _arrived(self, sid: int, arrived: Arrived) -> None:
+    def _arrived(self, sid: int, arrived: RawMessage) -> None:
         listener = self._listeners.get(sid)
         if listener is None or self.ended is not None:
             return
         try:
             listener(arrived)
         except Exception as error:  # noqa: BLE001 - it would end the client's read loop
-            self.abort(f"what came cannot be understood: {printable(repr(error))}")
+            self.abort(
+                f"a message from the server could not be processed: {printable(repr(error))}"
+            )
 
-    def _answered(self, arrived: Arrived) -> None:
+    def _answered(self, arrived: RawMessage) -> None:
         token = arrived.subject[len(self._inbox) :]
-        if token.startswith(_ASKED):
-            _, future = self._asked.get(token, (None, None))
+        if token.startswith(_REQUEST):
+            _, future = self._requests.get(token, (None, None))
             if future is not None and not future.done():
                 future.set_result(arrived)
         elif self.listener is not None and token.isdigit():
             self.listener.answered(int(token), arrived)
 
-    def _said(self, words: str) -> None:
-        match = _DENIED.search(words)
+    def _on_error(self, text: str) -> None:
+        match = _DENIED.search(text)
         if match is None:
-            self._reply = words
+            self._reply = text
         elif match[1] == "subscription":
-            self.abort(f"no permission to subscribe: {words}")
+            self.abort(f"no permission to subscribe: {text}")
         else:
-            self._denied(match[2], words)
+            self._denied(match[2], text)
 
-    def _denied(self, subject: str, words: str) -> None:
-        for asked, future in self._asked.values():
-            if asked.lower() == subject and not future.done():
-                future.set_exception(NotPermitted(f"no permission: {words}"))
+    def _denied(self, subject: str, text: str) -> None:
+        for requested, future in self._requests.values():
+            if requested.lower() == subject and not future.done():
+                future.set_exception(NotPermitted(f"no permission: {text}"))
                 return
         if self.listener is not None:
             self.listener.denied(subject)
 
     async def _failed(self, error: Exception) -> None:
-        self._trouble = _told(error)
+        self._last_error = _describe(error)
 
     async def _closed(self) -> None:
         error = self._client.last_error
         stale = isinstance(error, errors.StaleConnectionError)
         if self._reply is not None:
-            self._end(Closed(reason=self._reply, error_reply=_blame(self._reply)))
+            self._end(Closed(reason=self._reply, error_reply=_message_error(self._reply)))
         elif stale and not isinstance(error, errors.UnexpectedEOF):
-            self._end(Closed(reason="no sign of life from the server", silent=True))
+            self._end(Closed(reason="the server stopped answering heartbeats", timed_out=True))
         else:
-            self._end(Closed(reason=f"connection lost: {_told(error)}"))
+            self._end(Closed(reason=f"connection lost: {_describe(error)}"))
 
     def _end(self, how: Closed) -> None:
         if self.ended is not None:
             return
         self.ended = how
-        for _, future in self._asked.values():
+        for _, future in self._requests.values():
             if not future.done():
                 future.set_exception(ConnectionLost(how))
         if self.listener is not None:
@@ -312,20 +315,17 @@ class Connection:
 
 async def open_connection(options: Options, name: str) -> Connection:
     """Try the servers in random order, sharing the connect timeout. Raises BrokerUnavailable."""
-    servers = random.sample(options.address.servers, len(options.address.servers))
+    servers = random.sample(options.url.servers, len(options.url.servers))
     loop = asyncio.get_running_loop()
     until = loop.time() + options.connect_timeout.total_seconds()
     reasons = []
     cause: Exception | None = None
-    for tried, server in enumerate(servers):
+    for attempts_subject, server in enumerate(servers):
         connection = Connection(options, name)
-        timeout = max(round((until - loop.time()) / (len(servers) - tried), 1), 0.1)
+        timeout = max(round((until - loop.time()) / (len(servers) - attempts_subject), 1), 0.1)
         try:
-            async with asyncio.timeout(timeout):
+            async with respond_within(server, timeout):
                 await connection.open(server)
-        except TimeoutError as error:
-            reasons.append(f"{server} did not answer within {timeout:g} s")
-            cause = error
         except BrokerUnavailable as error:
             reasons.append(error.reason)
             cause = error
@@ -334,15 +334,39 @@ async def open_connection(options: Options, name: str) -> Connection:
     raise BrokerUnavailable("; ".join(sorted(reasons))) from cause
 
 
-def _blame(words: str) -> str | None:
+def _message_error(text: str) -> str | None:
     """Return the server's error text if a message may have caused it, else None."""
-    return words if any(each in words for each in ("maximum", "parser", "protocol")) else None
+    return text if any(each in text for each in ("maximum", "parser", "protocol")) else None
 
 
-def _told(error: BaseException | None) -> str:
+def _describe(error: BaseException | None) -> str:
     """Return a client error's text, without the `nats: ` prefix and with secrets redacted."""
     if error is None or isinstance(error, errors.UnexpectedEOF):
-        return "the server has ended it"
+        return "closed by the server"
     if isinstance(error, errors.SecureConnWantedError):  # raised from nats-py 2.17 on
         return NO_TLS
     return redacted(printable(str(error).removeprefix("nats: ") or type(error).__name__))
+
+
+def login_options(path: str) -> dict[str, Any]:
+    """Return the file as arguments of nats-py's `connect`. Raises ValueError without secrets.
+
+    nats-py does not get the path, because it loops forever on a file without a JWT.
+    """
+    if find_spec("nkeys") is None:
+        raise ValueError(
+            "creds needs the package nkeys: install the extra `nats-creds` of postroom"
+        )
+    try:
+        text = Path(path).expanduser().read_text("utf-8-sig", "replace")
+    except (OSError, RuntimeError) as error:
+        # Not the path: it may be the file's content, given by mistake.
+        cause = getattr(error, "strerror", None) or "no such home directory"
+        raise ValueError(f"the creds file cannot be read: {cause}") from None
+    jwt, seed = _JWT.search(text), _SEED.search(text)
+    if seed is None:
+        raise ValueError(f"the creds file {path} has no user NKey seed (a line starting with SU)")
+    if jwt is None:
+        return {"nkeys_seed_str": seed[0]}
+    normalized = f"BEGIN NATS USER JWT\n{jwt[1]}\nBEGIN USER NKEY SEED\n{seed[0]}\n"
+    return {"user_credentials": RawCredentials(normalized)}

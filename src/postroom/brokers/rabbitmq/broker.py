@@ -1,49 +1,40 @@
 """Implement the broker contract and queue administration for RabbitMQ."""
 
-import asyncio
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
 
-from postroom._clock import LONGEST_PATIENCE, check_span
-from postroom.broker import (
-    BrokerFeatures,
-    DeadLetter,
-    Delivery,
-    QueueStatus,
-    TopologyPart,
+from postroom._clock import check_span
+from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
+from postroom.brokers.client import (
+    CLOSED,
+    check_connect_timeout,
+    check_positive,
+    oldest_first,
+    opened,
+    publish_deadline,
+    respond_by,
+    respond_within,
 )
-from postroom.brokers.rabbitmq import keeping
-from postroom.brokers.rabbitmq.address import parse
-from postroom.brokers.rabbitmq.bindings import Bindings
-from postroom.brokers.rabbitmq.confirms import Outgoing
+from postroom.brokers.rabbitmq import admin
+from postroom.brokers.rabbitmq.bindings import Bindings, Management
+from postroom.brokers.rabbitmq.client import Client, Options, PublishingClient, apply, consume
 from postroom.brokers.rabbitmq.connection import Connection
-from postroom.brokers.rabbitmq.link import (
-    Link,
-    Options,
-    PublishingLink,
-    apply,
-    consume,
-)
-from postroom.brokers.rabbitmq.management import Management
 from postroom.brokers.rabbitmq.mapping import Copy
-from postroom.brokers.rabbitmq.packing import Packer, packed_copy
-from postroom.brokers.rabbitmq.subscription import Copies, OversizedError, Subscription
+from postroom.brokers.rabbitmq.publisher import Encoder, Outgoing, encode_copy
+from postroom.brokers.rabbitmq.subscription import OversizedError, Subscription
 from postroom.brokers.rabbitmq.topology import (
-    OLDEST_SERVER,
+    MIN_VERSION,
     Names,
     QueueType,
     declarations,
-    delay_route,
 )
+from postroom.brokers.rabbitmq.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
 from postroom.message import Message
-
-_ANSWER_EARLY = 0.98
-"""The fraction of its timeout after which `publish` returns, to beat the caller's own timer."""
 
 
 class RabbitmqBroker:
@@ -88,43 +79,40 @@ class RabbitmqBroker:
 
         Raises ValueError for an invalid URL or option.
         """
-        address = parse(url)
+        parsed = parse(url)
         if heartbeat != timedelta(0):
             check_span("heartbeat", heartbeat, least=timedelta(seconds=1), most=timedelta(hours=1))
-        check_span(
-            "connect_timeout", connect_timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE
-        )
+        check_connect_timeout(connect_timeout)
         if queue_type not in {"classic", "quorum"}:
             raise ValueError(f"queue_type must be classic or quorum, not {queue_type!r}")
-        if max_in_flight < 1 or max_message_bytes < 1:
-            raise ValueError("max_in_flight and max_message_bytes must be at least 1")
+        check_positive(max_in_flight=max_in_flight, max_message_bytes=max_message_bytes)
         if not exchange:
-            raise ValueError("exchange needs a name; the default exchange knows no topics")
+            raise ValueError("exchange needs a name; the default exchange cannot route by topic")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
-        if not address.secure and (tls != Tls() or external or server_name_indication):
-            raise ValueError("certificates need an amqps:// address")
-        self.place = address.place
+        if not parsed.secure and (tls != Tls() or external or server_name_indication):
+            raise ValueError("certificates need an amqps:// URL")
+        self.place = parsed.place
         self._names = Names(
             exchange=exchange, queue_type=queue_type, single_active=single_active_consumer
         )
         self._options = Options(
-            address=address,
-            tls=tls if address.secure else None,
+            url=parsed,
+            tls=tls if parsed.secure else None,
             heartbeat=heartbeat,
             connect_timeout=connect_timeout,
             external=external,
             server_name=server_name_indication or None,
-            oldest=OLDEST_SERVER[queue_type],
+            min_version=MIN_VERSION[queue_type],
         )
         self._declare = declare
         self._groups = set(groups)
         self._limit = max_message_bytes
         self._window = max_in_flight
-        self._out: PublishingLink | None = None
-        self._in: Link | None = None
-        self._subscriptions: dict[Subscription, str] = {}
-        self._packer = Packer(exchange, max_message_bytes)
-        self._keeping = keeping.Keeping(
+        self._publishing_client: PublishingClient | None = None
+        self._consuming_client: Client | None = None
+        self._subscriptions: set[Subscription] = set()
+        self._encoder = Encoder(exchange, max_message_bytes)
+        self._admin = admin.Admin(
             self._names,
             connect=lambda: self._consuming().connection(),
             copy=self._copy,
@@ -159,9 +147,9 @@ class RabbitmqBroker:
 
     async def open(self) -> None:
         """Prepare for use; connections are opened on demand."""
-        if self._in is None:
-            self._in = Link(self._options, "postroom consumer")
-            self._out = PublishingLink(
+        if self._consuming_client is None:
+            self._consuming_client = Client(self._options, "postroom consumer")
+            self._publishing_client = PublishingClient(
                 self._options,
                 "postroom publisher",
                 exchange=self._names.exchange,
@@ -170,24 +158,20 @@ class RabbitmqBroker:
 
     async def close(self) -> None:
         """Disconnect; RabbitMQ requeues unacknowledged deliveries."""
-        incoming, self._in = self._in, None
-        outgoing, self._out = self._out, None
+        incoming, self._consuming_client = self._consuming_client, None
+        outgoing, self._publishing_client = self._publishing_client, None
         for subscription in list(self._subscriptions):
-            subscription.fail("the broker was closed")
-        for link in (incoming, outgoing):
-            if link is not None:
-                await link.close()
+            subscription.fail(CLOSED)
+        for client in (incoming, outgoing):
+            if client is not None:
+                await client.close()
 
     async def ping(self) -> None:
         """Check that the exchange exists and accepts messages. Raises BrokerUnavailable."""
-        link = self._publishing()
-        patience = self._options.failover_seconds * 2
-        try:
-            async with asyncio.timeout(patience):
-                await self._prepare(link)
-                await link.probe()
-        except TimeoutError as error:
-            raise BrokerUnavailable(f"{self.place} did not answer within {patience:g} s") from error
+        client = self._publishing()
+        async with respond_within(self.place, self._options.failover_seconds * 2):
+            await self._prepare(client)
+            await client.probe()
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
@@ -195,18 +179,16 @@ class RabbitmqBroker:
         """Publish the messages, wait for their confirms and return one result for each."""
         if not messages:
             return []
-        until = asyncio.get_running_loop().time() + timeout.total_seconds() * _ANSWER_EARLY
+        until = publish_deadline(timeout)
         try:
-            link = self._publishing()
-            async with asyncio.timeout_at(until):
-                await self._prepare(link)
-                channel = await link.confirms(copies=False)
+            client = self._publishing()
+            async with respond_by(self.place, until):
+                await self._prepare(client)
+                channel = await client.confirms(copies=False)
         except BrokerError as error:
             return [error] * len(messages)
-        except TimeoutError:
-            return [BrokerUnavailable(f"{self.place} did not answer in time")] * len(messages)
-        packed = self._packer.pack(
-            messages, channel=channel.number, most=channel.connection.frame_max
+        packed = self._encoder.pack(
+            messages, channel=channel.number, frame_max=channel.connection.frame_max
         )
         outgoing = [each for each in packed if isinstance(each, Outgoing)]
         answers = iter(await channel.publish(outgoing, until=until) if outgoing else ())
@@ -220,8 +202,7 @@ class RabbitmqBroker:
         The queue's bindings determine which topics arrive, not `topics`. `check_subscription` and
         the option `declare` add missing bindings.
         """
-        if prefetch < 1:
-            raise ValueError("prefetch must be at least 1")
+        check_positive(prefetch=prefetch)
         return self._subscribe(tuple(topics), group, prefetch)
 
     async def check_subscription(
@@ -232,7 +213,7 @@ class RabbitmqBroker:
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the exchanges, queues and bindings that these groups and their topics need."""
-        return [each.part for each in declarations(self._names, groups) if not each.passing]
+        return [each.part for each in declarations(self._names, groups) if not each.temporary]
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing exchanges, queues and bindings.
@@ -257,11 +238,11 @@ class RabbitmqBroker:
         and None otherwise.
         """
         found = []
-        delayed = None if await self._keeping.delays() else 0
+        delayed = None if await self._admin.has_delayed() else 0
         for group in sorted(self._groups):
-            if (status := await self._keeping.status(group)) is not None:
+            if (status := await self._admin.status(group)) is not None:
                 # Count last, so that messages delivered during the query are included.
-                out = sum(one.out for one, name in self._subscriptions.items() if name == group)
+                out = sum(one.unacknowledged for one in self._subscriptions if one.group == group)
                 found.append(replace(status, out=out, delayed=delayed))
         return found
 
@@ -270,20 +251,22 @@ class RabbitmqBroker:
     ) -> Sequence[DeadLetter]:
         """Return the dead letters of one group, or of all known groups, oldest first."""
         groups = [group] if group is not None else sorted(self._groups)
-        found = [letter for each in groups for letter in await self._keeping.letters(each, limit)]
-        return sorted(found, key=lambda letter: letter.died_at)[:limit]
+        found = [
+            letter for each in groups for letter in await self._admin.dead_letters(each, limit)
+        ]
+        return oldest_first(found, limit)
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Append dead letters to their group's queue with attempts reset; return how many."""
-        return await self._keeping.replay(group, positions, limit)
+        return await self._admin.replay(group, positions, limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Delete dead letters permanently; return how many."""
-        return await self._keeping.discard(group, positions, limit)
+        return await self._admin.discard(group, positions, limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Delete a group's queues, or only the bindings and dead letters of these topics.
@@ -295,7 +278,7 @@ class RabbitmqBroker:
         if topics is None:
             self._groups.discard(group)
         await self._bindings.unmark(group, topics)
-        return await self._keeping.drop(group, topics)
+        return await self._admin.drop(group, topics)
 
     @asynccontextmanager
     async def _subscribe(
@@ -304,63 +287,46 @@ class RabbitmqBroker:
         connection = await self._consuming().connection()
         if self._declare:
             await self.apply_topology({group: topics})
-        subscription = Subscription(self._copies(group), self._names.queues(group))
+        subscription = Subscription(self._names, group, self._copy)
         channel = await connection.channel(subscription)
         subscription.attach(channel)
         self._groups.add(group)
-        self._subscriptions[subscription] = group
+        self._subscriptions.add(subscription)
         try:
             await consume(channel, self._names.queue(group), prefetch)
             yield subscription
         finally:
-            self._subscriptions.pop(subscription, None)
+            self._subscriptions.discard(subscription)
             await subscription.leave()
-
-    def _copies(self, group: str) -> Copies:
-        async def delayed(copy: Copy, delay: timedelta) -> None:
-            exchange, key = delay_route(self._names, group, delay)
-            await self._copy(exchange, key, copy)
-
-        async def dead(copy: Copy) -> None:
-            await self._copy("", self._names.dead(group), copy)
-
-        return Copies(delayed=delayed, dead=dead)
 
     async def _copy(self, exchange: str, key: str, copy: Copy) -> None:
         """Publish a copy and wait for its confirm. Raises BrokerUnavailable."""
-        patience = self._options.failover_seconds
-        until = asyncio.get_running_loop().time() + patience
-        try:
-            async with asyncio.timeout_at(until):
-                channel = await self._publishing().confirms(copies=True)
-        except TimeoutError as error:
-            raise BrokerUnavailable(f"{self.place} did not answer within {patience:g} s") from error
-        most = channel.connection.frame_max
-        packed = packed_copy(
-            copy, exchange=exchange, routing_key=key, channel=channel.number, most=most
+        async with respond_within(self.place, self._options.failover_seconds) as until:
+            channel = await self._publishing().confirms(copies=True)
+        frame_max = channel.connection.frame_max
+        packed = encode_copy(
+            copy, exchange=exchange, routing_key=key, channel=channel.number, frame_max=frame_max
         )
         if packed is None:
-            raise OversizedError(f"its headers do not fit into a frame of {most} bytes (frame_max)")
+            raise OversizedError(
+                f"its headers do not fit into a frame of {frame_max} bytes (frame_max)"
+            )
         [refusal] = await channel.publish([packed], until=until)
         if isinstance(refusal, RefusedForGood):
             raise OversizedError(refusal.reason) from refusal
         if refusal is not None:
             raise BrokerUnavailable(
-                f"no copy could be kept in {exchange or key}: {refusal.reason}"
+                f"the copy could not be stored in {exchange or key}: {refusal.reason}"
             ) from refusal
 
-    async def _prepare(self, link: PublishingLink) -> None:
+    async def _prepare(self, client: PublishingClient) -> None:
         """Declare the exchange once per connection, if the option `declare` is set."""
-        if self._declare and (connection := await link.connection()) is not self._prepared:
+        if self._declare and (connection := await client.connection()) is not self._prepared:
             await apply(connection, declarations(self._names, {}))
             self._prepared = connection
 
-    def _publishing(self) -> PublishingLink:
-        if self._out is None:
-            raise BrokerUnavailable("the broker is not open")
-        return self._out
+    def _publishing(self) -> PublishingClient:
+        return opened(self._publishing_client)
 
-    def _consuming(self) -> Link:
-        if self._in is None:
-            raise BrokerUnavailable("the broker is not open")
-        return self._in
+    def _consuming(self) -> Client:
+        return opened(self._consuming_client)

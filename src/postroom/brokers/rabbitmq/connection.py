@@ -11,16 +11,10 @@ from pamqp import frame as codec
 from pamqp.base import Frame
 from pamqp.header import ProtocolHeader
 
+from postroom.brokers.client import retrieve_exception
 from postroom.brokers.rabbitmq import frames
-from postroom.brokers.rabbitmq.address import Address
-from postroom.brokers.rabbitmq.channel import (
-    Channel,
-    ChannelLost,
-    Closed,
-    Listener,
-    closed_by,
-    look,
-)
+from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, Closed, Listener, closed_by
+from postroom.brokers.rabbitmq.url import AmqpUrl
 from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable
 
@@ -32,47 +26,48 @@ _NOT_AMQP = (StructError, IndexError, ValueError, RecursionError, exceptions.Unm
 class Connection(asyncio.Protocol):
     """An AMQP connection. `open_connection` returns one that is ready for use."""
 
-    def __init__(self, address: Address, *, heartbeat: int) -> None:
-        """Prepare to connect to `address`; `heartbeat` is in seconds."""
+    def __init__(self, url: AmqpUrl, *, heartbeat: int) -> None:
+        """Prepare to connect to `url`; `heartbeat` is in seconds."""
         self.blocked: str | None = None
         """The reason from `connection.blocked`, or None if the broker accepts messages."""
         self.frame_max = 0
         self.version = (0, 0)
-        self.unblocking = asyncio.Event()
+        self.blocked_changed = asyncio.Event()
         """Wakes its waiters whenever `blocked` changes."""
         self.ended: Closed | None = None
         self.done = asyncio.Event()
-        self.heard_at = 0.0
+        self.last_read_at = 0.0
         """The event loop time at which data was last received."""
-        self._address = address
+        self._url = url
         self._heartbeat = heartbeat
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._rest = b""
-        self._zero = Channel(self, 0, None)
-        self._channels: dict[int, Channel] = {0: self._zero}
+        self._control_channel = Channel(self, 0, None)
+        self._channels: dict[int, Channel] = {0: self._control_channel}
         self._free: deque[int] = deque()
         self._highest = 0
         self._channel_max = 1
         self._start: asyncio.Future[tuple[str, str]] = self._loop.create_future()
-        self._start.add_done_callback(look)
-        self._beat: asyncio.TimerHandle | None = None
+        self._start.add_done_callback(retrieve_exception)
+        self._heartbeat_timer: asyncio.TimerHandle | None = None
 
     # Driver interface
 
-    async def shake_hands(self, *, external: bool, name: str, oldest: tuple[int, int]) -> None:
+    async def handshake(self, *, external: bool, name: str, min_version: tuple[int, int]) -> None:
         """Log in and negotiate the limits. Raises BrokerUnavailable."""
         self.write(ProtocolHeader(0, 9, 1).marshal())
         product, version = await self._start
         self.version = _version(version)
         # Other AMQP servers have their own version numbers.
-        if product == "RabbitMQ" and (0, 0) < self.version < oldest:
+        if product == "RabbitMQ" and (0, 0) < self.version < min_version:
             raise BrokerUnavailable(
-                f"{self._address.place} runs RabbitMQ {version}, but Postroom needs "
-                f"{oldest[0]}.{oldest[1]} or newer for this queue_type: upgrade the server"
+                f"{self._url.place} runs RabbitMQ {version}, but Postroom needs "
+                f"{min_version[0]}.{min_version[1]} or newer for this queue_type: "
+                "upgrade the server"
             )
-        response = "" if external else f"\0{self._address.username}\0{self._address.password}"
-        tune = await self._zero.call(
+        response = "" if external else f"\0{self._url.username}\0{self._url.password}"
+        tune = await self._control_channel.call(
             commands.Connection.StartOk(
                 client_properties={
                     "product": "Postroom",
@@ -98,10 +93,10 @@ class Connection(asyncio.Protocol):
                 commands.Connection.TuneOk(self._channel_max, self.frame_max, heartbeat), 0
             )
         )
-        await self._zero.call(
-            commands.Connection.Open(self._address.vhost), commands.Connection.OpenOk
+        await self._control_channel.call(
+            commands.Connection.Open(self._url.vhost), commands.Connection.OpenOk
         )
-        self._keep_alive(heartbeat / 2)
+        self._send_heartbeat(heartbeat / 2)
 
     async def channel(self, listener: Listener | None = None) -> Channel:
         """Open a channel. Raises BrokerUnavailable."""
@@ -126,15 +121,15 @@ class Connection(asyncio.Protocol):
         """Close gracefully. The caller sets the timeout."""
         if self.ended is None:
             try:
-                await self._zero.begin(commands.Connection.Close(_SUCCESS, "", 0, 0))
+                await self._control_channel.begin(commands.Connection.Close(_SUCCESS, "", 0, 0))
             except BrokerUnavailable:
                 pass
             finally:
                 self.abort("the connection was closed")
 
-    def abort(self, reason: str, *, silent: bool = False) -> None:
+    def abort(self, reason: str, *, timed_out: bool = False) -> None:
         """Close immediately, without the closing handshake."""
-        self._end(Closed(reason=reason, silent=silent))
+        self._end(Closed(reason=reason, timed_out=timed_out))
 
     # Event loop callbacks
 
@@ -142,7 +137,7 @@ class Connection(asyncio.Protocol):
         """Store the transport."""
         # uvloop's transports have the same methods, but do not inherit from asyncio.Transport.
         self._transport = cast("asyncio.Transport", transport)
-        self.heard_at = self._loop.time()
+        self.last_read_at = self._loop.time()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Close all channels and fail their pending calls."""
@@ -150,7 +145,7 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Dispatch the complete frames and buffer the remainder."""
-        self.heard_at = self._loop.time()
+        self.last_read_at = self._loop.time()
         if self._rest:
             data = self._rest + data
         view, at, size = memoryview(data), 0, len(data)
@@ -161,11 +156,11 @@ class Connection(asyncio.Protocol):
                 if end >= size:
                     break
                 if data[end] != frames.END[0]:
-                    raise frames.Malformed("a frame without its end")
+                    raise frames.Malformed("a frame without a frame-end byte")
                 self._frame(kind, number, view[at + 7 : end], data, at)
                 at = end + 1
         except _NOT_AMQP as error:
-            self.abort(f"the broker sent what is not AMQP: {error}")
+            self.abort(f"the broker sent invalid AMQP: {error}")
             return
         self._rest = data[at:]
 
@@ -197,24 +192,24 @@ class Connection(asyncio.Protocol):
             case commands.Connection.Unblocked():
                 self._block(None)
             case Frame():
-                self._zero.answered(method)
+                self._control_channel.answered(method)
 
     def _block(self, reason: str | None) -> None:
         self.blocked = reason
-        self.unblocking.set()
-        self.unblocking.clear()
+        self.blocked_changed.set()
+        self.blocked_changed.clear()
 
-    def _keep_alive(self, pause: float) -> None:
+    def _send_heartbeat(self, pause: float) -> None:
         if self.ended is not None or pause <= 0:
             return
-        silent = self._loop.time() - self.heard_at
-        if silent > pause * 4:
+        idle = self._loop.time() - self.last_read_at
+        if idle > pause * 4:
             self.abort(
-                f"connection lost: no sign of life from the broker for {silent:.0f} s", silent=True
+                f"connection lost: no heartbeat from the broker for {idle:.0f} s", timed_out=True
             )
             return
         self.write(frames.frame(frames.HEARTBEAT, 0, b""))
-        self._beat = self._loop.call_later(pause, self._keep_alive, pause)
+        self._heartbeat_timer = self._loop.call_later(pause, self._send_heartbeat, pause)
 
     def _number(self) -> int:
         if self._free:
@@ -228,8 +223,8 @@ class Connection(asyncio.Protocol):
         if self.ended is not None:
             return
         self.ended = how
-        if self._beat is not None:
-            self._beat.cancel()
+        if self._heartbeat_timer is not None:
+            self._heartbeat_timer.cancel()
         transport, self._transport = self._transport, None
         if transport is not None:
             # If the broker initiated the close, flush what is already written.
@@ -242,37 +237,37 @@ class Connection(asyncio.Protocol):
 
 
 async def open_connection(
-    address: Address,
+    url: AmqpUrl,
     *,
     tls: Tls | None,
     heartbeat: int,
     external: bool,
     name: str,
     server_name: str | None = None,
-    oldest: tuple[int, int] = (0, 0),
+    min_version: tuple[int, int] = (0, 0),
 ) -> Connection:
     """Connect and log in. The caller sets the timeout. Raises BrokerUnavailable."""
     loop = asyncio.get_running_loop()
-    make: Callable[[], Connection] = lambda: Connection(address, heartbeat=heartbeat)  # noqa: E731
+    make: Callable[[], Connection] = lambda: Connection(url, heartbeat=heartbeat)  # noqa: E731
     try:
         context = tls.context() if tls is not None else None
         _, connection = await loop.create_connection(
-            make, address.host, address.port, ssl=context, server_hostname=server_name
+            make, url.host, url.port, ssl=context, server_hostname=server_name
         )
     except (OSError, ValueError) as error:
-        raise BrokerUnavailable(f"cannot connect to {address.place}: {error}") from error
+        raise BrokerUnavailable(f"cannot connect to {url.place}: {error}") from error
     try:
-        await connection.shake_hands(external=external, name=name, oldest=oldest)
+        await connection.handshake(external=external, name=name, min_version=min_version)
     except ChannelLost as lost:
-        _refused(address, lost)
+        _refused(url, lost)
     except BaseException:
-        connection.abort("the handshake was given up")
+        connection.abort("the handshake was aborted")
         raise
     return connection
 
 
-def _refused(address: Address, lost: ChannelLost) -> NoReturn:
-    raise BrokerUnavailable(f"{address.place} refused the connection: {lost.reason}") from lost
+def _refused(url: AmqpUrl, lost: ChannelLost) -> NoReturn:
+    raise BrokerUnavailable(f"{url.place} refused the connection: {lost.reason}") from lost
 
 
 def _product_and_version(start: memoryview) -> tuple[str, str]:

@@ -12,6 +12,8 @@ from datetime import UTC, datetime, timedelta
 from struct import Struct
 from struct import error as StructError  # noqa: N812 - it is a class
 
+from postroom.brokers.mapping import decode_text
+
 METHOD, HEADER, BODY, HEARTBEAT = 1, 2, 3, 8
 END = b"\xce"
 OVERHEAD = 8
@@ -53,7 +55,7 @@ def short(text: str) -> bytes:
     """Encode a short string. Raises ValueError if it exceeds 255 bytes."""
     data = text.encode()
     if len(data) > 255:  # noqa: PLR2004 - one byte holds the length
-        raise ValueError(f"has {len(data)} bytes, 255 are possible")
+        raise ValueError(f"has {len(data)} bytes, but the limit is 255")
     return _SHORT[len(data)] + data
 
 
@@ -85,24 +87,31 @@ def tagged_method(method: int, channel: int, tag: int, flags: bytes) -> bytes:
     return frame(METHOD, channel, METHOD_ID.pack(method) + LONGLONG.pack(tag) + flags)
 
 
-def content_frames(channel: int, properties: bytes, flags: int, body: bytes, most: int) -> bytes:
-    """Return a message's header and body frames, each at most `most` bytes."""
-    return message_frames(b"", channel, (properties,), flags, body, most)
+def content_frames(
+    channel: int, properties: bytes, flags: int, body: bytes, frame_max: int
+) -> bytes:
+    """Return a message's header and body frames, each at most `frame_max` bytes."""
+    return message_frames(b"", channel, (properties,), flags, body, frame_max)
 
 
 def message_frames(
-    method: bytes, channel: int, properties: Iterable[bytes], flags: int, body: bytes, most: int
+    method: bytes,
+    channel: int,
+    properties: Iterable[bytes],
+    flags: int,
+    body: bytes,
+    frame_max: int,
 ) -> bytes:
     """Return the method frame followed by the message's header and body frames.
 
     `properties` holds the encoded properties in pieces. Raises ValueError if they do not fit into
-    one frame of `most` bytes.
+    one frame of `frame_max` bytes.
     """
     size, length = len(body), 14 + sum(map(len, properties))
-    if length + OVERHEAD > most:
+    if length + OVERHEAD > frame_max:
         raise ValueError("the properties do not fit")
     head = _HEAD.pack(HEADER, channel, length, 60, 0, size, flags)
-    room = most - OVERHEAD
+    room = frame_max - OVERHEAD
     if 0 < size <= room:
         # Hot path: a single join, because a batch has hundreds of messages.
         return b"".join(
@@ -124,7 +133,7 @@ class Properties:
     def text(self, flag: int) -> str | None:
         """Return a short string property, or None if it is absent."""
         data = self.fields.get(flag)
-        return None if data is None else readable(data[1:])
+        return None if data is None else decode_text(data[1:])
 
     def header(self, name: bytes) -> str | None:
         """Return a header as text, or None if it is absent or void."""
@@ -161,14 +170,14 @@ def read_header(content: bytes) -> tuple[int, Properties]:
                 continue
             end = _property_end(content, at, kind)
             if end > len(content):
-                raise Malformed("a property ends too early")
+                raise Malformed("a truncated property")
             if flag == HEADERS:
                 headers = read_table(content[at + 4 : end])
             else:
                 fields[flag] = content[at:end]
             at = end
     except (StructError, IndexError) as error:
-        raise Malformed(f"properties that end too early: {error}") from error
+        raise Malformed(f"truncated properties: {error}") from error
     return size, Properties(fields=fields, headers=headers)
 
 
@@ -198,11 +207,11 @@ def read_table(data: bytes) -> Table:
             start = at + 1 + data[at]
             end = _value_end(data, start)
             if end > len(data):
-                raise Malformed("a table that ends too early")
+                raise Malformed("a truncated table")
             found[data[at + 1 : start]] = data[start:end]
             at = end
     except (StructError, IndexError) as error:
-        raise Malformed(f"a table that ends too early: {error}") from error
+        raise Malformed(f"a truncated table: {error}") from error
     return found
 
 
@@ -236,7 +245,7 @@ def _value_end(data: bytes, at: int) -> int:
         return at + 6
     if kind == ord("V"):
         return at + 1
-    raise Malformed(f"a value of the unknown kind {chr(kind)!r}")
+    raise Malformed(f"a value of the unknown type {chr(kind)!r}")
 
 
 def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one return per type
@@ -247,12 +256,12 @@ def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one retu
         return _moment(number) if kind == ord("T") else number
     match chr(kind):
         case "S" | "x":
-            return readable(value[5:])
+            return decode_text(value[5:])
         case "F" | "A" if depth >= _MAX_DEPTH:
             return "..."
         case "F":
             table = read_table(value[5:])
-            return {readable(name): decoded(item, depth + 1) for name, item in table.items()}
+            return {decode_text(name): decoded(item, depth + 1) for name, item in table.items()}
         case "A":
             return [decoded(item, depth + 1) for item in _items(value[5:])]
         case "D":
@@ -265,14 +274,9 @@ def decoded(value: bytes, depth: int = 0) -> object:  # noqa: PLR0911 - one retu
 def as_text(value: bytes) -> str:
     """Return a table value as text: strings unchanged, timestamps in ISO 8601, others as JSON."""
     if value[:1] in {b"S", b"x"}:
-        return readable(value[5:])
+        return decode_text(value[5:])
     found = decoded(value)
     return found if isinstance(found, str) else json.dumps(_plain(found), ensure_ascii=False)
-
-
-def readable(data: bytes) -> str:
-    """Decode UTF-8, with backslash escapes for invalid bytes."""
-    return data.decode("utf-8", "backslashreplace")
 
 
 def _items(data: bytes) -> Iterator[bytes]:
@@ -280,7 +284,7 @@ def _items(data: bytes) -> Iterator[bytes]:
     while at < len(data):
         end = _value_end(data, at)
         if end > len(data):
-            raise Malformed("an array that ends too early")
+            raise Malformed("a truncated array")
         yield data[at:end]
         at = end
 

@@ -3,139 +3,102 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from itertools import count
 from typing import Any, Self
 
-from postroom._clock import LONGEST as LONGEST_SPAN
-from postroom._clock import to_micros
+from postroom._clock import LONGEST, to_micros
 from postroom.brokers.rabbitmq import frames, mapping
-from postroom.brokers.rabbitmq.channel import Arrived, Channel, Closed
+from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
+from postroom.brokers.rabbitmq.frames import Table
 from postroom.brokers.rabbitmq.mapping import Copy
-from postroom.brokers.rabbitmq.topology import LONGEST
-from postroom.errors import BrokerUnavailable, DeliveryLost, printable
+from postroom.brokers.rabbitmq.topology import MAX_DELAY, Names, delay_route
+from postroom.brokers.subscription import BufferedSubscription
+from postroom.errors import DeliveryLost, printable
 from postroom.message import Message
 
 _log = logging.getLogger(__name__)
 
-_NEARLY = timedelta(milliseconds=20)
+_TIMEOUT = 5.0
+_CLOCK_TOLERANCE = timedelta(milliseconds=20)
 """Tolerance for clock differences: a message this close to its due time is delivered."""
+
+
+PublishCopy = Callable[[str, str, Copy], Awaitable[None]]
+"""Publishes to an exchange with a routing key. Raises BrokerUnavailable or OversizedError."""
 
 
 class OversizedError(Exception):
     """A copy's properties do not fit into one frame, or its body exceeds the server's limit."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Copies:
-    """Callbacks that publish copies. They raise BrokerUnavailable or OversizedError."""
-
-    delayed: Callable[[Copy, timedelta], Awaitable[None]]
-    dead: Callable[[Copy], Awaitable[None]]
-
-
-class Subscription:
+class Subscription(BufferedSubscription["RabbitmqDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the channel is lost."""
 
-    def __init__(self, copies: Copies, queues: tuple[str, str]) -> None:
-        """Publish copies through `copies`; `queues` are the names of the group's queues."""
-        self.queues = queues
-        self.copies = copies
+    def __init__(self, names: Names, group: str, publish_copy: PublishCopy) -> None:
+        """Consume for `group`; retries and dead letters are published with `publish_copy`."""
+        super().__init__()
+        self.names = names
+        self.group = group
+        self.queues = names.queues(group)
+        self.publish_copy = publish_copy
         self._channel: Channel | None = None
-        self._ready: list[RabbitmqDelivery] = []
-        self._out: set[RabbitmqDelivery] = set()
-        self._changed = asyncio.Event()
-        self._failure: str | None = None
-        self._left = False
-        self._moving: set[asyncio.Task[None]] = set()
 
     def attach(self, channel: Channel) -> None:
         """Acknowledge deliveries on this channel."""
         self._channel = channel
 
     @property
-    def out(self) -> int:
-        """The number of unacknowledged deliveries, both in flight and prefetched."""
-        return len(self._out) + len(self._ready)
-
-    @property
-    def over(self) -> bool:
+    def ended(self) -> bool:
         """Whether the subscription has ended, so that its deliveries cannot be acknowledged."""
-        return self._left or self._channel is None or self._channel.ended is not None
+        return self.closed or self._channel is None or self._channel.ended is not None
 
-    def __aiter__(self) -> Self:
-        """Return itself."""
-        return self
+    def _next(self) -> "RabbitmqDelivery | None":
+        while self._ready:
+            delivery = self._ready.pop(0)
+            if (move := delivery.move_if_untimely()) is None:
+                return delivery.deliver()
+            self._spawn(self._moves, move)
+        return None
 
-    async def __anext__(self) -> "RabbitmqDelivery":
-        """Wait for the next message."""
-        while True:
-            if self._failure is not None:
-                raise BrokerUnavailable(self._failure)
-            if self._left:
-                raise StopAsyncIteration
-            if self._ready:
-                delivery = self._ready.pop(0)
-                if (move := delivery.out_of_time()) is None:
-                    return delivery.hand_out()
-                self._move(move)
-                continue
-            self._changed.clear()
-            await self._changed.wait()
-
-    def handed_out(self, delivery: "RabbitmqDelivery") -> None:
-        """Count a delivery as in flight."""
-        self._out.add(delivery)
-
-    def ended(self, delivery: "RabbitmqDelivery") -> None:
-        """Stop counting a delivery as in flight."""
-        self._out.discard(delivery)
-
-    def give_back(self, delivery: "RabbitmqDelivery") -> None:
+    def requeue(self, delivery: "RabbitmqDelivery") -> None:
         """Redeliver a message locally, ahead of all later ones.
 
         A requeue in RabbitMQ would put it behind the prefetched messages and count as a failure.
         """
-        again = delivery.again()
-        at = sum(other.tag < again.tag for other in self._ready)
-        self._ready.insert(at, again)
+        redelivery = delivery.redelivery()
+        at = sum(other.tag < redelivery.tag for other in self._ready)
+        self._ready.insert(at, redelivery)
         self._changed.set()
 
-    def answer(self, tag: int, method: int, flags: bytes) -> None:
+    def settle(self, tag: int, method: int, flags: bytes) -> None:
         """Send `basic.ack` or `basic.reject` for a delivery. Raises DeliveryLost."""
-        if self.over or self._channel is None:
+        if self.ended or self._channel is None:
             raise _lost()
         data = frames.tagged_method(method, self._channel.number, tag, flags)
         self._channel.write(data)
 
     async def leave(self) -> None:
         """Close the channel; RabbitMQ requeues unacknowledged deliveries."""
-        if self._moving:
-            await asyncio.wait(self._moving, timeout=_PATIENCE)
-        self._left = True
+        await self._wait_for_moves(_TIMEOUT)
+        self.closed = True
         self._changed.set()
         closing = self._channel.drop() if self._channel is not None else None
         if self._channel is not None and closing is not None:
-            await asyncio.wait((closing,), timeout=_PATIENCE)
+            await asyncio.wait((closing,), timeout=_TIMEOUT)
             if not closing.done():
                 self._channel.connection.abort("the broker did not answer in time")
 
-    def fail(self, reason: str) -> None:
-        """Make iteration raise BrokerUnavailable from now on."""
-        self._failure = self._failure or reason
-        self._changed.set()
-
     # Channel callbacks
 
-    def arrived(self, content: Arrived) -> None:
+    def arrived(self, content: RawMessage) -> None:
         """Buffer a delivery. A malformed one is rejected, which dead-letters it unchanged."""
-        if self.over:
+        if self.ended:
             return
         try:
             delivery = RabbitmqDelivery(self, content)
         except frames.Malformed:
-            self.answer(content.tag, frames.REJECT, b"\0")
+            self.settle(content.tag, frames.REJECT, b"\0")
             return
         self._ready.append(delivery)
         self._changed.set()
@@ -145,25 +108,12 @@ class Subscription:
 
     def cancelled(self) -> None:
         """Fail the subscription, because its queue was deleted or the queue's leader moved."""
-        self.fail("the broker ended the consumer: its queue was deleted or has moved")
+        self.fail("the broker cancelled the consumer: its queue was deleted or has moved")
 
-    def closed(self, how: Closed) -> None:
+    def channel_closed(self, how: Closed) -> None:
         """Fail the subscription, unless `leave` closed the channel."""
-        if not self._left:
+        if not self.closed:
             self.fail(how.reason)
-
-    def _move(self, move: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(move)
-        self._moving.add(task)
-        task.add_done_callback(self._moved)
-
-    def _moved(self, task: "asyncio.Task[None]") -> None:
-        self._moving.discard(task)
-        if not task.cancelled() and isinstance(error := task.exception(), BrokerUnavailable):
-            self.fail(error.reason)
-
-
-_PATIENCE = 5.0
 
 
 class RabbitmqDelivery:
@@ -173,7 +123,7 @@ class RabbitmqDelivery:
     subscription, which requeues the message.
     """
 
-    def __init__(self, subscription: Subscription, content: Arrived) -> None:
+    def __init__(self, subscription: Subscription, content: RawMessage) -> None:
         """Parse the message. Raises Malformed."""
         _, self.properties = frames.read_header(content.header)
         self.message: Message = mapping.message_of(
@@ -182,7 +132,7 @@ class RabbitmqDelivery:
         self._failed = max(self.properties.number(mapping.ATTEMPTS) or 0, 0)
         self._subscription = subscription
         self._content = content
-        self._again = False
+        self._redelivered = False
         self._open = False
 
     @property
@@ -198,33 +148,34 @@ class RabbitmqDelivery:
     @property
     def redelivered(self) -> bool:
         """Whether the message was delivered before, and so may already have been handled."""
-        return self._again or self._content.redelivered or self._failed > 0
+        return self._redelivered or self._content.redelivered or self._failed > 0
 
     @property
     def native_id(self) -> str | None:
         """Always None: a delivery tag changes with every delivery of a message."""
         return None
 
-    def hand_out(self) -> Self:
+    def deliver(self) -> Self:
         """Mark the delivery as in flight, and return it."""
-        self._reopen()
+        self._open = True
+        self._subscription.track(self)
         return self
 
-    def again(self) -> "RabbitmqDelivery":
+    def redelivery(self) -> "RabbitmqDelivery":
         """Return a redelivery of the same message."""
         other = RabbitmqDelivery(self._subscription, self._content)
-        other._again = True
+        other._redelivered = True
         return other
 
-    def out_of_time(self) -> Coroutine[Any, Any, None] | None:
+    def move_if_untimely(self) -> Coroutine[Any, Any, None] | None:
         """Return a coroutine that dead-letters or delays it if expired or not due, else None."""
         now = datetime.now(UTC)
         if self.message.expires_at is not None and self.message.expires_at <= now:
-            self._reopen()
-            return self._bury("expired", self._failed)
+            self.deliver()
+            return self._dead_letter("expired", self._failed)
         due = mapping.moment_of(self.properties, mapping.DUE_AT)
-        if due is not None and due - now > _NEARLY:
-            self._reopen()
+        if due is not None and due - now > _CLOCK_TOLERANCE:
+            self.deliver()
             return self._delay(due - now, self._failed, self.properties.header(mapping.REASON))
         return None
 
@@ -235,28 +186,28 @@ class RabbitmqDelivery:
 
     async def retry(self, delay: timedelta, reason: str) -> None:
         """Count a failed attempt, and redeliver the message after the delay."""
-        await self._delay(min(delay, LONGEST_SPAN), self._failed + 1, printable(reason))
+        await self._delay(min(delay, LONGEST), self._failed + 1, printable(reason))
 
     async def release(self) -> None:
         """Redeliver the message immediately, without counting an attempt."""
         self._end()
-        self._subscription.give_back(self)
+        self._subscription.requeue(self)
 
     async def reject(self, reason: str) -> None:
         """Move the message to its group's dead-letter queue, with the reason."""
-        await self._bury(reason, self._failed + 1)
+        await self._dead_letter(reason, self._failed + 1)
 
     async def _delay(self, delay: timedelta, failed: int, reason: str | None) -> None:
         due = None
-        if delay > LONGEST:
-            due, delay = to_micros(datetime.now(UTC) + delay), LONGEST
+        if delay > MAX_DELAY:
+            due, delay = to_micros(datetime.now(UTC) + delay), MAX_DELAY
         headers = mapping.extras(
             attempts=failed, topic=self.message.topic, reason=reason, due_at=due
         )
-        copy = mapping.copy_of(self.properties, self._content.body, headers)
-        await self._replace(lambda: self._subscription.copies.delayed(copy, delay), reason)
+        exchange, key = delay_route(self._subscription.names, self._subscription.group, delay)
+        await self._replace(exchange, key, headers, reason)
 
-    async def _bury(self, reason: str, failed: int) -> None:
+    async def _dead_letter(self, reason: str, failed: int) -> None:
         now = to_micros(datetime.now(UTC))
         headers = mapping.extras(
             attempts=failed,
@@ -265,17 +216,18 @@ class RabbitmqDelivery:
             died_at=now,
             position=_position(now),
         )
-        copy = mapping.copy_of(self.properties, self._content.body, headers)
-        await self._replace(lambda: self._subscription.copies.dead(copy), printable(reason))
+        queue = self._subscription.names.dead(self._subscription.group)
+        await self._replace("", queue, headers, printable(reason))
 
-    async def _replace(self, publish: Callable[[], Awaitable[None]], reason: str | None) -> None:
-        """Publish the copy, and acknowledge the original only after the confirm."""
+    async def _replace(self, exchange: str, key: str, headers: Table, reason: str | None) -> None:
+        """Publish a copy with these headers, and acknowledge the original after the confirm."""
+        copy = mapping.copy_of(self.properties, self._content.body, headers)
         self._end()
         try:
-            await publish()
+            await self._subscription.publish_copy(exchange, key, copy)
         except OversizedError as error:
             # The message fits only without our headers, so let RabbitMQ dead-letter it unchanged.
-            self._subscription.answer(self.tag, frames.REJECT, b"\0")
+            self._subscription.settle(self.tag, frames.REJECT, b"\0")
             _log.warning(
                 "message %r is dead-lettered without further attempts or a stored reason, because "
                 "a copy with Postroom's headers is too large: %s. It failed with: %s",
@@ -285,22 +237,18 @@ class RabbitmqDelivery:
             )
             return
         except BaseException:
-            self._reopen()
+            self.deliver()
             raise
         self._done()
 
     def _end(self) -> None:
-        if not self._open or self._subscription.over:
+        if not self._open or self._subscription.ended:
             raise _lost()
         self._open = False
-        self._subscription.ended(self)
-
-    def _reopen(self) -> None:
-        self._open = True
-        self._subscription.handed_out(self)
+        self._subscription.untrack(self)
 
     def _done(self) -> None:
-        self._subscription.answer(self.tag, frames.ACK, b"\0")
+        self._subscription.settle(self.tag, frames.ACK, b"\0")
 
 
 def _lost() -> DeliveryLost:

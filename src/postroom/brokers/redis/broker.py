@@ -1,6 +1,5 @@
 """The Redis driver's API: publish, subscribe, and manage groups and dead letters."""
 
-import asyncio
 import os
 import socket
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -11,24 +10,29 @@ from itertools import count
 from secrets import token_hex
 from typing import Literal
 
-from postroom._clock import LONGEST_PATIENCE, check_span
+from postroom._clock import check_span
 from postroom.broker import APPLY, BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
+from postroom.brokers.client import (
+    CLOSED,
+    NOT_OPEN,
+    check_connect_timeout,
+    check_positive,
+    oldest_first,
+    opened,
+    publish_deadline,
+)
 from postroom.brokers.redis import topology
-from postroom.brokers.redis.address import parse
-from postroom.brokers.redis.keeping import Keeping
-from postroom.brokers.redis.link import Link, Options
-from postroom.brokers.redis.member import GroupGone, Member
-from postroom.brokers.redis.names import Names
-from postroom.brokers.redis.roster import Roster
-from postroom.brokers.redis.sending import Publishing, Sending
+from postroom.brokers.redis.admin import Admin
+from postroom.brokers.redis.client import Client, Options
+from postroom.brokers.redis.consumer import Consumer, GroupMissing, KnownGroups
+from postroom.brokers.redis.publisher import Publisher, PublishOptions
 from postroom.brokers.redis.subscription import Subscription
+from postroom.brokers.redis.topology import Names
+from postroom.brokers.redis.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable
 from postroom.message import Message
-
-_ANSWER_EARLY = 0.98
-"""The fraction of the timeout after which `publish` returns, ahead of the caller's deadline."""
 
 
 class RedisBroker:
@@ -76,27 +80,25 @@ class RedisBroker:
 
         Raises ValueError for an invalid URL or option.
         """
-        address = parse(url)
-        connect_timeout = address.connect_timeout or connect_timeout
+        parsed = parse(url)
+        connect_timeout = parsed.connect_timeout or connect_timeout
         check_span("lease", lease, least=timedelta(seconds=1), most=timedelta(days=1))
-        check_span(
-            "connect_timeout", connect_timeout, least=timedelta(seconds=0.1), most=LONGEST_PATIENCE
-        )
+        check_connect_timeout(connect_timeout)
         if missing_stream not in {"refuse", "create"}:
             raise ValueError(f"missing_stream must be refuse or create, not {missing_stream!r}")
         if not prefix:
-            raise ValueError("prefix must not be empty: keys of other programs are there too")
+            raise ValueError("prefix must not be empty: it separates Postroom's keys from others")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
-        tls = replace(tls, **address.tls_options)
-        if not address.secure and (address.tls_options or tls != Tls()):
-            raise ValueError("certificates need a rediss:// address")
+        tls = replace(tls, **parsed.tls_options)
+        if not parsed.secure and (parsed.tls_options or tls != Tls()):
+            raise ValueError("certificates need a rediss:// URL")
         tls.check_files()
-        self.place = address.place
+        self.place = parsed.place
         self._names = Names(prefix)
         self._options = Options(
-            address=address, tls=tls if address.secure else None, connect_timeout=connect_timeout
+            url=parsed, tls=tls if parsed.secure else None, connect_timeout=connect_timeout
         )
-        self._sending = Sending(
+        self._publish_options = PublishOptions(
             window=max_in_flight,
             limit=max_message_bytes,
             create=missing_stream == "create",
@@ -104,19 +106,19 @@ class RedisBroker:
             replicas=replicas,
             fsync=fsync,
         )
-        self._sending.check()
+        self._publish_options.check()
         self._declare = declare
         self._delete = delete_acked
         self._single = single_active_consumer
         self._lease = lease.total_seconds()
         self._identity = f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
-        self._out: Link | None = None
-        self._in: Link | None = None
-        self._publishing: Publishing | None = None
+        self._publishing_client: Client | None = None
+        self._consuming_client: Client | None = None
+        self._publisher: Publisher | None = None
         self._subscriptions: dict[Subscription, str] = {}
         self._joined: set[tuple[str, str]] = set()
         """The (group, topic) pairs subscribed so far; if one is missing later, it was deleted."""
-        self._roster = Roster()
+        self._known_groups = KnownGroups()
 
     def __repr__(self) -> str:
         """Return the server and key prefix, without credentials."""
@@ -134,33 +136,34 @@ class RedisBroker:
             counts_attempts=True,
             delays_retry=True,
             dead_letters=True,
-            reports_unroutable=not self._sending.create,
-            max_message_bytes=self._sending.limit,
+            reports_unroutable=not self._publish_options.create,
+            max_message_bytes=self._publish_options.limit,
             ordered_across_topics=False,
         )
 
     async def open(self) -> None:
         """Open the broker; connections are opened on demand."""
-        if self._in is None:
-            self._in = Link(self._options, "postroom-consumer")
-            self._out = Link(self._options, "postroom-publisher", fsync=self._sending.fsync)
-            self._publishing = Publishing(self._out, self._names, self._sending)
+        if self._consuming_client is None:
+            self._consuming_client = Client(self._options, "postroom-consumer")
+            self._publishing_client = Client(
+                self._options, "postroom-publisher", fsync=self._publish_options.fsync
+            )
+            self._publisher = Publisher(self._publishing_client, self._names, self._publish_options)
 
     async def close(self) -> None:
         """Requeue the deliveries in flight, and disconnect."""
         for subscription in list(self._subscriptions):
-            subscription.fail("the broker was closed")
+            subscription.fail(CLOSED)
             await subscription.leave()
-        links, self._in, self._out, self._publishing = (self._in, self._out), None, None, None
-        for link in links:
-            if link is not None:
-                await link.close()
+        clients = (self._consuming_client, self._publishing_client)
+        self._consuming_client = self._publishing_client = self._publisher = None
+        for client in clients:
+            if client is not None:
+                await client.close()
 
     async def ping(self) -> None:
         """Raise BrokerUnavailable unless the server would accept a message now."""
-        if self._publishing is None:
-            raise _closed()
-        await self._publishing.probe()
+        await opened(self._publisher).probe()
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
@@ -171,29 +174,28 @@ class RedisBroker:
         """
         if not messages:
             return []
-        if self._publishing is None:
-            return [_closed()] * len(messages)
-        until = asyncio.get_running_loop().time() + timeout.total_seconds() * _ANSWER_EARLY
-        return await self._publishing.publish(messages, until)
+        if self._publisher is None:
+            return [BrokerUnavailable(NOT_OPEN)] * len(messages)
+        until = publish_deadline(timeout)
+        return await self._publisher.publish(messages, until)
 
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
         """Receive the messages of these topics; a new group starts at the oldest entry."""
-        if prefetch < 1:
-            raise ValueError("prefetch must be at least 1")
+        check_positive(prefetch=prefetch)
         return self._subscribe(tuple(topics), group, prefetch)
 
     async def check_subscription(
         self, group: str, topics: Sequence[str], *, repair: bool
     ) -> Sequence[Problem]:
         """Report topics missing from a group that has some of the others; `repair` adds them."""
-        member = self._member(self._telling(), group, "")
+        consumer = self._consumer(self._consuming(), group, "")
         missing = []
         for topic in topics:
             try:
-                await member.check(topic)
-            except GroupGone:
+                await consumer.check(topic)
+            except GroupMissing:
                 missing.append(topic)
         if self._declare or len(missing) == len(topics):
             return []
@@ -205,8 +207,8 @@ class RedisBroker:
                     continue  # lost, not new: `subscribe` restores all groups of the stream
                 try:
                     # As a new stream's only group, `delete_acked` would delete what others need.
-                    await member.create(topic, stream=not self._delete)
-                    await member.register(topic)
+                    await consumer.create(topic, stream=not self._delete)
+                    await consumer.register(topic)
                     continue
                 except BrokerUnavailable as error:
                     problem += f", and the subscription could not be extended: {error.reason}"
@@ -219,40 +221,40 @@ class RedisBroker:
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing streams and consumer groups."""
-        link = self._telling()
+        client = self._consuming()
         for group, topics in groups.items():
-            member = self._member(link, group, "")
+            consumer = self._consumer(client, group, "")
             for topic in topics:
                 try:
-                    await member.create(topic)
-                except GroupGone as error:
-                    raise member.gone(topic) from error
-                await member.register(topic)
+                    await consumer.create(topic)
+                except GroupMissing as error:
+                    raise consumer.missing_error(topic) from error
+                await consumer.register(topic)
 
     async def queues(self) -> Sequence[QueueStatus]:
         """Return each group's backlog per topic, and its dead letter count across all topics."""
-        return await self._keeping().status()
+        return await self._admin().queues()
 
     async def dead_letters(
         self, group: str | None = None, *, limit: int = 100
     ) -> Sequence[DeadLetter]:
         """Return the dead letters, oldest first."""
-        keeping = self._keeping()
-        groups = [group] if group is not None else sorted(await keeping.groups())
-        found = [letter for each in groups for letter in await keeping.letters(each, limit)]
-        return sorted(found, key=lambda letter: letter.died_at)[:limit]
+        admin = self._admin()
+        groups = [group] if group is not None else sorted(await admin.groups())
+        found = [letter for each in groups for letter in await admin.dead_letters(each, limit)]
+        return oldest_first(found, limit)
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Append dead letters to their streams, for this group only; return how many."""
-        return await self._keeping().replay(group, _chosen(positions), limit)
+        return await self._admin().replay(group, positions, limit)
 
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
         """Delete dead letters permanently; return how many."""
-        return await self._keeping().discard(group, _chosen(positions), limit)
+        return await self._admin().discard(group, positions, limit)
 
     async def drop_group(self, group: str, topics: Sequence[str] | None = None) -> int:
         """Unsubscribe a group from all or these topics; stop its consumers first.
@@ -262,86 +264,76 @@ class RedisBroker:
         for each in {pair for pair in self._joined if pair[0] == group}:
             if topics is None or each[1] in topics:
                 self._joined.discard(each)
-        done = await self._keeping().drop(group, topics)
-        self._roster.forget(group, topics)
+        done = await self._admin().drop(group, topics)
+        self._known_groups.forget(group, topics)
         return done
 
     @asynccontextmanager
     async def _subscribe(
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
-        link = self._telling()
-        taken = set(self._subscriptions.values())
+        client = self._consuming()
+        used = set(self._subscriptions.values())
         name = next(
-            each for each in (f"{self._identity}-{n}" for n in count(1)) if each not in taken
+            each for each in (f"{self._identity}-{n}" for n in count(1)) if each not in used
         )
-        member = self._member(link, group, name)
-        reading = Link(self._options, "postroom-reader")
+        consumer = self._consumer(client, group, name)
+        reader = Client(self._options, "postroom-reader")
         subscription = Subscription(
-            member,
-            reading,
+            consumer,
+            reader,
             topics,
             prefetch=prefetch,
             lease=self._lease,
-            patience=self._options.patience,
+            timeout=self._options.timeout,
             single=self._single,
         )
         self._subscriptions[subscription] = name
         try:
             for topic in topics:
-                await self._ready(member, topic)
+                await self._ensure_group(consumer, topic)
             try:
                 await subscription.join()
-            except GroupGone as error:
-                raise BrokerUnavailable("a stream was deleted at this moment") from error
+            except GroupMissing as error:
+                raise BrokerUnavailable("a stream was deleted while subscribing") from error
             yield subscription
         finally:
             self._subscriptions.pop(subscription, None)
             await subscription.leave()
 
-    async def _ready(self, member: Member, topic: str) -> None:
+    async def _ensure_group(self, consumer: Consumer, topic: str) -> None:
         """Ensure that the group exists. Raises BrokerUnavailable."""
-        mine = (member.group, topic)
+        pair = (consumer.group, topic)
         try:
-            await member.check(topic)
-        except GroupGone as error:
-            if mine in self._joined:
-                await member.restore(topic)
+            await consumer.check(topic)
+        except GroupMissing as error:
+            if pair in self._joined:
+                await consumer.restore(topic)
                 raise BrokerUnavailable(
-                    f"the group {member.group!r} of topic {topic!r} was not there any more "
-                    "(deleted, flushed, or a server that does not have it); it was made again, "
-                    "and begins with the oldest entry that there is"
+                    f"the group {consumer.group!r} of topic {topic!r} no longer existed "
+                    "(deleted, flushed, or lost in a failover); it was recreated, "
+                    "and starts at the oldest entry"
                 ) from error
             if not self._declare:
-                raise member.gone(topic) from error
-            await member.create(topic)
-        self._joined.add(mine)
-        await member.look_around(topic)
-        await member.register(topic)
+                raise consumer.missing_error(topic) from error
+            await consumer.create(topic)
+        self._joined.add(pair)
+        await consumer.refresh_groups(topic)
+        await consumer.register(topic)
 
-    def _member(self, link: Link, group: str, name: str) -> Member:
-        return Member(
-            link,
+    def _consumer(self, client: Client, group: str, name: str) -> Consumer:
+        return Consumer(
+            client,
             self._names,
-            self._roster,
+            self._known_groups,
             group=group,
             name=name,
             lease=self._lease,
             delete=self._delete,
         )
 
-    def _keeping(self) -> Keeping:
-        return Keeping(self._telling(), self._names)
+    def _admin(self) -> Admin:
+        return Admin(self._consuming(), self._names)
 
-    def _telling(self) -> Link:
-        if self._in is None:
-            raise _closed()
-        return self._in
-
-
-def _chosen(positions: Sequence[int] | None) -> frozenset[int] | None:
-    return None if positions is None else frozenset(positions)
-
-
-def _closed() -> BrokerUnavailable:
-    return BrokerUnavailable("the broker is not open: call `await broker.open()`")
+    def _consuming(self) -> Client:
+        return opened(self._consuming_client)

@@ -5,7 +5,8 @@ from datetime import datetime
 from functools import lru_cache
 
 from postroom._clock import nearest_moment, to_micros
-from postroom.brokers.redis.wire import bulk
+from postroom.brokers.mapping import decode_text, invalid_unicode
+from postroom.brokers.redis.protocol import bulk
 from postroom.cloudevents import SPECVERSION, Binding
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
@@ -27,22 +28,22 @@ REASON, ATTEMPTS, DIED_AT = b"postroom-reason", b"postroom-attempts", b"postroom
 ONLY = b"postroom-only"
 """The group that a replayed entry is for; other groups skip it."""
 
-_ABOUT_DEATH = frozenset({TOPIC, ENTRY, REASON, ATTEMPTS, DIED_AT})
-_OURS = frozenset({ID, TYPE, CONTENT_TYPE, PAYLOAD, KEY, VERSION, DELIVER_AT, EXPIRES_AT})
-_MOST = 1_000_000_000
+_DEAD_LETTER_HEADERS = frozenset({TOPIC, ENTRY, REASON, ATTEMPTS, DIED_AT})
+_RESERVED = frozenset({ID, TYPE, CONTENT_TYPE, PAYLOAD, KEY, VERSION, DELIVER_AT, EXPIRES_AT})
+_MAX_ENTRY_BYTES = 1_000_000_000
 """Redis's size limit for an entry, in bytes."""
 
 Fields = Sequence[bytes]
 """Alternating field names and values, as in a stream entry."""
 
 
-def packed(message: Message, largest: int | None) -> tuple[int, bytes]:
+def encode(message: Message, max_bulk_bytes: int | None) -> tuple[int, bytes]:
     """Return the message's fields as XADD arguments: their number and their encoded bytes.
 
-    `largest` is the server's size limit for one argument. Raises RefusedForGood with the reason.
+    `max_bulk_bytes` is the server's size limit for one argument. Raises RefusedForGood.
     """
     try:
-        parts = [_ID, bulk(message.id.encode()), *_kinds(message.type, message.content_type)]
+        parts = [_ID, bulk(message.id.encode()), *_type_headers(message.type, message.content_type)]
         if message.key is not None:
             parts += (_KEY, bulk(message.key.encode()))
         for name, text in message.headers.items():
@@ -50,9 +51,7 @@ def packed(message: Message, largest: int | None) -> tuple[int, bytes]:
         if SPECVERSION in message.headers:
             parts += (bulk(_EVENT_TYPE), bulk(message.content_type.encode()))
     except UnicodeEncodeError as error:
-        raise RefusedForGood(
-            "a field of it is not valid Unicode (an unpaired surrogate)"
-        ) from error
+        raise invalid_unicode() from error
     if message.version is not None:
         parts += (_VERSION, bulk(b"%d" % message.version))
     if message.deliver_at is not None:
@@ -61,20 +60,22 @@ def packed(message: Message, largest: int | None) -> tuple[int, bytes]:
         parts += (_EXPIRES_AT, bulk(b"%d" % to_micros(message.expires_at)))
     parts += (_PAYLOAD, bulk(message.payload))
     data = b"".join(parts)
-    most = min(largest or _MOST, _MOST)
-    if len(data) > most:
-        _check_parts(parts, most)
+    limit = min(max_bulk_bytes or _MAX_ENTRY_BYTES, _MAX_ENTRY_BYTES)
+    if len(data) > limit:
+        _check_parts(parts, limit)
     return len(parts), data
 
 
-def _check_parts(parts: Iterable[bytes], most: int) -> None:
+def _check_parts(parts: Iterable[bytes], limit: int) -> None:
     longest = max(map(len, parts))
-    if longest > most or sum(map(len, parts)) > _MOST:
-        raise RefusedForGood(f"a part of it, or all of it, is over the server's limit of {most}")
+    if longest > limit or sum(map(len, parts)) > _MAX_ENTRY_BYTES:
+        raise RefusedForGood(
+            f"one field or the whole entry is over the server's limit of {limit} bytes"
+        )
 
 
 @lru_cache(maxsize=4096)
-def _kinds(kind: str, content_type: str) -> tuple[bytes, ...]:
+def _type_headers(kind: str, content_type: str) -> tuple[bytes, ...]:
     return (bulk(TYPE), bulk(kind.encode()), bulk(CONTENT_TYPE), bulk(content_type.encode()))
 
 
@@ -99,12 +100,12 @@ def message_of(topic: str, fields: Fields) -> Message:
     content_type = found.get(CONTENT_TYPE) or theirs
     kind, key = found.get(TYPE), found.get(KEY)
     message = Message(
-        id=readable(found.get(ID, b"")),
-        type=topic if kind is None else readable(kind),
-        content_type=readable(content_type or b"application/octet-stream"),
+        id=decode_text(found.get(ID, b"")),
+        type=topic if kind is None else decode_text(kind),
+        content_type=decode_text(content_type or b"application/octet-stream"),
         payload=found.get(PAYLOAD, b""),
         topic=topic,
-        key=None if key is None else readable(key),
+        key=None if key is None else decode_text(key),
         version=number(found.get(VERSION)),
         headers=_headers(found),
         deliver_at=moment(found.get(DELIVER_AT)),
@@ -124,7 +125,7 @@ def dead_fields(
 ) -> list[bytes]:
     """Return the fields of a dead letter: the original fields plus the failure details."""
     return [
-        *_without(fields, _ABOUT_DEATH | {ONLY}),
+        *_without(fields, _DEAD_LETTER_HEADERS | {ONLY}),
         *(TOPIC, _bytes(topic)),
         *(ENTRY, entry),
         *(ATTEMPTS, b"%d" % attempts),
@@ -135,7 +136,7 @@ def dead_fields(
 
 def replayed_fields(fields: Fields, group: str) -> list[bytes]:
     """Return a dead letter's original fields, marked as for `group` only."""
-    return [*_without(fields, _ABOUT_DEATH | {ONLY}), ONLY, _bytes(group)]
+    return [*_without(fields, _DEAD_LETTER_HEADERS | {ONLY}), ONLY, _bytes(group)]
 
 
 def _without(fields: Fields, names: frozenset[bytes]) -> list[bytes]:
@@ -150,9 +151,9 @@ def _without(fields: Fields, names: frozenset[bytes]) -> list[bytes]:
 
 def _headers(found: Mapping[bytes, bytes]) -> Mapping[str, str]:
     mine = {
-        _header_of(name): readable(value)
+        _header_of(name): decode_text(value)
         for name, value in found.items()
-        if name not in _OURS and name not in _ABOUT_DEATH and name != ONLY
+        if name not in _RESERVED and name not in _DEAD_LETTER_HEADERS and name != ONLY
     }
     return mine or NO_HEADERS
 
@@ -160,13 +161,8 @@ def _headers(found: Mapping[bytes, bytes]) -> Mapping[str, str]:
 @lru_cache(maxsize=4096)
 def _header_of(name: bytes) -> str:
     """Return the header name for a field name."""
-    text = readable(name)
+    text = decode_text(name)
     return _EVENTS.received(text) or text.removeprefix(HEADER.decode())
-
-
-def readable(data: bytes) -> str:
-    """Return bytes as text, with backslash escapes for invalid UTF-8."""
-    return data.decode("utf-8", "backslashreplace")
 
 
 def number(data: bytes | None) -> int | None:

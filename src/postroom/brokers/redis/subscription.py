@@ -1,114 +1,101 @@
-"""Run a Redis subscription: read entries, send heartbeats, claim and requeue entries."""
+"""Read and claim entries, send heartbeats, and acknowledge, retry, release or reject them."""
 
 import asyncio
 from bisect import insort
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from datetime import UTC, datetime, timedelta
 from typing import Any, Self
 
-from postroom._clock import SystemClock
+from postroom._clock import LONGEST, SystemClock
+from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping
-from postroom.brokers.redis.acks import Acks
-from postroom.brokers.redis.delivery import RedisDelivery
-from postroom.brokers.redis.link import Link
-from postroom.brokers.redis.member import Entry, GroupGone, Member
-from postroom.errors import BrokerUnavailable
+from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.consumer import AckBatcher, Consumer, Entry, GroupMissing, Trimmed
+from postroom.brokers.subscription import BufferedSubscription
+from postroom.errors import BrokerUnavailable, DeliveryLost, printable
+from postroom.message import Message
 
 _BLOCK = 1.0
 """Seconds for which one read blocks."""
-_LOOK = 1.0
+_CLAIM_INTERVAL = 1.0
 """Seconds between checks for requeued entries."""
-_FORGOTTEN = 20
+_IDLE_LEASES = 20
 """Lease periods after which an idle consumer without pending entries is deleted."""
-_LEAST_FORGOTTEN = 300.0
+_MIN_IDLE = 300.0
+_MILLISECOND = timedelta(milliseconds=1)
 
 
-class Subscription:
+class Subscription(BufferedSubscription["RedisDelivery"]):
     """Iterates over deliveries; stops after `leave`, and raises if the broker is lost."""
 
     def __init__(
         self,
-        member: Member,
-        reading: Link,
+        consumer: Consumer,
+        reader: Client,
         topics: Sequence[str],
         *,
         prefetch: int,
         lease: float,
-        patience: float,
+        timeout: float,
         single: bool = False,
     ) -> None:
-        """Receive as `member`, over the dedicated link `reading`.
+        """Receive as `consumer`, over the dedicated connection `reader`.
 
         With `single`, receive only while this is the group's active consumer.
         """
-        self._member = member
-        self._reading = reading
+        super().__init__()
+        self.consumer = consumer
+        self._reader = reader
         self._topics = tuple(dict.fromkeys(topics))
         self._prefetch = prefetch
         self._lease = lease
         self._block = min(_BLOCK, lease / 3)
         self._single = single
-        self._leading = False
+        self._active = False
         self._to_sweep: set[str] = set()
         """Topics whose pending entries must be claimed after becoming the active consumer."""
-        self._patience = patience
-        self._acks = Acks(member)
-        self._ready: list[RedisDelivery] = []
-        self._out: set[RedisDelivery] = set()
-        self._changed = asyncio.Event()
+        self._timeout = timeout
+        self.acks = AckBatcher(consumer)
         self._room = asyncio.Event()
         self._wake = asyncio.Event()
-        self._hurry = False
+        self._claim_due = False
         """Whether to check for claimable entries immediately."""
         self._behind = True
         """Whether older entries may be claimable; no new entries are read until they are taken."""
-        self._failure: str | None = None
-        self._left = False
         self._tasks: list[asyncio.Task[None]] = []
-        self._moving: set[asyncio.Task[None]] = set()
         self._clock = SystemClock()
-        self._lived_at = self._led_at = self._clock.elapsed()
-        self._look_at = self._takeover_at = self._tidy_at = 0.0
-
-    @property
-    def out(self) -> int:
-        """The number of local deliveries: in flight or buffered."""
-        return len(self._out) + len(self._ready)
-
-    @property
-    def over(self) -> bool:
-        """Whether the subscription has ended, so that it no longer owns its deliveries."""
-        return self._left
+        self._heartbeat_at = self._lease_renewed_at = self._clock.elapsed()
+        self._claim_at = self._takeover_at = self._cleanup_at = 0.0
 
     async def join(self) -> None:
-        """Claim available entries and start reading. Raises BrokerUnavailable or GroupGone."""
+        """Claim available entries and start reading. Raises BrokerUnavailable or GroupMissing."""
         for topic in self._topics:
             # Requeue entries left by an earlier subscription of this name that was disconnected.
-            await self._member.give_back(topic)
-        await self._take(takeover=True)
+            await self.consumer.requeue(topic)
+        await self._claim(takeover=True)
         self._tasks = [
             asyncio.ensure_future(self._guarded(self._read)),
-            asyncio.ensure_future(self._guarded(self._keep)),
+            asyncio.ensure_future(self._guarded(self._maintain)),
         ]
         for task in self._tasks:
             task.add_done_callback(self._stopped)
 
     async def leave(self) -> None:
         """Stop, and requeue the pending entries immediately. Idempotent."""
-        if self._left:
+        if self.closed:
             return
-        if self._moving:
-            await asyncio.wait(self._moving, timeout=self._patience)
-        await self._acks.end(self._patience)
-        self._left = True
+        await self._wait_for_moves(self._timeout)
+        await self.acks.end(self._timeout)
+        self.closed = True
         self._changed.set()
         await self.freeze()
-        await self._reading.close()
+        await self._reader.close()
         try:
             for topic in self._topics:
-                await self._member.give_back(topic)
-            if self._leading:
-                await self._member.lead(end=True)
-        except (BrokerUnavailable, GroupGone):
+                await self.consumer.requeue(topic)
+            if self._active:
+                await self.consumer.lease_active(end=True)
+        except (BrokerUnavailable, GroupMissing):
             return  # other consumers claim the entries when the lease expires
 
     async def freeze(self) -> None:
@@ -119,210 +106,179 @@ class Subscription:
         if tasks:
             await asyncio.wait(tasks)
 
-    def fail(self, reason: str) -> None:
-        """Make the iterator raise BrokerUnavailable with this reason from now on."""
-        self._failure = self._failure or reason
-        self._changed.set()
-
-    def __aiter__(self) -> Self:
-        """Return itself."""
-        return self
-
-    async def __anext__(self) -> RedisDelivery:
-        """Wait for the next message."""
-        while True:
-            if self._failure is not None:
-                raise BrokerUnavailable(self._failure)
-            if self._left:
-                raise StopAsyncIteration
-            if (delivery := self._next()) is not None:
-                return delivery.hand_out()
-            self._changed.clear()
-            await self._changed.wait()
-
-    def _next(self) -> RedisDelivery | None:
-        while self._ready and len(self._out) < self._prefetch:
+    def _next(self) -> "RedisDelivery | None":
+        while self._ready and len(self._in_flight) < self._prefetch:
             if self._is_stale():
                 # No heartbeat for a whole lease: first check which entries we still own.
-                self._look_now()
+                self._claim_now()
                 return None
             delivery = self._ready.pop(0)
-            if (burying := delivery.expired()) is None:
-                return delivery
-            self._move(burying)
+            if (move := delivery.expired()) is None:
+                return delivery.deliver()
+            self._spawn(self._moves, move)
         return None
 
     # Methods called by deliveries
 
-    def handed_out(self, delivery: RedisDelivery) -> None:
-        """Count the delivery as in flight."""
-        self._out.add(delivery)
-
-    def ended(self, delivery: RedisDelivery) -> None:
+    def untrack(self, delivery: "RedisDelivery") -> None:
         """Stop counting the delivery as in flight."""
-        self._out.discard(delivery)
+        self._in_flight.discard(delivery)
         self._freed()
 
-    async def give_back(self, delivery: RedisDelivery) -> bool:
+    async def requeue(self, delivery: "RedisDelivery") -> bool:
         """Requeue the delivery locally, ahead of later entries; return whether we own it."""
         entry = delivery.entry
-        if self._is_stale() and await self._member.hold(entry.topic, [entry.id]):
+        if self._is_stale() and await self.consumer.heartbeat(entry.topic, [entry.id]):
             return False
-        self._admit([delivery.again()])
+        self._buffer([delivery.redelivery()])
         return True
-
-    async def ack(self, entry: Entry) -> bool:
-        """Acknowledge the entry; return whether we owned it."""
-        return await self._acks.ack(entry.topic, entry.id)
 
     async def delay(self, entry: Entry, attempt: int, milliseconds: int) -> bool:
         """Schedule the entry for a retry; return whether we owned it."""
-        ours = await self._member.delay(entry, attempt, milliseconds)
-        self._look_within(milliseconds / 1000)
+        ours = await self.consumer.delay(entry, attempt, milliseconds)
+        self._claim_within(milliseconds / 1000)
         return ours
-
-    async def bury(self, entry: Entry, reason: str, attempts: int) -> bool:
-        """Move the entry to the dead letters; return whether we owned it."""
-        return await self._member.bury(entry, reason, attempts)
 
     # Reading
 
     async def _read(self) -> None:
         while True:
-            while self._behind or self.out >= self._prefetch or not self._may_read():
+            while self._behind or self.unacknowledged >= self._prefetch or not self._may_read():
                 self._room.clear()
                 await self._room.wait()
-            count = max(1, (self._prefetch - self.out) // len(self._topics))
-            wanted = self._member.read(self._topics, count, int(self._block * 1000))
-            [reply] = await self._reading.run(wanted, timeout=self._block + self._patience)
-            await self._receive(self._member.arrived(self._topics, reply))
+            count = max(1, (self._prefetch - self.unacknowledged) // len(self._topics))
+            wanted = self.consumer.read(self._topics, count, int(self._block * 1000))
+            [reply] = await self._reader.run(wanted, timeout=self._block + self._timeout)
+            await self._receive(self.consumer.arrived(self._topics, reply))
 
     async def _receive(self, entries: Iterable[Entry]) -> None:
         """Buffer entries for delivery; acknowledge those that were replayed for another group."""
         mine, others = [], []
         for entry in entries:
             only = mapping.named(entry.fields).get(mapping.ONLY) if entry.fields else None
-            if only is None or mapping.readable(only) == self._member.group:
+            if only is None or decode_text(only) == self.consumer.group:
                 mine.append(RedisDelivery(self, entry))
             else:
                 others.append(entry)
-        self._admit(mine)
+        self._buffer(mine)
         for entry in others:
-            await self._member.ack(entry.topic, [entry.id])
+            await self.consumer.ack(entry.topic, [entry.id])
 
-    def _admit(self, deliveries: Iterable[RedisDelivery]) -> None:
+    def _buffer(self, deliveries: Iterable["RedisDelivery"]) -> None:
         for delivery in deliveries:
-            insort(self._ready, delivery, key=lambda one: one.entry.place)
+            insort(self._ready, delivery, key=lambda one: one.entry.order)
         self._changed.set()
 
     # Heartbeats and claims
 
-    async def _keep(self) -> None:
+    async def _maintain(self) -> None:
         loop = asyncio.get_running_loop()
         while True:
             self._wake.clear()
-            if not self._hurry and loop.time() < self._look_at:
+            if not self._claim_due and loop.time() < self._claim_at:
                 try:
-                    async with asyncio.timeout_at(self._look_at):
+                    async with asyncio.timeout_at(self._claim_at):
                         await self._wake.wait()
                 except TimeoutError:
                     pass
                 continue
-            self._hurry = False
+            self._claim_due = False
             takeover = loop.time() >= self._takeover_at or self._is_stale()
             if takeover:
-                await self._live()
-            await self._take(takeover=takeover)
+                await self._heartbeat()
+            await self._claim(takeover=takeover)
 
-    async def _live(self) -> None:
+    async def _heartbeat(self) -> None:
         """Send a heartbeat for our entries, and drop those that other consumers have claimed."""
         at = self._clock.elapsed()
         here: dict[str, dict[bytes, RedisDelivery]] = {topic: {} for topic in self._topics}
-        for delivery in (*self._ready, *self._out):
+        for delivery in (*self._ready, *self._in_flight):
             here[delivery.entry.topic][delivery.entry.id] = delivery
         for topic, mine in here.items():
             if mine:
-                for entry in await self._member.hold(topic, tuple(mine)):
+                for entry in await self.consumer.heartbeat(topic, tuple(mine)):
                     mine[entry].lost = True
         self._ready = [one for one in self._ready if not one.lost]
-        self._out = {one for one in self._out if not one.lost}
-        self._lived_at = at
+        self._in_flight = {one for one in self._in_flight if not one.lost}
+        self._heartbeat_at = at
         for topic in self._topics:
-            await self._member.look_around(topic)
+            await self.consumer.refresh_groups(topic)
         now = asyncio.get_running_loop().time()
-        if now >= self._tidy_at:
-            self._tidy_at = now + self._lease * _FORGOTTEN
+        if now >= self._cleanup_at:
+            self._cleanup_at = now + self._lease * _IDLE_LEASES
             for topic in self._topics:
-                await self._member.tidy(topic, max(self._lease * _FORGOTTEN, _LEAST_FORGOTTEN))
+                await self.consumer.delete_idle_consumers(
+                    topic, max(self._lease * _IDLE_LEASES, _MIN_IDLE)
+                )
 
-    async def _take(self, *, takeover: bool) -> None:
+    async def _claim(self, *, takeover: bool) -> None:
         now = asyncio.get_running_loop().time()
         if takeover:
             self._takeover_at = now + self._lease / 3
-        self._look_at = now + min(_LOOK, self._lease / 3)
-        if self._single and not await self._lead():
+        self._claim_at = now + min(_CLAIM_INTERVAL, self._lease / 3)
+        if self._single and not await self._renew_lease():
             self._behind = True
             return
         behind = False
         for topic in self._topics:
-            room = self._prefetch - self.out
+            room = self._prefetch - self.unacknowledged
             if room <= 0:
                 behind = True
                 break
             sweep = topic in self._to_sweep
-            taken = await self._member.take(
+            claimed = await self.consumer.claim(
                 topic, room, takeover=takeover or sweep, everything=sweep
             )
             self._to_sweep.discard(topic)
-            behind = behind or len(taken.entries) >= room
-            await self._receive(taken.entries)
-            if taken.due_in is not None:
-                self._look_within(taken.due_in)
+            behind = behind or len(claimed.entries) >= room
+            await self._receive(claimed.entries)
+            if claimed.due_in is not None:
+                self._claim_within(claimed.due_in)
         self._behind = behind
         self._freed()
 
-    async def _lead(self) -> bool:
+    async def _renew_lease(self) -> bool:
         at = self._clock.elapsed()
-        before, self._leading = self._leading, await self._member.lead()
-        self._led_at = at
-        if self._leading and not before:
+        before, self._active = self._active, await self.consumer.lease_active()
+        self._lease_renewed_at = at
+        if self._active and not before:
             self._to_sweep = set(self._topics)
-        return self._leading
+        return self._active
 
     def _may_read(self) -> bool:
         if not self._single:
             return True
-        return self._leading and self._clock.elapsed() - self._led_at < self._lease
+        return self._active and self._clock.elapsed() - self._lease_renewed_at < self._lease
 
     def _freed(self) -> None:
         """If the prefetch has room, trigger a claim of older entries, or else a new read."""
-        if self.out < self._prefetch:
+        if self.unacknowledged < self._prefetch:
             if self._behind:
-                if self._leading or not self._single:
-                    self._look_now()
+                if self._active or not self._single:
+                    self._claim_now()
             else:
                 self._room.set()
         self._changed.set()
 
-    def _look_now(self) -> None:
-        self._hurry = True
+    def _claim_now(self) -> None:
+        self._claim_due = True
         self._wake.set()
 
-    def _look_within(self, seconds: float) -> None:
+    def _claim_within(self, seconds: float) -> None:
         at = asyncio.get_running_loop().time() + seconds
-        if at < self._look_at:
-            self._look_at = at
+        if at < self._claim_at:
+            self._claim_at = at
             self._wake.set()
 
     def _is_stale(self) -> bool:
-        return self._clock.elapsed() - self._lived_at > self._lease
+        return self._clock.elapsed() - self._heartbeat_at > self._lease
 
     async def _guarded(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
             await work()
         except BrokerUnavailable as error:
             self.fail(error.reason)
-        except GroupGone:
+        except GroupMissing:
             await self._restore()
 
     def _stopped(self, task: "asyncio.Task[None]") -> None:
@@ -333,22 +289,119 @@ class Subscription:
         """Recreate the groups of our streams, then fail the subscription to report the loss."""
         try:
             for topic in self._topics:
-                await self._member.restore(topic)
-        except (BrokerUnavailable, GroupGone) as error:
+                await self.consumer.restore(topic)
+        except (BrokerUnavailable, GroupMissing) as error:
             self.fail(str(error))
             return
         self.fail(
-            f"the group {self._member.group!r} or a stream of its was deleted or flushed, or a "
-            "server took over that did not have it; it was made again and begins with the oldest "
-            "entry that there is"
+            f"the group {self.consumer.group!r} or one of its streams was deleted, flushed, or "
+            "lost in a failover; it was recreated, and starts at the oldest entry"
         )
 
-    def _move(self, work: Coroutine[Any, Any, None]) -> None:
-        task = asyncio.ensure_future(work)
-        self._moving.add(task)
-        task.add_done_callback(self._moved)
 
-    def _moved(self, task: "asyncio.Task[None]") -> None:
-        self._moving.discard(task)
-        if not task.cancelled() and isinstance(error := task.exception(), BrokerUnavailable):
-            self.fail(error.reason)
+class RedisDelivery:
+    """One message delivered to a consumer.
+
+    If `ack`, `retry`, `release` or `reject` raises BrokerUnavailable, the delivery is still open.
+    Call it again, or leave the subscription, which requeues the message.
+    """
+
+    def __init__(self, subscription: Subscription, entry: Entry) -> None:
+        """Convert the entry to a message."""
+        self.entry = entry
+        self.message: Message = mapping.message_of(entry.topic, entry.fields)
+        self.redelivered = entry.redelivered
+        self.lost = False
+        """Whether another consumer is known to have claimed the entry."""
+        self._subscription = subscription
+        self._open = False
+
+    @property
+    def attempt(self) -> int | None:
+        """The attempt number: 1 plus the number of earlier `retry` calls."""
+        return self.entry.attempt
+
+    @property
+    def native_id(self) -> str | None:
+        """The topic and the entry id, which starts with a timestamp."""
+        return f"{self.entry.topic}/{self.entry.id.decode()}"
+
+    @property
+    def broker_position(self) -> str:
+        """The topic and the entry id in its stream."""
+        return f"topic {self.entry.topic}, entry {self.entry.id.decode()}"
+
+    def deliver(self) -> Self:
+        """Mark the delivery as open and in flight, and return it."""
+        self._open = True
+        self._subscription.track(self)
+        return self
+
+    def redelivery(self) -> "RedisDelivery":
+        """Return a redelivery of the same entry."""
+        other = RedisDelivery(self._subscription, self.entry)
+        other.redelivered = True
+        return other
+
+    def expired(self) -> Coroutine[Any, Any, None] | None:
+        """Return a coroutine that dead-letters the message if it has expired, otherwise None."""
+        moment = self.message.expires_at
+        if moment is None or moment > datetime.now(UTC):
+            return None
+        self.deliver()
+        return self._dead_letter("expired", self.entry.attempt - 1)
+
+    async def ack(self) -> None:
+        """Acknowledge the message."""
+        await self._settle(lambda: self._subscription.acks.ack(self.entry.topic, self.entry.id))
+
+    async def retry(self, delay: timedelta, reason: str) -> None:
+        """Redeliver the message after the delay, and count a failed attempt."""
+        milliseconds = -(-max(min(delay, LONGEST), timedelta(0)) // _MILLISECOND)
+
+        async def wait() -> bool:
+            attempt = self.entry.attempt + 1
+            try:
+                return await self._subscription.delay(self.entry, attempt, milliseconds)
+            except Trimmed:
+                why = f"trimmed or deleted before its retry; it had failed: {printable(reason)}"
+                return await self._subscription.consumer.dead_letter(
+                    self.entry, why, self.entry.attempt
+                )
+
+        await self._settle(wait)
+
+    async def release(self) -> None:
+        """Requeue the message within this consumer immediately, without counting an attempt."""
+        await self._settle(lambda: self._subscription.requeue(self))
+
+    async def reject(self, reason: str) -> None:
+        """Move the message to its group's dead letters, with the reason."""
+        await self._dead_letter(printable(reason), self.entry.attempt)
+
+    async def _dead_letter(self, reason: str, attempts: int) -> None:
+        await self._settle(
+            lambda: self._subscription.consumer.dead_letter(self.entry, reason, attempts)
+        )
+
+    async def _settle(self, operation: Callable[[], Awaitable[bool]]) -> None:
+        self._end()
+        try:
+            ours = await operation()
+        except GroupMissing as error:
+            raise DeliveryLost("its stream or its group was deleted") from error
+        except BaseException:
+            self.deliver()
+            raise
+        if not ours:
+            raise _lost()
+
+    def _end(self) -> None:
+        if not self._open or self.lost or self._subscription.closed:
+            raise _lost()
+        self._open = False
+        self._subscription.untrack(self)
+
+
+def _lost() -> DeliveryLost:
+    return DeliveryLost("another consumer of the group has claimed this delivery")

@@ -8,7 +8,7 @@ from importlib.resources import files
 from pathlib import Path
 
 from postroom._forks import Forkable, InheritedTransaction, Place, check, place_of
-from postroom.brokers.versions import check_version
+from postroom.brokers.client import check_version
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
 
 APPLICATION_ID = 0x506F7374
@@ -25,11 +25,11 @@ _REASONS = {
     sqlite3.SQLITE_READONLY: "it is read-only",
     sqlite3.SQLITE_PERM: "access is not permitted",
     sqlite3.SQLITE_AUTH: "access is not permitted",
-    sqlite3.SQLITE_CANTOPEN: "it cannot be opened; is its directory there, and may we write to it?",
+    sqlite3.SQLITE_CANTOPEN: "it cannot be opened; check that its directory exists and is writable",
     sqlite3.SQLITE_FULL: "the disk is full",
     sqlite3.SQLITE_IOERR: "the disk reports an error",
     sqlite3.SQLITE_NOTADB: "it is not a SQLite database",
-    sqlite3.SQLITE_CORRUPT: "it is damaged",
+    sqlite3.SQLITE_CORRUPT: "it is corrupt",
 }
 _BUSY = frozenset({sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_PROTOCOL})
 _UNDONE_AT_COMMIT = _BUSY | {sqlite3.SQLITE_FULL, sqlite3.SQLITE_READONLY}
@@ -49,7 +49,7 @@ class BrokerFile(Forkable):
         super().__init__(path)
         self.path = path
         self._connection: sqlite3.Connection | None = None
-        self._place: Place = None
+        self._file_id: Place = None
         self._durable: bool | None = None
 
     @contextmanager
@@ -88,7 +88,7 @@ class BrokerFile(Forkable):
         self.close()
 
     def _opened(self, deadline: float) -> sqlite3.Connection:
-        if self._connection is not None and self._place == place_of(self.path):
+        if self._connection is not None and self._file_id == place_of(self.path):
             return self._connection
         self.close()
         check(self.path)
@@ -100,14 +100,14 @@ class BrokerFile(Forkable):
             check_same_thread=False,  # a fork closes it from the forking thread
         )
         try:
-            patience = max(int((deadline - time.monotonic()) * 1000), 0)
-            connection.execute(f"PRAGMA busy_timeout = {patience}")
+            timeout = max(int((deadline - time.monotonic()) * 1000), 0)
+            connection.execute(f"PRAGMA busy_timeout = {timeout}")
             _prepare(connection, self.path)
             connection.execute("PRAGMA busy_timeout = 0")
         except BaseException:
             connection.close()
             raise
-        self._connection, self._place = connection, place_of(self.path)
+        self._connection, self._file_id = connection, place_of(self.path)
         self._durable = None
         return connection
 
@@ -140,7 +140,7 @@ class BrokerFile(Forkable):
             if primary_code(error) in _UNDONE_AT_COMMIT:
                 raise self._unavailable(error) from error
             self.close()
-            raise OutcomeUnknown(f"{self.path}: {explain(error)}, at the commit") from error
+            raise OutcomeUnknown(f"{self.path}: {explain(error)}, during the commit") from error
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
@@ -186,12 +186,12 @@ def _roll_back(connection: sqlite3.Connection) -> None:
 
 def _prepare(connection: sqlite3.Connection, path: Path) -> None:
     """Create the tables in a new file; refuse a file of another program or a newer version."""
-    if _looked_at_once(connection, path):
+    if _check_schema(connection, path):
         connection.execute("PRAGMA journal_mode = WAL")
         return
     mode = connection.execute("PRAGMA journal_mode = WAL").fetchone()[0]
     if mode != "wal":
-        raise BrokerUnavailable(f"{path}: no write-ahead log here; use a local, writable disk")
+        raise BrokerUnavailable(f"{path}: WAL mode is not available; use a local, writable disk")
     connection.execute("BEGIN IMMEDIATE")
     try:
         if not _is_current(connection, path):  # another process may have been faster
@@ -202,7 +202,7 @@ def _prepare(connection: sqlite3.Connection, path: Path) -> None:
         raise
 
 
-def _looked_at_once(connection: sqlite3.Connection, path: Path) -> bool:
+def _check_schema(connection: sqlite3.Connection, path: Path) -> bool:
     """Check in one read transaction, because another process may be creating the tables."""
     connection.execute("BEGIN")
     try:
@@ -224,7 +224,7 @@ def _is_current(connection: sqlite3.Connection, path: Path) -> bool:
     tables = connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]
     if application or version or tables:
         raise BrokerUnavailable(
-            f"{path}: belongs to another program; the embedded broker needs a file of its own"
+            f"{path}: belongs to another program; the embedded broker needs its own file"
         )
     return False
 

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TypeVar
 
-from postroom._clock import LONGEST_PATIENCE, Clock, SystemClock, check_span, to_micros
+from postroom._clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
 from postroom.diagnostics import Problem
 from postroom.lane import Lane
 from postroom.message import Entry
@@ -57,7 +57,7 @@ class SqliteStore(SqlStore):
         """Set the file's path (`~` is expanded) and the table prefix; opens nothing."""
         if os.fspath(path) in {"", ":memory:"}:
             raise ValueError("connections cannot share an in-memory database: use MemoryStore")
-        check_span("busy_timeout", busy_timeout, most=LONGEST_PATIENCE)
+        check_span("busy_timeout", busy_timeout, most=LONGEST_TIMEOUT)
         try:
             self.path = Path(path).expanduser().absolute()
         except RuntimeError:

@@ -1,0 +1,77 @@
+"""Manage a broker's two connections: one for publishing, and one for everything else."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+from postroom.broker import APPLY
+from postroom.brokers.client import Reconnecting
+from postroom.brokers.nats.connection import Connection, Options, open_connection
+from postroom.brokers.nats.jetstream import JetStream
+from postroom.brokers.nats.publisher import PubAckParser, Publisher
+from postroom.errors import TopologyMissing
+
+
+class Client(Reconnecting[Connection]):
+    """A connection to JetStream that is opened on demand."""
+
+    def __init__(self, options: Options, name: str) -> None:
+        """Connect with these options; `name` is the connection name shown by the server."""
+        super().__init__(lambda: open_connection(options, name), timeout=options.connect_timeout)
+        self._options = options
+
+    async def api(self) -> JetStream:
+        """Return a JetStream API client. Raises BrokerUnavailable."""
+        timeout = self._options.connect_timeout.total_seconds()
+        return JetStream(await self.connection(), timeout=timeout)
+
+
+class PublishingClient(Client):
+    """A connection used only for publishing, so that a batch never delays acknowledgements."""
+
+    def __init__(
+        self,
+        options: Options,
+        name: str,
+        *,
+        stream: str,
+        window: int,
+        prepare: Callable[[JetStream], Awaitable[None]],
+    ) -> None:
+        """Publish to `stream`, with at most `window` unconfirmed messages.
+
+        `prepare` is called for each new connection, before anything is published.
+        """
+        super().__init__(options, name)
+        self._stream = stream
+        self._window = window
+        self._prepare = prepare
+        self._opening = asyncio.Lock()
+        self._publisher: Publisher | None = None
+
+    async def publisher(self) -> Publisher:
+        """Return the publisher, checking the stream once per connection.
+
+        Raises BrokerUnavailable.
+        """
+        connection = await self.connection()
+        async with self._opening:
+            found = self._publisher
+            if found is None or found.connection is not connection:
+                api = await self.api()
+                await self._prepare(api)
+                await self.subjects(api)
+                found = Publisher(connection, PubAckParser(self._stream), window=self._window)
+                self._publisher = found
+            return found
+
+    async def probe(self) -> None:
+        """Check that JetStream responds and the stream exists. Raises BrokerUnavailable."""
+        await self.publisher()
+        await self.subjects(await self.api())
+
+    async def subjects(self, api: JetStream) -> list[str]:
+        """Return the stream's subjects. Raises TopologyMissing if the stream does not exist."""
+        found = await api.stream(self._stream)
+        if found is None:
+            raise TopologyMissing(f"the stream {self._stream!r} does not exist; {APPLY}")
+        return list(found["config"].get("subjects") or [])

@@ -1,0 +1,312 @@
+"""Publish batches with PubAcks, per-key order and one deadline per call."""
+
+import asyncio
+import json
+from collections import deque
+from collections.abc import Sequence
+
+from postroom.brokers.nats.connection import NO_RESPONDERS, Closed, Connection
+from postroom.brokers.nats.mapping import EncodedMessage
+from postroom.brokers.nats.transport import RawMessage
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    NotAttempted,
+    OutcomeUnknown,
+    RefusedForGood,
+    RefusedForNow,
+    printable,
+)
+
+_END = -1
+_BEGIN_UNTIL = 0.8
+"""The fraction of a call's time after which a key's next message is no longer written.
+
+A slow server then causes NotAttempted instead of OutcomeUnknown.
+"""
+_PENDING = object()
+
+Outgoing = tuple[EncodedMessage | BrokerError, str | None]
+"""An encoded message or its refusal, and its key."""
+_WRONG_STREAM = 10060
+_ZERO = ord("0")
+_PERMANENT = {
+    10054: "it is larger than the stream allows (max_msg_size)",
+    10097: "its headers are larger than JetStream allows",
+}
+_UNAVAILABLE = frozenset({10008, 10023, 10028, 10039, 10047, 10076})
+"""JetStream is unavailable, disabled, or out of resources or storage: no message causes these."""
+
+
+class Unrouted(RefusedForNow):
+    """A publish got *no responders*: no stream has the subject, or the stream has no leader."""
+
+    def __init__(self, subject: str) -> None:
+        """Keep the subject, so that the cause can be found by querying the stream."""
+        super().__init__(f"no stream stores messages of topic {subject!r} (no responders)")
+        self.subject = subject
+
+
+class PubAckParser:
+    """Parses the replies to messages published to one stream."""
+
+    def __init__(self, stream: str) -> None:
+        """Accept only PubAcks from `stream`."""
+        self._stream = stream
+        self._positive = b'{"stream":"%b","seq":' % stream.encode()
+        self._digit = len(self._positive)
+
+    def read(self, arrived: RawMessage, subject: str) -> BrokerError | None:
+        """Return None if the stream stored the message, else the error."""
+        data = arrived.data
+        # Fast path for the usual form of a PubAck; anything else is parsed as JSON.
+        if (
+            data.startswith(self._positive)
+            and len(data) > self._digit
+            and data[self._digit] > _ZERO
+        ):
+            return None
+        if arrived.status == NO_RESPONDERS:
+            return Unrouted(subject)
+        try:
+            reply = json.loads(data)
+        except ValueError:
+            reply = None
+        if not isinstance(reply, dict):
+            return OutcomeUnknown("the reply is not a JetStream PubAck")
+        error = reply.get("error")
+        if isinstance(error, dict):
+            return self._refusal(error)
+        sequence = reply.get("seq")
+        if reply.get("stream") == self._stream and isinstance(sequence, int) and sequence > 0:
+            return None
+        return OutcomeUnknown(f"another stream answered: {printable(str(reply.get('stream')))}")
+
+    def _refusal(self, error: dict[str, object]) -> BrokerError:
+        code, number = error.get("code"), error.get("err_code")
+        text = printable(f"{error.get('description')} ({code}, {number})")
+        if number in _PERMANENT and isinstance(number, int):
+            return RefusedForGood(f"{_PERMANENT[number]}: {text}")
+        if number in _UNAVAILABLE:
+            return BrokerUnavailable(f"JetStream is not accepting messages: {text}")
+        if number == _WRONG_STREAM:
+            return RefusedForNow(
+                f"its topic belongs to a stream other than {self._stream!r}: {text}"
+            )
+        return RefusedForNow(f"the stream refused it: {text}")
+
+
+class _Call:
+    """The messages of one call, and the result of each.
+
+    A key's next message is written only after the previous one is confirmed, because a full stream
+    may refuse one message and accept the next a moment later.
+    """
+
+    __slots__ = (
+        *(
+            "_after",
+            "done",
+            "first",
+            "in_flight",
+            "latest",
+            "messages",
+            "missing",
+            "results",
+            "todo",
+        ),
+    )
+
+    def __init__(
+        self, first: int, outgoing: Sequence[Outgoing], done: "asyncio.Future[None]", latest: float
+    ) -> None:
+        self.first = first
+        self.done = done
+        self.latest = latest
+        self.messages: list[EncodedMessage | None] = []
+        self.results: list[BrokerError | object | None] = [_PENDING] * len(outgoing)
+        self.missing = len(outgoing)
+        self.in_flight: set[int] = set()
+        self.todo: deque[int] = deque()
+        self._after = [_END] * len(outgoing)
+        last: dict[str, int] = {}
+        stopped: set[str] = set()
+        for position, (message, key) in enumerate(outgoing):
+            if isinstance(message, BrokerError):
+                self.messages.append(None)
+                self._settle(position, message)
+                stopped |= set() if key is None else {key}
+                continue
+            self.messages.append(message)
+            if key is not None and key in stopped:
+                self._settle(position, _key_blocked())
+            elif key is not None and key in last:
+                self._after[last[key]] = position
+                last[key] = position
+            else:
+                self.todo.append(position)
+                if key is not None:
+                    last[key] = position
+        self._finish()
+
+    def answered(self, position: int, result: BrokerError | None, *, late: bool) -> None:
+        """Record a result, and queue the key's next message unless this one failed or is `late`."""
+        self.in_flight.discard(position)
+        self._settle(position, result)
+        after = self._after[position]
+        if result is None and after != _END and not late:
+            self.todo.append(after)
+        else:
+            while after != _END:
+                self._settle(after, _key_blocked() if result is not None else _too_late())
+                after = self._after[after]
+        self._finish()
+
+    def outcome(self, position: int, unanswered: BrokerError, unsent: BrokerError) -> BrokerError:
+        """Return the error for a message that has no result."""
+        if position in self.in_flight:
+            return unanswered
+        return unsent if position in self.todo else _key_blocked()
+
+    def all(self, unanswered: BrokerError, unsent: BrokerError) -> list[BrokerError | None]:
+        """Return one result for each message."""
+        return [
+            result
+            if result is None or isinstance(result, BrokerError)
+            else self.outcome(position, unanswered, unsent)
+            for position, result in enumerate(self.results)
+        ]
+
+    def _settle(self, position: int, result: BrokerError | None) -> None:
+        if self.results[position] is _PENDING:
+            self.results[position] = result
+            self.missing -= 1
+
+    def _finish(self) -> None:
+        if not self.missing and not self.done.done():
+            self.done.set_result(None)
+
+
+class Publisher:
+    """Publishes over one connection, and allows concurrent `publish` calls."""
+
+    def __init__(self, connection: Connection, parser: PubAckParser, *, window: int) -> None:
+        """Allow at most `window` unconfirmed messages."""
+        self.connection = connection
+        self._parser = parser
+        self._window = window
+        self._calls: list[_Call] = []
+        self._numbered = 0
+        self._in_flight = 0
+        self._write_scheduled = False
+        self._loop = asyncio.get_running_loop()
+        connection.listener = self
+
+    async def publish(
+        self, outgoing: Sequence[Outgoing], *, until: float
+    ) -> list[BrokerError | None]:
+        """Write the messages and wait for their PubAcks until the event loop time `until`.
+
+        Returns one result per message. Server errors are returned, never raised.
+        """
+        began = self._loop.time()
+        latest = began + (until - began) * _BEGIN_UNTIL
+        call = _Call(self._numbered, outgoing, self._loop.create_future(), latest)
+        self._numbered += len(outgoing)
+        self._calls.append(call)
+        timed_out = False
+        try:
+            self._write()
+            async with asyncio.timeout_at(until):
+                await call.done
+        except TimeoutError:
+            timed_out = True
+            # On an unresponsive connection, resends would only queue up.
+            if self.connection.last_read_at <= began:
+                self.connection.abort("the server did not answer in time", timed_out=True)
+        finally:
+            self._calls.remove(call)
+            self._in_flight -= len(call.in_flight)
+            if call.in_flight:
+                self._schedule_write()
+        return call.all(self._unanswered(timed_out=timed_out), self._unsent(timed_out=timed_out))
+
+    # Connection callbacks
+
+    def answered(self, number: int, arrived: RawMessage) -> None:
+        """Record a message's result, and write the messages that waited for it."""
+        for call in self._calls:
+            position = number - call.first
+            if 0 <= position < len(call.messages) and position in call.in_flight:
+                message = call.messages[position]
+                subject = message.subject if message is not None else ""
+                self._in_flight -= 1
+                late = self._loop.time() > call.latest
+                call.answered(position, self._parser.read(arrived, subject), late=late)
+                self._schedule_write()
+                return
+
+    def denied(self, subject: str) -> None:
+        """Refuse the oldest in-flight message of a subject that lacks publish permission.
+
+        The server sends one error per message, in publish order.
+        """
+        for call in self._calls:
+            for position in sorted(call.in_flight):
+                message = call.messages[position]
+                if message is not None and message.subject.lower() == subject:
+                    self._in_flight -= 1
+                    refusal = f"no permission to publish to {message.subject!r}"
+                    call.answered(position, RefusedForNow(refusal), late=False)
+                    self._schedule_write()
+                    return
+
+    def ended(self) -> None:
+        """Wake all pending calls."""
+        for call in self._calls:
+            if not call.done.done():
+                call.done.set_result(None)
+
+    def _schedule_write(self) -> None:
+        """Schedule a single write for all replies that arrived together."""
+        if not self._write_scheduled:
+            self._write_scheduled = True
+            self._loop.call_soon(self._write)
+
+    def _write(self) -> None:
+        self._write_scheduled = False
+        if self.connection.ended is not None:
+            return self.ended()
+        parts = []
+        for call in self._calls:
+            while call.todo and self._in_flight < self._window:
+                position = call.todo.popleft()
+                message = call.messages[position]
+                if message is None:
+                    continue
+                call.in_flight.add(position)
+                self._in_flight += 1
+                number = b"%d" % (call.first + position)
+                parts.append(message.sent(self.connection.inbox + number))
+        if parts:
+            self.connection.write(b"".join(parts))
+        return None
+
+    def _unanswered(self, *, timed_out: bool) -> OutcomeUnknown:
+        if timed_out:
+            return OutcomeUnknown("JetStream did not confirm it in time", timed_out=True)
+        how = self.connection.ended or Closed(reason="the publish was interrupted")
+        return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.timed_out)
+
+    def _unsent(self, *, timed_out: bool) -> BrokerUnavailable:
+        if not timed_out and self.connection.ended is not None:
+            return BrokerUnavailable(self.connection.ended.reason)
+        return BrokerUnavailable("JetStream confirms too slowly: max_in_flight is reached")
+
+
+def _key_blocked() -> NotAttempted:
+    return NotAttempted("an earlier message of its key was not confirmed")
+
+
+def _too_late() -> NotAttempted:
+    return NotAttempted("too little time was left after the previous message of its key")

@@ -1,0 +1,193 @@
+"""Inspect the queues, manage dead letters and drop groups."""
+
+from collections.abc import AsyncIterator, Collection, Sequence
+from datetime import datetime
+from typing import Any
+
+from redis.exceptions import ResponseError
+
+from postroom._clock import nearest_moment
+from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
+from postroom.brokers.client import selection, take
+from postroom.brokers.mapping import decode_text
+from postroom.brokers.redis import mapping, scripts
+from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.mapping import Fields
+from postroom.brokers.redis.protocol import command
+from postroom.brokers.redis.topology import DELAYED, REQUEUED, Names
+
+_PAGE = 200
+_SEQUENCES = 2**20
+"""A dead letter's position is its time in milliseconds times this, plus its sequence number."""
+_MAX_LUA_ARGUMENTS = 7000
+
+
+class Admin:
+    """Runs administrative commands. Every method can raise BrokerUnavailable."""
+
+    def __init__(self, client: Client, names: Names) -> None:
+        """Operate on the keys given by `names`."""
+        self._client = client
+        self._names = names
+
+    async def topics(self) -> list[str]:
+        """Return the topics for which groups were created."""
+        found = await self._client.call("SMEMBERS", self._names.topics)
+        return sorted(map(decode_text, found))
+
+    async def groups(self) -> dict[str, list[str]]:
+        """Return the existing groups, with their topics."""
+        found: dict[str, list[str]] = {}
+        for topic in await self.topics():
+            for one in await self._groups_of(topic):
+                found.setdefault(decode_text(one[b"name"]), []).append(topic)
+        return found
+
+    async def queues(self) -> list[QueueStatus]:
+        """Return each group's backlog per topic, and its dead letter count."""
+        found = []
+        groups: set[str] = set()
+        for topic in await self.topics():
+            for one in await self._groups_of(topic):
+                group = decode_text(one[b"name"])
+                groups.add(group)
+                found.append(await self._status(topic, group, one))
+        dead_counts = {
+            group: await self._client.call("XLEN", self._names.dead(group)) for group in groups
+        }
+        found += [_dead_status(group, dead) for group, dead in dead_counts.items() if dead]
+        return sorted(found, key=lambda status: (status.group, status.topic))
+
+    async def dead_letters(self, group: str, limit: int) -> list[DeadLetter]:
+        """Return the dead letters of a group, the oldest first."""
+        return [_letter(group, *entry) for entry in await take(self._read_dead(group), limit)]
+
+    async def replay(self, group: str, positions: Collection[int] | None, limit: int) -> int:
+        """Append dead letters to their topics' streams, for this group only; return how many."""
+        done, wanted = 0, selection(positions)
+        async for entry, fields in self._read_dead(group):
+            if done >= limit:
+                break
+            topic = mapping.named(fields).get(mapping.TOPIC)
+            if topic is None or not wanted(_position(entry)):
+                continue
+            replayed = mapping.replayed_fields(fields, group)
+            stream, dead = self._names.stream(decode_text(topic)), self._names.dead(group)
+            if mapping.PAYLOAD not in replayed[::2] and not replayed[2:]:
+                continue  # the original entry was trimmed, so there is no message to replay
+            done += await self._republish(dead, stream, entry, replayed)
+        return done
+
+    async def discard(
+        self,
+        group: str,
+        positions: Collection[int] | None,
+        limit: int,
+        topics: Collection[str] | None = None,
+    ) -> int:
+        """Delete dead letters permanently; return how many."""
+        done, dead = 0, self._names.dead(group)
+        wanted, of_topics = selection(positions), selection(topics)
+        async for entry, fields in self._read_dead(group):
+            if done >= limit:
+                break
+            topic = mapping.named(fields).get(mapping.TOPIC, b"")
+            if wanted(_position(entry)) and of_topics(decode_text(topic)):
+                done += await self._client.call("XDEL", dead, entry)
+        return done
+
+    async def drop(self, group: str, topics: Sequence[str] | None) -> int:
+        """Remove a group from all or these topics; return the number of dropped messages."""
+        done = 0
+        for topic in (await self.groups()).get(group, []):
+            if topics is not None and topic not in topics:
+                continue
+            for one in await self._groups_of(topic):
+                if decode_text(one[b"name"]) == group:
+                    done += int(one.get(b"lag") or 0) + int(one[b"pending"])
+            await self._client.call("XGROUP", "DESTROY", self._names.stream(topic), group)
+            await self._client.call("DEL", self._names.delayed(group, topic))
+        limit = await self._client.call("XLEN", self._names.dead(group))
+        return done + await self.discard(group, None, limit, topics)
+
+    async def _republish(
+        self, dead: bytes, stream: bytes, entry: bytes, fields: list[bytes]
+    ) -> int:
+        if len(fields) > _MAX_LUA_ARGUMENTS:
+            await self._client.call("XADD", stream, "*", *fields)
+            return int(await self._client.call("XDEL", dead, entry))
+        answer = await self._client.script(scripts.REPLAY, [dead, stream], entry, *fields)
+        return int(self._client.checked(answer))
+
+    async def _groups_of(self, topic: str) -> list[dict[bytes, Any]]:
+        [reply] = await self._client.run(command("XINFO", "GROUPS", self._names.stream(topic)))
+        if isinstance(reply, ResponseError) and "no such key" in str(reply):
+            return []
+        return [mapping.named(one) for one in self._client.checked(reply)]
+
+    async def _status(self, topic: str, group: str, one: dict[bytes, Any]) -> QueueStatus:
+        stream, delayed = self._names.stream(topic), self._names.delayed(group, topic)
+        last = one[b"last-delivered-id"]
+        replies = await self._client.run(
+            command("XINFO", "CONSUMERS", stream, group),
+            command("ZCARD", delayed),
+            command("XRANGE", stream, b"(" + last, "+", "COUNT", 1),
+            command("XPENDING", stream, group),
+            command("XLEN", stream),
+        )
+        consumers, waiting, unread, pending, length = map(self._client.checked, replies)
+        holders = {row[b"name"]: row[b"pending"] for row in map(mapping.named, consumers)}
+        requeued = int(holders.pop(REQUEUED, 0))
+        later = int(holders.pop(DELAYED, 0))
+        unread_count = one.get(b"lag")
+        if unread_count is None:  # Redis cannot report the lag after entries were deleted
+            unread_count = length if unread else 0
+        firsts = [entry[0] for entry in unread[:1]] + ([pending[1]] if pending[0] else [])
+        return QueueStatus(
+            group=group,
+            topic=topic,
+            ready=int(unread_count) + requeued + max(later - waiting, 0),
+            out=sum(map(int, holders.values())),
+            delayed=min(waiting, later),
+            dead=0,
+            oldest_at=min(map(_moment, firsts), default=None),
+            consumers=len(holders),
+        )
+
+    async def _read_dead(self, group: str) -> AsyncIterator[tuple[bytes, Fields]]:
+        dead, after = self._names.dead(group), b"-"
+        while True:
+            page = await self._client.call("XRANGE", dead, after, "+", "COUNT", _PAGE)
+            for entry, fields in page:
+                yield entry, fields
+            if len(page) < _PAGE:
+                return
+            after = b"(" + page[-1][0]
+
+
+def _position(entry: bytes) -> int:
+    at, _, number = entry.partition(b"-")
+    return int(at) * _SEQUENCES + int(number) % _SEQUENCES
+
+
+def _moment(entry: bytes) -> datetime:
+    return nearest_moment(int(entry.partition(b"-")[0]) * 1000)
+
+
+def _dead_status(group: str, dead: int) -> QueueStatus:
+    return QueueStatus(
+        group=group, topic=ALL_TOPICS, ready=0, out=0, delayed=0, dead=dead, oldest_at=None
+    )
+
+
+def _letter(group: str, entry: bytes, fields: Fields) -> DeadLetter:
+    found = mapping.named(fields)
+    topic = decode_text(found.get(mapping.TOPIC, b""))
+    return DeadLetter(
+        group=group,
+        position=_position(entry),
+        message=mapping.message_of(topic, fields),
+        reason=decode_text(found.get(mapping.REASON, b"unknown")),
+        attempts=mapping.number(found.get(mapping.ATTEMPTS)) or 0,
+        died_at=mapping.moment(found.get(mapping.DIED_AT)) or _moment(entry),
+    )
