@@ -17,7 +17,7 @@ from os import PathLike
 from pathlib import Path
 from weakref import WeakSet
 
-Place = tuple[int, int] | None
+FileId = tuple[int, int] | None
 """A file's device and inode; None if the path does not exist."""
 
 _TIMEOUT = 6.0
@@ -25,7 +25,7 @@ _TIMEOUT = 6.0
 _SHORT_TIMEOUT = 0.5
 
 
-def place_of(path: str | PathLike[str]) -> Place:
+def file_id_of(path: str | PathLike[str]) -> FileId:
     """Return the file's identity, which changes when another file replaces it."""
     try:
         found = Path(path).stat()
@@ -49,7 +49,7 @@ class InheritedTransaction(sqlite3.OperationalError):
 
 def check(path: str | PathLike[str]) -> None:
     """Raise InheritedTransaction if this process cannot safely open the file."""
-    if _gate.lost and place_of(path) in _gate.lost:
+    if _gate.lost and file_id_of(path) in _gate.lost:
         raise InheritedTransaction(path)
 
 
@@ -67,7 +67,7 @@ class Forkable:
         with _gate.changed:
             _gate.known.add(self)
 
-    def let_go(self) -> None:
+    def close_before_fork(self) -> None:
         """Close the idle connections; called from any thread, while none is in use."""
 
     @contextmanager
@@ -81,7 +81,7 @@ class Forkable:
             _gate.leave(use)
 
     @contextmanager
-    def resting(self) -> Iterator[None]:
+    def idle(self) -> Iterator[None]:
         """Allow forks inside a `using` block; the connection may be closed afterwards."""
         use = self, threading.get_ident()
         _gate.leave(use)
@@ -102,7 +102,7 @@ class _ForkLock:
         self.changed = threading.Condition()
         self.known: WeakSet[Forkable] = WeakSet()
         self.uses: list[_Use] = []
-        self.lost: set[Place] = set()
+        self.lost: set[FileId] = set()
         """Files that were in use at the fork that created this process."""
         self._forks = 0
         """How many threads want to fork."""
@@ -148,7 +148,7 @@ class _ForkLock:
             used = {one for one, _ in self.uses}
             for one in self.known - used:
                 with suppress(sqlite3.Error):
-                    one.let_go()
+                    one.close_before_fork()
         if used:
             files = ", ".join(sorted({str(one.database) for one in used}))
             warnings.warn(_warning_text(files), RuntimeWarning, stacklevel=2)
@@ -162,7 +162,7 @@ class _ForkLock:
     def reset_in_child(self) -> None:
         """Reset the state in the child, where the other threads do not exist."""
         used = {one for one, _ in self.uses}
-        self.lost |= {place_of(one.database) for one in used} - {None}
+        self.lost |= {file_id_of(one.database) for one in used} - {None}
         self.known -= used
         self.uses.clear()
         self._forks = 0

@@ -11,7 +11,7 @@ from typing import Any, TypeVar, cast
 from uuid import UUID
 
 from postroom._arguments import check_arguments
-from postroom._drafts import draft_of
+from postroom._fast_init import draft_of
 from postroom.errors import SettingsError
 
 NO_HEADERS: Mapping[str, str] = MappingProxyType({})

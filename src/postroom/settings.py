@@ -13,7 +13,8 @@ from urllib.parse import quote, unquote
 
 from postroom._arguments import check_fields
 from postroom._clock import check_span
-from postroom._document import (
+from postroom._redact import redacted
+from postroom._settings_reader import (
     COUNT,
     FLAG,
     GRACE,
@@ -29,7 +30,6 @@ from postroom._document import (
     suggestion,
     table_of,
 )
-from postroom._redact import redacted
 from postroom.errors import SettingsError
 from postroom.limits import Limits
 from postroom.relay import RelayOptions

@@ -63,6 +63,16 @@ def test_every_page_can_be_reached_from_the_index(page: Path) -> None:
     assert page in reached
 
 
+def test_the_architecture_page_names_existing_files() -> None:
+    page = (ROOT / "docs/explain/architecture.md").read_text().partition("## Adding")[0]
+    paths = re.findall(r"`([\w/<>]+(?:\.py|\.sql|/))`", page.partition("| Path |")[2])
+
+    patterns = [re.sub(r"<\w+>", "*", path) for path in paths]
+
+    assert len(patterns) > 40
+    assert [one for one in patterns if not any((ROOT / "src/postroom").glob(one))] == []
+
+
 def test_every_error_has_its_place_on_the_errors_page() -> None:
     classes = {
         cls.__name__

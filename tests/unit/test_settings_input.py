@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom._document import duration, size
+from postroom._settings_reader import duration, size
 from postroom.cli.template import template
 from postroom.errors import SettingsError
 from postroom.settings import Settings

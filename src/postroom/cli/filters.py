@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from postroom._document import ExplainedError
+from postroom._settings_reader import ExplainedError
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import format_time
 from postroom.operations import Selection

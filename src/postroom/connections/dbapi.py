@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from os import PathLike
 from typing import Any, Protocol
 
-from postroom._forks import Forkable, InheritedTransaction, Place, check, place_of
+from postroom._forks import FileId, Forkable, InheritedTransaction, check, file_id_of
 from postroom.connections.clients import unwrapped
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
@@ -135,7 +135,7 @@ class SqliteTransactions(Forkable):
         self._path = path
         self._arguments = arguments
         self._idle: list[_Pooled] = []
-        self._place: Place = None
+        self._place: FileId = None
         self._timeout = max(float(arguments.get("timeout", DEFAULT_TIMEOUT)), 0.0)
         self._locked_since: float | None = None
         """When the current series of failed lock waits began; None after a successful one."""
@@ -221,7 +221,7 @@ class SqliteTransactions(Forkable):
         """Close the idle connections; new ones are opened on demand."""
         _close_all(self._idle)
 
-    def let_go(self) -> None:
+    def close_before_fork(self) -> None:
         """Close the idle connections to files, before a fork."""
         for pooled in tuple(self._idle):
             if pooled.has_file():
@@ -230,7 +230,7 @@ class SqliteTransactions(Forkable):
 
     def _take(self) -> "_Pooled":
         """Return an idle connection to the file currently at the path, or open a new one."""
-        place = place_of(self._path)
+        place = file_id_of(self._path)
         if place is None and self._place is not None:
             raise _gone(self._path)
         while self._idle:
@@ -243,7 +243,7 @@ class SqliteTransactions(Forkable):
         connection = sqlite3.connect(
             self._path, isolation_level=None, check_same_thread=False, **self._arguments
         )
-        self._place = place_of(self._path)
+        self._place = file_id_of(self._path)
         return _Pooled(connection, os.getpid(), self._place)
 
 
@@ -254,7 +254,7 @@ _INHERITED: list[sqlite3.Connection] = []
 class _Pooled:
     connection: sqlite3.Connection
     pid: int
-    place: Place
+    place: FileId
 
     @property
     def ours(self) -> bool:

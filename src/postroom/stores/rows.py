@@ -8,7 +8,7 @@ from hashlib import sha256
 from typing import Any, cast
 
 from postroom._clock import from_micros, nearest_moment, to_micros
-from postroom._drafts import draft_of
+from postroom._fast_init import draft_of
 from postroom.lane import Lane, lane_of
 from postroom.message import NO_HEADERS, Entry, Message, State
 from postroom.statement import Scalar

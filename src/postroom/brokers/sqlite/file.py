@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from importlib.resources import files
 from pathlib import Path
 
-from postroom._forks import Forkable, InheritedTransaction, Place, check, place_of
+from postroom._forks import FileId, Forkable, InheritedTransaction, check, file_id_of
 from postroom.brokers.client import check_version
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
 
@@ -49,7 +49,7 @@ class BrokerFile(Forkable):
         super().__init__(path)
         self.path = path
         self._connection: sqlite3.Connection | None = None
-        self._file_id: Place = None
+        self._file_id: FileId = None
         self._durable: bool | None = None
 
     @contextmanager
@@ -83,12 +83,12 @@ class BrokerFile(Forkable):
             with suppress(sqlite3.Error):
                 connection.close()
 
-    def let_go(self) -> None:
+    def close_before_fork(self) -> None:
         """Close the connection before a fork."""
         self.close()
 
     def _opened(self, deadline: float) -> sqlite3.Connection:
-        if self._connection is not None and self._file_id == place_of(self.path):
+        if self._connection is not None and self._file_id == file_id_of(self.path):
             return self._connection
         self.close()
         check(self.path)
@@ -107,7 +107,7 @@ class BrokerFile(Forkable):
         except BaseException:
             connection.close()
             raise
-        self._connection, self._file_id = connection, place_of(self.path)
+        self._connection, self._file_id = connection, file_id_of(self.path)
         self._durable = None
         return connection
 

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from postroom._forks import Forkable, check, place_of
-from postroom._notice import VERSION, Notice
+from postroom._commit_poller import VERSION, CommitPoller
+from postroom._forks import Forkable, check, file_id_of
 
 _CHECK = 0.5
 """Seconds between checks whether the file was replaced."""
@@ -27,7 +27,7 @@ class Watcher(Forkable):
         self._path = path
         self._changed = changed
         self._stop = threading.Event()
-        self._notice = Notice()
+        self._poller = CommitPoller()
         self._connection: sqlite3.Connection | None = None
         self._thread = threading.Thread(target=self._run, name="postroom-watch", daemon=True)
         self._thread.start()
@@ -35,9 +35,9 @@ class Watcher(Forkable):
     def stop(self) -> None:
         """Stop the thread and wait for it."""
         self._stop.set()
-        self._notice.ring()
+        self._poller.interrupt()
         self._thread.join()
-        self._notice.close()
+        self._poller.close()
 
     def _run(self) -> None:
         while not self._stop.is_set():
@@ -45,10 +45,10 @@ class Watcher(Forkable):
                 try:
                     self._follow(self._open())
                 finally:
-                    self.let_go()
+                    self.close_before_fork()
             self._stop.wait(_REOPEN)
 
-    def let_go(self) -> None:
+    def close_before_fork(self) -> None:
         """Close the connection; also called before a fork."""
         connection, self._connection = self._connection, None
         if connection is not None:
@@ -67,11 +67,11 @@ class Watcher(Forkable):
 
     def _follow(self, connection: sqlite3.Connection) -> None:
         """Poll until the file fails or is replaced, or a fork closes the connection."""
-        followed = place_of(self._path)
+        followed = file_id_of(self._path)
         version = connection.execute(VERSION).fetchone()
-        self._notice.follow(self._path)
+        self._poller.follow(self._path)
         self._changed()
-        while place_of(self._path) == followed:
+        while file_id_of(self._path) == followed:
             check_at = time.monotonic() + _CHECK
             while time.monotonic() < check_at:
                 if self._stop.is_set():
@@ -79,9 +79,9 @@ class Watcher(Forkable):
                 newest = connection.execute(VERSION).fetchone()
                 if newest != version:
                     version = newest
-                    self._notice.committed()
+                    self._poller.committed()
                     self._changed()
-                with self.resting():
-                    self._notice.wait()
+                with self.idle():
+                    self._poller.wait()
                 if self._connection is None:
                     return

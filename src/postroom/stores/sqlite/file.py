@@ -9,8 +9,8 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TypeVar
 
+from postroom._commit_poller import VERSION
 from postroom._forks import check
-from postroom._notice import VERSION
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.stores.sqlite.errors import code_of, needs_reconnect, translate
 from postroom.stores.sqlite.session import Session

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from postroom._forks import Forkable, Place, place_of
+from postroom._forks import FileId, Forkable, file_id_of
 
 T = TypeVar("T")
 
@@ -25,7 +25,7 @@ class ConnectionThread(Forkable):
         """`connect` runs on the thread when a job finds no connection, or a replaced file."""
         super().__init__(path)
         self._path = path
-        self._place: Place = None
+        self._file_id: FileId = None
         self.files = 0
         """How many different files were opened at this path; read it on the thread."""
         self._connect = connect
@@ -43,7 +43,7 @@ class ConnectionThread(Forkable):
             self._connection.close()
             self._connection = None
 
-    def let_go(self) -> None:
+    def close_before_fork(self) -> None:
         """Close the connection before a fork."""
         self.drop()
 
@@ -55,7 +55,7 @@ class ConnectionThread(Forkable):
     @property
     def replaced(self) -> bool:
         """Whether the open file has been replaced or deleted."""
-        return self._connection is not None and place_of(self._path) != self._place
+        return self._connection is not None and file_id_of(self._path) != self._file_id
 
     def abandon(self) -> None:
         """Discard the connection without closing it, in a forked child: the parent owns it."""
@@ -88,7 +88,7 @@ class ConnectionThread(Forkable):
             self.drop()
         if self._connection is None:
             self._connection = self._connect()
-            place = place_of(self._path)
-            self.files += place != self._place
-            self._place = place
+            file_id = file_id_of(self._path)
+            self.files += file_id != self._file_id
+            self._file_id = file_id
         return self._connection

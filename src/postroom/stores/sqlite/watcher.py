@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from postroom._notice import VERSION, Notice
+from postroom._commit_poller import VERSION, CommitPoller
 from postroom.errors import StoreError
 from postroom.stores.sqlite.thread import ConnectionThread
 
@@ -29,7 +29,7 @@ class Watcher:
         self._connect = connect
         self._translate = translate_error
         self._thread = ConnectionThread("postroom-sqlite-watch", path, self._connected)
-        self._notice = Notice()
+        self._poller = CommitPoller()
         self._closing = False
         self._seen: int | None = None
 
@@ -48,7 +48,7 @@ class Watcher:
             await asyncio.wait({watching, other}, return_when=asyncio.FIRST_COMPLETED)
         finally:
             stop.set()
-            self._notice.ring()
+            self._poller.interrupt()
             (failure,) = await asyncio.gather(watching, return_exceptions=True)
         if isinstance(failure, BaseException):
             raise failure
@@ -56,14 +56,14 @@ class Watcher:
     def abandon(self) -> None:
         """Discard the connection without closing it, in a forked child: the parent owns it."""
         self._thread.abandon()
-        self._notice.close()
+        self._poller.close()
 
     async def close(self) -> None:
         """Stop watching, disconnect and stop the thread."""
         self._closing = True
-        self._notice.ring()
+        self._poller.interrupt()
         await self._thread.close()
-        self._notice.close()
+        self._poller.close()
 
     def _connected(self) -> sqlite3.Connection:
         connection = self._connect()
@@ -72,14 +72,14 @@ class Watcher:
         except sqlite3.Error as error:
             connection.close()
             raise self._translate(error) from error
-        self._notice.follow(self._path)
+        self._poller.follow(self._path)
         return connection
 
     def _follow(self, connection: sqlite3.Connection, stop: threading.Event) -> None:
         check_at = time.monotonic() + _REPLACED_CHECK_INTERVAL
         while not (self._closing or self._poll(connection) or stop.is_set()):
-            with self._thread.resting():
-                self._notice.wait()
+            with self._thread.idle():
+                self._poller.wait()
             if not self._thread.connected:
                 return
             if time.monotonic() >= check_at:
@@ -97,5 +97,5 @@ class Watcher:
         if version == self._seen:
             return False
         self._seen = version
-        self._notice.committed()
+        self._poller.committed()
         return True

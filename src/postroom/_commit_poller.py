@@ -27,7 +27,7 @@ _MODIFY = 0x2
 _READ = 4096
 
 
-class Notice:
+class CommitPoller:
     """Waits until the next poll is due.
 
     Network file systems accept inotify watches but send no events. Notifications are therefore
@@ -70,7 +70,7 @@ class Notice:
         if self._read_events():
             self._interval = _FIRST_INTERVAL
 
-    def ring(self) -> None:
+    def interrupt(self) -> None:
         """End the current wait, or the next one."""
         if self._wakeup >= 0:
             os.eventfd_write(self._wakeup, 1)

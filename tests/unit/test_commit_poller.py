@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from postroom import _notice
-from postroom._notice import Notice
+from postroom import _commit_poller
+from postroom._commit_poller import CommitPoller
 
 needs_inotify = pytest.mark.skipif(sys.platform != "linux", reason="inotify is Linux's own")
 
@@ -42,13 +42,15 @@ class SimulatedTime:
 @pytest.fixture(autouse=True)
 def _simulated_time(monkeypatch):
     clock = SimulatedTime()
-    monkeypatch.setattr(_notice, "time", clock)
-    monkeypatch.setattr(_notice, "select", SimpleNamespace(poll=clock.poller, POLLIN=select.POLLIN))
+    monkeypatch.setattr(_commit_poller, "time", clock)
+    monkeypatch.setattr(
+        _commit_poller, "select", SimpleNamespace(poll=clock.poller, POLLIN=select.POLLIN)
+    )
 
 
 @pytest.fixture
-def notice() -> Iterator[Notice]:
-    made = Notice()
+def poller() -> Iterator[CommitPoller]:
+    made = CommitPoller()
     yield made
     made.close()
 
@@ -62,74 +64,74 @@ def database(tmp_path: Path) -> Iterator[sqlite3.Connection]:
     connection.close()
 
 
-def _waits(notice: Notice, seconds: float) -> int:
+def _waits(poller: CommitPoller, seconds: float) -> int:
     """Return how often it was time to ask."""
-    count, until = 0, _notice.time.monotonic() + seconds
-    while _notice.time.monotonic() < until:
-        notice.wait()
+    count, until = 0, _commit_poller.time.monotonic() + seconds
+    while _commit_poller.time.monotonic() < until:
+        poller.wait()
         count += 1
     return count
 
 
-def _learn(notice: Notice, database: sqlite3.Connection, path: Path) -> None:
+def _learn(poller: CommitPoller, database: sqlite3.Connection, path: Path) -> None:
     """Let a commit be announced, and wait until nobody writes any more."""
-    notice.follow(path)
+    poller.follow(path)
     database.execute("insert into orders values (1)")
-    notice.wait()
-    notice.committed()
-    _waits(notice, 0.1)
+    poller.wait()
+    poller.committed()
+    _waits(poller, 0.1)
 
 
 @needs_inotify
 def test_once_a_commit_was_announced_nothing_is_asked_without_a_write(
-    notice: Notice, database: sqlite3.Connection, tmp_path: Path
+    poller: CommitPoller, database: sqlite3.Connection, tmp_path: Path
 ) -> None:
-    notice.follow(tmp_path / "shop.db")
-    assert _waits(notice, 0.3) > 10  # nobody knows yet whether writes are announced here
-    _learn(notice, database, tmp_path / "shop.db")
-    assert _waits(notice, 0.5) < 10
+    poller.follow(tmp_path / "shop.db")
+    assert _waits(poller, 0.3) > 10  # nobody knows yet whether writes are announced here
+    _learn(poller, database, tmp_path / "shop.db")
+    assert _waits(poller, 0.5) < 10
 
 
 @needs_inotify
 @pytest.mark.parametrize("by", ["a write", "a ring"])
 def test_a_wait_is_ended(
-    notice: Notice,
+    poller: CommitPoller,
     database: sqlite3.Connection,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     by: str,
 ) -> None:
-    _learn(notice, database, tmp_path / "shop.db")
-    monkeypatch.setattr(_notice, "_LONG_INTERVAL", 3600.0)
-    monkeypatch.setattr(_notice, "select", select)
+    _learn(poller, database, tmp_path / "shop.db")
+    monkeypatch.setattr(_commit_poller, "_LONG_INTERVAL", 3600.0)
+    monkeypatch.setattr(_commit_poller, "select", select)
     path = tmp_path / "shop.db"
-    timer = threading.Timer(0.1, notice.ring if by == "a ring" else lambda: _insert(path))
+    timer = threading.Timer(0.1, poller.interrupt if by == "a ring" else lambda: _insert(path))
     timer.start()
-    notice.wait()  # hangs unless it is woken
+    poller.wait()  # hangs unless it is woken
     timer.join()
 
 
 @needs_inotify
 def test_a_commit_that_came_unannounced_makes_it_ask_often_again(
-    notice: Notice, database: sqlite3.Connection, tmp_path: Path
+    poller: CommitPoller, database: sqlite3.Connection, tmp_path: Path
 ) -> None:
     """As on a volume that other machines write to."""
-    _learn(notice, database, tmp_path / "shop.db")
-    notice.committed()
-    assert _waits(notice, 0.3) > 10
+    _learn(poller, database, tmp_path / "shop.db")
+    poller.committed()
+    assert _waits(poller, 0.3) > 10
 
 
 def test_without_inotify_it_asks_often(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, database: sqlite3.Connection
 ) -> None:
-    monkeypatch.setattr(_notice, "_libc", object())
-    notice = Notice()
-    notice.follow(tmp_path / "shop.db")
+    monkeypatch.setattr(_commit_poller, "_libc", object())
+    poller = CommitPoller()
+    poller.follow(tmp_path / "shop.db")
     database.execute("insert into orders values (1)")
-    notice.committed()
-    notice.ring()
-    assert _waits(notice, 0.3) > 10
-    notice.close()
+    poller.committed()
+    poller.interrupt()
+    assert _waits(poller, 0.3) > 10
+    poller.close()
 
 
 def _insert(path: Path) -> None:
