@@ -68,8 +68,8 @@ class Running:
         await until(
             lambda: (
                 listener._connection is not None
-                and not listener._taken
-                and not listener._turn.locked()
+                and not listener._flag_cleared
+                and not listener._lock.locked()
             )
         )
 

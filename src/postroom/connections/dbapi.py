@@ -135,7 +135,7 @@ class SqliteTransactions(Forkable):
         self._path = path
         self._arguments = arguments
         self._idle: list[_Pooled] = []
-        self._place: FileId = None
+        self._file_id: FileId = None
         self._timeout = max(float(arguments.get("timeout", DEFAULT_TIMEOUT)), 0.0)
         self._locked_since: float | None = None
         """When the current series of failed lock waits began; None after a successful one."""
@@ -230,12 +230,12 @@ class SqliteTransactions(Forkable):
 
     def _take(self) -> "_Pooled":
         """Return an idle connection to the file currently at the path, or open a new one."""
-        place = file_id_of(self._path)
-        if place is None and self._place is not None:
+        file_id = file_id_of(self._path)
+        if file_id is None and self._file_id is not None:
             raise _gone(self._path)
         while self._idle:
             pooled = self._idle.pop()
-            if pooled.ours and pooled.place == place:
+            if pooled.ours and pooled.file_id == file_id:
                 return pooled
             pooled.close()
         check(self._path)
@@ -243,8 +243,8 @@ class SqliteTransactions(Forkable):
         connection = sqlite3.connect(
             self._path, isolation_level=None, check_same_thread=False, **self._arguments
         )
-        self._place = file_id_of(self._path)
-        return _Pooled(connection, os.getpid(), self._place)
+        self._file_id = file_id_of(self._path)
+        return _Pooled(connection, os.getpid(), self._file_id)
 
 
 _INHERITED: list[sqlite3.Connection] = []
@@ -254,7 +254,7 @@ _INHERITED: list[sqlite3.Connection] = []
 class _Pooled:
     connection: sqlite3.Connection
     pid: int
-    place: FileId
+    file_id: FileId
 
     @property
     def ours(self) -> bool:
