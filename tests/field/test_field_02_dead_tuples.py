@@ -14,7 +14,7 @@ import pytest
 
 from postroom.lane import Lane
 from postroom.stores.postgresql import PostgresqlStore
-from postroom.stores.postgresql.marks import Marks
+from postroom.stores.postgresql.low_water_marks import Marks
 from tests.field.conftest import SERVERS
 from tests.postgresql import Ground, ground
 from tests.servers import Server

@@ -15,7 +15,7 @@ from postroom.store import Store
 from postroom.stores.memory import MemoryStore
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.database import Patience
-from postroom.stores.postgresql.marks import Marks
+from postroom.stores.postgresql.low_water_marks import Marks
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.postgresql import ground

@@ -19,7 +19,7 @@ from postroom.route import Route, Routes
 from postroom.store import Query, Store
 from postroom.stores.memory import MemoryStore
 from postroom.stores.postgresql import PostgresqlStore
-from postroom.stores.postgresql.marks import Marks
+from postroom.stores.postgresql.low_water_marks import Marks
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker

@@ -19,7 +19,7 @@ from postroom.statement import Statement
 from postroom.store import Addressed, Writer
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.database import Patience
-from postroom.stores.postgresql.marks import Marks
+from postroom.stores.postgresql.low_water_marks import Marks
 from postroom.stores.postgresql.names import identifier
 from postroom.stores.postgresql.search_budget import Progress
 from postroom.testing.clock import ManualClock

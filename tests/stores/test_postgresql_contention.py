@@ -11,7 +11,7 @@ import pytest
 from postroom.lane import Lane
 from postroom.message import Message
 from postroom.stores.postgresql import PostgresqlStore
-from postroom.stores.postgresql.marks import Marks
+from postroom.stores.postgresql.low_water_marks import Marks
 from postroom.stores.postgresql.names import identifier
 from tests.stores.postgresql import Ground, Plant, lease, put, sent
 from tests.stores.test_postgresql_marks import AT_ONCE

@@ -10,7 +10,7 @@ from postroom.lane import Lane, lane_of
 from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore, reading
-from postroom.stores.postgresql.marks import Candidate
+from postroom.stores.postgresql.low_water_marks import Candidate
 from postroom.stores.postgresql.transaction import Transaction
 from tests.stores.postgresql import (
     LEASE,

@@ -17,7 +17,7 @@ from postroom.message import Entry, State
 from postroom.outcome import Dead, Retry, Settled
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore
-from postroom.stores.postgresql.marks import LOOKBACK
+from postroom.stores.postgresql.low_water_marks import LOOKBACK
 from postroom.stores.postgresql.names import identifier
 from tests.postgresql import database
 from tests.servers import Server, needed, postgresql_servers

@@ -2,7 +2,7 @@
 
 import pytest
 
-from postroom.stores.postgresql import marks
+from postroom.stores.postgresql import low_water_marks
 from tests.stores.postgresql import Ground, ids, lease, message, sent
 
 RESETS = {
@@ -19,7 +19,7 @@ async def test_all_messages_are_read_in_order(
     ground: Ground, reset: str, count: int, relay: str
 ) -> None:
     store = await ground.store()
-    store._marks.lookback = getattr(marks, "LOOKBACK", 0)
+    store._marks.lookback = getattr(low_water_marks, "LOOKBACK", 0)
     lanes = await lease(store)
     await ground.put(*(message(f"old-{n}") for n in range(20)))
     await store.settle(lanes, sent(*await ground.look(store, lanes)), keep=False)

@@ -120,9 +120,11 @@ class Change:
         risks = await self._guard(plan)
         # The count ends the loop even if changed rows match again.
         count = previewed[1] if previewed else await self._count(plan)
-        batch, done = _BATCH if plan.batched else count, 0
+        if not plan.batched:
+            return plan.result(await plan.run(desk, limit=count, dry_run=False), risks)
+        done = 0
         while done < count:
-            changed = await plan.run(desk, limit=min(batch, count - done), dry_run=False)
+            changed = await plan.run(desk, limit=min(_BATCH, count - done), dry_run=False)
             if not changed:
                 break
             done += changed

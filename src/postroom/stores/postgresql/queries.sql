@@ -704,6 +704,9 @@ where route = :route and number = :number;
 -- name: where-states
 entry.state = any (cast(:states as text[]));
 
+-- name: where-seqs
+entry.seq = any (cast(:seqs as bigint[]));
+
 -- name: where-ids
 entry.id = any (cast(:ids as text[]));
 

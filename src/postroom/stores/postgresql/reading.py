@@ -5,7 +5,7 @@ from typing import Any
 
 from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.stores.postgresql.marks import Candidate, Mark, Marks, Seen
+from postroom.stores.postgresql.low_water_marks import Candidate, Mark, Marks, Seen
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import entry_of
 

@@ -8,7 +8,7 @@ from postroom._clock import span_micros
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Dead, Retry, Sent, Settled
-from postroom.stores.postgresql.marks import Marks, known
+from postroom.stores.postgresql.low_water_marks import Marks, known
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import storable
 

@@ -22,7 +22,7 @@ from postroom.stores.postgresql.database import Database, Patience
 from postroom.stores.postgresql.dialect import PostgresqlDialect
 from postroom.stores.postgresql.drift import find_drift
 from postroom.stores.postgresql.listener import Listener
-from postroom.stores.postgresql.marks import LOOKBACK, Marks
+from postroom.stores.postgresql.low_water_marks import LOOKBACK, Marks
 from postroom.stores.postgresql.names import Names, migrations, queries
 from postroom.stores.postgresql.read_connection import ReadConnection
 from postroom.stores.postgresql.schema import create_schema, require_utf8

@@ -10,7 +10,7 @@ from postroom._clock import nearest_moment
 from postroom.lane import Lane
 from postroom.message import State
 from postroom.store import Swept
-from postroom.stores.postgresql.marks import Marks, known
+from postroom.stores.postgresql.low_water_marks import Marks, known
 from postroom.stores.postgresql.search_budget import FIRST, KeySearch, Progress, Searches
 from postroom.stores.postgresql.settling import Blocked, by_route, fence, release
 from postroom.stores.postgresql.transaction import Transaction

@@ -2,7 +2,6 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -57,12 +56,14 @@ async def find(tx: Transaction, query: Query, limit: int) -> list[Entry]:
     return [entry_of(row) for row in await tx.fetch(sql, {**values, "limit": limit})]
 
 
-async def matching(tx: Transaction, action: Action, query: Query, limit: int) -> list[Match]:
+async def matching(
+    tx: Transaction, action: Action, query: Query, limit: int, seqs: Sequence[int] = ()
+) -> list[Match]:
     """Return the rows that match the query and the action's states, in `seq` order."""
     states = _states(action, query)
     if not states:
         return []
-    sql, values = filtered(tx.sql, "match", query, states, blocking=action.blocking)
+    sql, values = filtered(tx.sql, "match", query, states, blocking=action.blocking, seqs=seqs)
     return [Match(*row) for row in await tx.fetch(sql, {**values, "limit": limit})]
 
 
@@ -74,46 +75,32 @@ async def apply(
     *,
     limit: int,
     actor: str,
-    first: int | None = None,
+    seqs: Sequence[int] = (),
 ) -> int:
-    """Apply the action to matching rows from seq `first` on, and audit it; return the count."""
-    page = query if first is None else replace(query, after_seq=first - 1)
-    matches = await matching(tx, action, page, limit)
+    """Apply the action to matching rows, among `seqs` if given; audit and count them."""
+    matches = await matching(tx, action, query, limit, seqs)
     if matches and not tx.single_writer:
         # Every writer locks lanes before rows, which prevents deadlocks. The rows may have
         # changed before the lock was granted, so select them again.
         locked = {(one.route, one.lane) for one in matches}
         await tx.change_many("lock-lanes", _lane_rows(matches))
-        matches = await matching(tx, action, page, limit)
+        matches = await matching(tx, action, query, limit, seqs)
         matches = [one for one in matches if (one.route, one.lane) in locked]
     if not matches:
         return 0
-    seqs = [one.seq for one in matches]
     if action.name == "replay":
-        await dialect.reset_versions(tx, seqs)
+        await dialect.reset_versions(tx, [one.seq for one in matches])
         count = await dialect.replay(tx, matches)
     elif action.name == "discard":
         count = await dialect.discard(tx, matches, _states(action, query))
     else:
-        count = await tx.change_many("unblock", [{"seq": seq} for seq in seqs])
+        count = await tx.change_many("unblock", [{"seq": one.seq} for one in matches])
     # Optional: without this query, every sweep must search for held rows that lost their head.
     if "note-orphaned" in tx.sql:
         await tx.change_many("note-orphaned", _lane_rows([one for one in matches if one.blocks]))
     if count:
         await record(tx, action.audited, actor, audit_detail(query), count)
     return count
-
-
-async def prepare_replay(
-    tx: Transaction, dialect: Dialect, action: Action, query: Query, limit: int
-) -> list[int]:
-    """Reset key versions for a replay of several transactions; return the matching seqs.
-
-    A single batch may not include a key's newest version, and could not reset it.
-    """
-    seqs = [one.seq for one in await matching(tx, action, query, limit)]
-    await dialect.reset_versions(tx, seqs)
-    return seqs
 
 
 async def record(tx: Transaction, action: str, actor: str, detail: str, count: int) -> int:
@@ -128,6 +115,7 @@ def filtered(
     states: Collection[State],
     *,
     blocking: bool = False,
+    seqs: Sequence[int] = (),
 ) -> tuple[str, dict[str, Any]]:
     """Return the named SELECT with the filter's conditions (`where-…`), and its parameters.
 
@@ -137,6 +125,7 @@ def filtered(
         "after_seq": query.after_seq,
         "states": [str(state) for state in states] if len(states) > 1 else None,
         "ids": list(query.ids) or None,
+        "seqs": list(seqs) or None,
         "route": query.route,
         "key": query.key,
         "type": query.type,
@@ -152,7 +141,7 @@ def filtered(
     if len(states) == 1:
         (state,) = states
         conditions.append(state)
-        hint = "" if query.ids else sql.get(f"index-{state}", "")
+        hint = "" if query.ids or seqs else sql.get(f"index-{state}", "")
     where = " and ".join(sql[f"where-{one}"] for one in conditions)
     return f"{sql[name]} {hint} where {where} {sql['page']}", values
 

@@ -1,4 +1,18 @@
-"""What the shared procedures need from a database."""
+"""What the shared procedures need from a database: a `Dialect`, a `Transaction`, and queries.
+
+A dialect's `queries.sql` must define these, and may override any in `stores/sql/queries.sql`:
+
+- fragments: `now`, `blocks` (true for a blocking row), `where-states`, `where-ids`, `where-seqs`
+- migrations: `tables` (true if the schema table exists)
+- leases: `renew`, `leave-lanes`, and for `change_many`: `new-lane`, `pass-lane`, `give-lane`
+- operators: `record`, and for `change_many`: `unblock`
+- retention: `prune-sent`, `prune-inbox`, `prune-starts`, `prune-versions`
+- the caller's transaction, as `Writer` specifies: `cancel`, `move`, `mark`, `mark-behind`,
+  `unmark`, `keep`, `start`, `advance`, `advance-by-one`, `passed`, `hurry`
+
+Unless it has a single writer, it also needs `lock-leases`, and `lock-lanes` for `change_many`.
+`_statement` must bind `mark-many` and `mark-many-behind`, as queries of their own or row by row.
+"""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
@@ -38,7 +52,10 @@ class Transaction(Protocol):
         ...
 
     async def change_many(self, query: str, rows: Sequence[Mapping[str, object]]) -> int:
-        """Run the named statement for each set of values; return the total of affected rows."""
+        """Run the named statement for each set of values; return the total of affected rows.
+
+        It may run once per set, or once with an array for each parameter.
+        """
         ...
 
     async def insert(self, query: str, **values: object) -> int:

@@ -1,4 +1,4 @@
--- The queries that are the same on every database; a dialect's own `queries.sql` can override them.
+-- Queries in standard SQL. A dialect's own `queries.sql` overrides those that it cannot run.
 -- `{name}` includes another query. Each dialect defines `{now}` and `{blocks}`.
 -- `entry_of`, `record_of` and `Match` rely on the order of the columns.
 

@@ -20,8 +20,13 @@ _REPLAY_BATCH = 1_000
 class SqlStore(SqlWriter):
     """Leases, operator actions, retention and migrations over a `Dialect`.
 
-    A subclass adds `open`, `close`, `schema`, `insert` and `now`, and the relay's `read`, `settle`,
-    `hold`, `sweep` and `wait`, whose algorithms differ between databases.
+    A subclass sets `name`, `features`, `_dialect` and `_migrations`, and adds:
+
+    - `open`, `close`, `schema` and `now`;
+    - `insert` and `_statement`, which bind the statements for a caller's transaction;
+    - `read`, `settle`, `hold`, `sweep` and `wait`, whose algorithms differ between databases;
+    - `here` or `located` (see `postroom.store`), or a consumer's wrong database goes undetected;
+    - `diagnose`, so that `doctor` reports schema drift.
     """
 
     _dialect: Dialect
@@ -93,15 +98,17 @@ class SqlStore(SqlWriter):
         action, dialect = replay_of(query), self._dialect
         if dry_run or limit <= _REPLAY_BATCH:
             return await self._apply(action, query, limit=limit, actor=actor, dry_run=dry_run)
-        seqs = await dialect.write(
-            lambda tx: admin.prepare_replay(tx, dialect, action, query, limit), admin=True
-        )
+        find = partial(admin.matching, action=action, query=query, limit=limit)
+        seqs = [one.seq for one in await dialect.read(find, admin=True)]
+        if len(seqs) > _REPLAY_BATCH:
+            # A batch that lacks a key's newest version could not reset it.
+            await dialect.write(lambda tx: dialect.reset_versions(tx, seqs), admin=True)
         apply = partial(admin.apply, dialect=dialect, action=action, query=query, actor=actor)
         done = 0
-        # Page by seq: a row that keeps its seq may have failed again before the next batch.
+        # Each batch names its rows: others may start to match meanwhile, even replayed ones.
         for start in range(0, len(seqs), _REPLAY_BATCH):
-            room = min(_REPLAY_BATCH, len(seqs) - start)
-            done += await dialect.write(partial(apply, limit=room, first=seqs[start]), admin=True)
+            batch = seqs[start : start + _REPLAY_BATCH]
+            done += await dialect.write(partial(apply, limit=len(batch), seqs=batch), admin=True)
         return done
 
     async def discard(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:

@@ -283,6 +283,9 @@ indexed by postroom_outbox_blockers;
 -- name: where-states
 entry.state in (select value from json_each(:states));
 
+-- name: where-seqs
+entry.seq in (select value from json_each(:seqs));
+
 -- name: where-ids
 entry.id in (select value from json_each(:ids));
 
