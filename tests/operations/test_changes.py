@@ -123,6 +123,22 @@ async def test_a_position_in_two_brokers_needs_the_broker(system):
     assert [one.message.id for one in left.messages] == [kept]
 
 
+async def test_a_misspelled_route_is_named(system):
+    await system.dead()
+
+    result = await system.operations.replay_dead(Selection(route="defualt")).apply(actor=ACTOR)
+
+    (warning,) = result.warnings
+    assert (result.count, warning.code) == (0, "unknown_route")
+    assert "did you mean 'default'?" in warning.message
+
+
+@pytest.mark.parametrize("query", ["status", "checks"])
+async def test_a_name_in_place_of_a_consumer_is_refused(system, query):
+    with pytest.raises(InvalidOperation, match=r"Consumer.*'billing'"):
+        await getattr(system.operations, query)("billing")
+
+
 async def test_a_replay_warns_of_a_released_key(system):
     await system.parked("a")
     change = system.operations.replay_dead(Selection())

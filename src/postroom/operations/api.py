@@ -55,6 +55,7 @@ class Operations:
         `begin` uses the database of its store. On SQLite, that briefly takes the write lock.
         """
         check_arguments(Operations.status, InvalidOperation, max_age=max_age, probe=probe)
+        _check_consumers(consumers)
         prepared = [await self._postroom.prepare(one) for one in consumers]
         findings = []
         for given, consumer in zip(consumers, prepared, strict=True):
@@ -69,6 +70,7 @@ class Operations:
 
     async def checks(self, *consumers: Consumer, probe: bool = False) -> CheckReport:
         """Find misconfigurations and the problems of `status`, whose arguments these are."""
+        _check_consumers(consumers)
         return await run_checks(self._postroom, consumers, probe=probe)
 
     async def message(self, message_id: str, *, route: str | None = None) -> Sequence[Entry]:
@@ -117,24 +119,26 @@ class Operations:
         handled, unless `allow_duplicates` is true.
         """
         plan = partial(dead_letters.plan_replay, self._postroom, _checked(selection), broker, limit)
-        return Change(self._postroom, plan, limit=limit, allow_duplicates=allow_duplicates)
+        return Change(
+            self._postroom, plan, selection, limit=limit, allow_duplicates=allow_duplicates
+        )
 
     def discard_dead(
         self, selection: Selection, *, broker: str | None = None, limit: int | None = None
     ) -> Change:
         """Delete what `dead_letters` lists, permanently."""
         plan = partial(dead_letters.plan_discard, self._postroom, _checked(selection), broker)
-        return Change(self._postroom, plan, limit=limit)
+        return Change(self._postroom, plan, selection, limit=limit)
 
     def release(self, selection: Selection, *, limit: int | None = None) -> Change:
         """Unblock the parked keys whose head matches; the heads stay dead."""
         plan = partial(held.plan_release, self._postroom, _checked(selection))
-        return Change(self._postroom, plan, limit=limit)
+        return Change(self._postroom, plan, selection, limit=limit)
 
     def retry_waiting(self, selection: Selection, *, limit: int | None = None) -> Change:
         """Retry waiting messages now, with reset attempts; each key keeps its order."""
         plan = partial(held.plan_retry, self._postroom, _checked(selection))
-        return Change(self._postroom, plan, limit=limit)
+        return Change(self._postroom, plan, selection, limit=limit)
 
     def discard_waiting(self, selection: Selection, *, limit: int | None = None) -> Change:
         """Delete waiting, held and scheduled messages, and a selected consumer's ready ones.
@@ -142,7 +146,7 @@ class Operations:
         The selection needs `ids`, `consumer`, `type`, `key` or `route`.
         """
         plan = partial(held.plan_discard, self._postroom, _checked(selection))
-        return Change(self._postroom, plan, limit=limit)
+        return Change(self._postroom, plan, selection, limit=limit)
 
     def replay_sent(
         self, selection: Selection, *, limit: int | None = None, allow_duplicates: bool = False
@@ -153,7 +157,9 @@ class Operations:
         message was sent longer ago than `retention.inbox`, unless `allow_duplicates` is true.
         """
         plan = partial(replay.plan_replay, self._postroom, _checked(selection))
-        return Change(self._postroom, plan, limit=limit, allow_duplicates=allow_duplicates)
+        return Change(
+            self._postroom, plan, selection, limit=limit, allow_duplicates=allow_duplicates
+        )
 
     def reprocess(self, selection: Selection, *, limit: int | None = None) -> Change:
         """Let a consumer handle messages again, so that **every effect happens a second time**.
@@ -162,7 +168,7 @@ class Operations:
         messages (`keep_handled=True`).
         """
         plan = partial(replay.plan_reprocess, self._postroom, _checked(selection))
-        return Change(self._postroom, plan, limit=limit)
+        return Change(self._postroom, plan, selection, limit=limit)
 
     def prune(
         self,
@@ -188,3 +194,7 @@ class Operations:
 def _checked(selection: Selection) -> Selection:
     check_arguments(_checked, InvalidOperation, selection=selection)
     return selection
+
+
+def _check_consumers(consumers: Sequence[Consumer]) -> None:
+    check_arguments(_check_consumers, InvalidOperation, consumers=consumers)

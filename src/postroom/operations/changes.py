@@ -1,7 +1,7 @@
 """The flow that all changes of messages share: plan, guard, count, and apply in batches."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Protocol
 
 from postroom._arguments import check_arguments
@@ -9,8 +9,9 @@ from postroom.app import Postroom
 from postroom.desk import Desk
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations.notices import Notice
-from postroom.operations.selection import ALL
-from postroom.store import Query
+from postroom.operations.selection import ALL, Selection
+from postroom.settings import suggestion
+from postroom.store import Query, consumer_of
 
 _BATCH = 1000
 """Rows per transaction, which keeps locks short."""
@@ -87,6 +88,7 @@ class Change:
         self,
         postroom: Postroom,
         plan: Callable[[], Awaitable[Plan]],
+        selection: Selection,
         *,
         limit: int | None,
         allow_duplicates: bool = False,
@@ -94,7 +96,8 @@ class Change:
         """Not for direct use: call a method of `Operations`."""
         check_arguments(Change.__init__, InvalidOperation, allow_duplicates=allow_duplicates)
         self._postroom = postroom
-        self._plan = plan
+        self._make_plan = plan
+        self._route = selection.route
         self._limit = ALL if limit is None else checked_limit(limit, minimum=0)
         self._allow_duplicates = allow_duplicates
         self._previewed: tuple[Plan, int] | None = None
@@ -129,6 +132,14 @@ class Change:
                 break
             done += changed
         return plan.result(done, risks)
+
+    async def _plan(self) -> Plan:
+        plan, route = await self._make_plan(), self._route
+        known = [one.name for one in self._postroom.routes]
+        if route is None or route in known or consumer_of(route) is not None:
+            return plan
+        message = f"the settings have no route {route!r}; {suggestion(route, known)}"
+        return replace(plan, if_empty=[Notice(code="unknown_route", message=message)])
 
     async def _guard(self, plan: Plan) -> list[Notice]:
         risk = await plan.guard() if plan.guard else None

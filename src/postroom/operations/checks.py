@@ -22,7 +22,7 @@ from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX, Settings
 from postroom.store import Store
 
-_SEE_STATUS = "`postroom status` has the numbers, `postroom --help` the commands that change them"
+_SEE_STATUS = "see `postroom status` for details, and `postroom --help` for the repair commands"
 _FIX_STORE = "fix that, or correct the URL (POSTROOM_STORE) if another database is meant"
 
 

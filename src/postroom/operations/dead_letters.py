@@ -273,8 +273,8 @@ class _Search:
         if not old:
             return None
         return (
-            f"{counted(old, 'message')} older than {span(retention)}: a consumer that handled a "
-            "duplicate may have pruned its id, and would repeat the effect"
+            f"{counted(old, 'message')} older than {span(retention)} (retention.inbox): a consumer "
+            "that handled a duplicate may have pruned its id, and would repeat the effect"
         )
 
 

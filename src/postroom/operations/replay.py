@@ -75,8 +75,8 @@ async def _duplicate_risk(postroom: Postroom, queries: Sequence[Query]) -> str |
         old = replace(query, settled_before=min(cutoff, query.settled_before or cutoff))
         if await postroom.desk.replay(old, limit=1, dry_run=True):
             return (
-                f"some messages were sent more than {span(retention)} ago: consumers may have "
-                "pruned their ids, and would repeat the effects"
+                f"some messages were sent more than {span(retention)} ago (retention.inbox): "
+                "consumers may have pruned their ids, and would repeat the effects"
             )
     return None
 
