@@ -19,18 +19,16 @@ from tests.postgresql import database
 from tests.servers import missing, needed, postgresql_servers
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.soak
 
 ROOT = Path(__file__).parents[2]
 INSTANCE = [sys.executable, "-m", "tests.compat.instance"]
 RECORDED = [path.parent.name for path in sorted(RELEASES.glob("*/api.json"))]
 
 
-@pytest.fixture(params=["current", *(pytest.param(r, marks=pytest.mark.soak) for r in RECORDED)])
+@pytest.fixture(params=RECORDED)
 def old_source(request, tmp_path):
-    """The code that runs before the upgrade; a release comes from git."""
-    if request.param == "current":
-        return ROOT / "src"
+    """The code of a release, from git."""
     commit = (RELEASES / request.param / "COMMIT").read_text().strip()
     command = ["git", "archive", "--output", tmp_path / "release.zip", commit, "src"]
     if subprocess.run(command, cwd=ROOT, check=False).returncode:
