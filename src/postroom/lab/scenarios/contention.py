@@ -72,6 +72,7 @@ async def _inject(harness: Harness, relay: Process, step: int) -> None:
     match step % 3:
         case 0:
             relay.kill()
+            await harness.wait_exited(relay)
         case 1:
             relay.freeze()
             await asyncio.sleep(harness.env.broker.lease * 2)
