@@ -108,8 +108,9 @@ class Desk:
 
         Raises StoreError if the store is not an `AuditWriter`.
         """
-        if not self._done(action, count, dry_run=False):
+        if not count:
             return
+        self._observers.emit(DeskActed(action=action, count=count))
         if not isinstance(self._store, AuditWriter):
             raise StoreError(f"the {self._store.name} store cannot add to its audit log")
         await self._store.record(action, actor=self._actor, detail=detail, count=count)

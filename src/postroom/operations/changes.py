@@ -56,12 +56,14 @@ class Plan:
     warnings: Sequence[Notice] = ()
     if_empty: Sequence[Notice] = ()
     """Added to the warnings if nothing matches."""
-    from_steps: Sequence[Notice] = ()
+    step_warnings: Sequence[Notice] = ()
     """A list to which the steps add warnings while they run."""
     incomplete: bool = False
-    batched: bool = True
-    """False for replays, which the store batches: it must see all of a key's versions at once,
-    and skip rows that fail again meanwhile."""
+    self_batching: bool = False
+    """Whether the steps split their work into batches themselves, and so run only once.
+
+    Replays must: a replayed row can match again, and a key's versions are reset together.
+    """
 
     async def run(self, desk: Desk, *, limit: int, dry_run: bool) -> int:
         """Run the steps; return how many messages they affected."""
@@ -73,7 +75,7 @@ class Plan:
 
     def result(self, count: int, risks: Sequence[Notice]) -> ChangeResult:
         """Return the result for this count."""
-        warnings = (*self.warnings, *risks, *self.from_steps, *(() if count else self.if_empty))
+        warnings = (*self.warnings, *risks, *self.step_warnings, *(() if count else self.if_empty))
         return ChangeResult(count=count, warnings=warnings, incomplete=self.incomplete)
 
 
@@ -121,9 +123,8 @@ class Change:
         previewed, self._previewed = self._previewed, None
         plan = previewed[0] if previewed else await self._plan()
         risks = await self._guard(plan)
-        # The count ends the loop even if changed rows match again.
         count = previewed[1] if previewed else await self._count(plan)
-        if not plan.batched:
+        if plan.self_batching:
             return plan.result(await plan.run(desk, limit=count, dry_run=False), risks)
         done = 0
         while done < count:

@@ -307,8 +307,8 @@ async def plan_replay(
         steps=[partial(source.replay, search.selection) for source in search.sources],
         guard=partial(search.duplicate_risk, postroom.settings.retention.inbox),
         warnings=[*search.warnings, *_out_of_order(first)],
-        from_steps=search.unaudited,
-        batched=False,
+        step_warnings=search.unaudited,
+        self_batching=True,
         incomplete=search.incomplete,
     )
 
@@ -319,7 +319,7 @@ async def plan_discard(postroom: Postroom, selection: Selection, broker: str | N
     return Plan(
         steps=[partial(source.discard, search.selection) for source in search.sources],
         warnings=search.warnings,
-        from_steps=search.unaudited,
+        step_warnings=search.unaudited,
         incomplete=search.incomplete,
     )
 

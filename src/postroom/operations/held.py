@@ -77,7 +77,9 @@ async def plan_release(postroom: Postroom, selection: Selection) -> Plan:
 async def plan_retry(postroom: Postroom, selection: Selection) -> Plan:
     """Plan to make waiting messages ready."""
     selection = await _look_up(postroom, selection, State.WAITING)
-    plan = Plan(steps=[row_step(Desk.replay, query_of(selection, State.WAITING))], batched=False)
+    plan = Plan(
+        steps=[row_step(Desk.replay, query_of(selection, State.WAITING))], self_batching=True
+    )
     if dead := await count_rows(postroom.store, query_of(selection, State.DEAD)):
         message = f"a retry leaves out {counted(dead, 'dead message')}"
         return replace(plan, warnings=[Notice(code="dead_skipped", message=message, level="note")])

@@ -44,7 +44,7 @@ async def plan_replay(postroom: Postroom, selection: Selection) -> Plan:
     return Plan(
         steps=[row_step(Desk.replay, query) for query in queries],
         guard=partial(_duplicate_risk, postroom, queries),
-        batched=False,
+        self_batching=True,
     )
 
 
@@ -58,7 +58,7 @@ async def plan_reprocess(postroom: Postroom, selection: Selection) -> Plan:
     return Plan(
         steps=[row_step(Desk.replay, query) for query in queries],
         if_empty=[Notice(code="not_kept", message=KEEP_HANDLED, level="note")],
-        batched=False,
+        self_batching=True,
     )
 
 
