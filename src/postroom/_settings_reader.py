@@ -197,6 +197,7 @@ _SIZES = dict.fromkeys(("", "b", "byte", "bytes"), 1) | {
 
 GRACE = Kind(wanted="a duration", example='"25s"', read=_duration)
 URL = Kind(wanted="a URL", example='"sqlite:///postroom.db"', read=_text, secret=True)
+NAME = Kind(wanted="a name", example='"orders"', read=_text)
 FLAG = Kind(wanted="true or false", example="true", read=flag, toml=True)
 COUNT = Kind(wanted="a positive integer", example="500", read=_count, toml=True)
 BYTES = Kind(wanted="a number of bytes", example='"8MiB"', read=_bytes)

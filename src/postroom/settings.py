@@ -18,6 +18,7 @@ from postroom._settings_reader import (
     COUNT,
     FLAG,
     GRACE,
+    NAME,
     URL,
     Named,
     Reader,
@@ -37,6 +38,7 @@ from postroom.retry import RetryPolicy
 from postroom.route import DEFAULT_BROKER, Route, Routes
 
 __all__ = [
+    "Discovery",
     "HealthOptions",
     "LogOptions",
     "Retention",
@@ -49,10 +51,12 @@ __all__ = [
 FILE = "postroom.toml"
 """The default settings file."""
 PREFIX = "POSTROOM_"
+DEFAULT_OUTBOX = "default"
+"""The name of the outbox in `store`, if there are others and `outbox_name` is not set."""
 
 
 class _ImplicitUrl(str):
-    """Marks the default broker URL. Unlike a flag, the mark is gone when the URL is replaced."""
+    """Marks a default URL. Unlike a flag, the mark is gone when the URL is replaced."""
 
     __slots__ = ()
 
@@ -109,14 +113,36 @@ class HealthOptions:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Discovery:
+    """How to list outboxes that come and go, such as those of tenants."""
+
+    callback: str | None = None
+    """`module:function`; the function, sync or async, returns the store URLs by outbox name."""
+    interval: timedelta = timedelta(seconds=10)
+    """The time between two calls."""
+
+    def __post_init__(self) -> None:
+        """Reject a callback that is not an import path, or too short an interval."""
+        check_fields(self)
+        check_span("discovery.interval", self.interval, least=timedelta(milliseconds=10))
+        if self.callback is not None and not re.fullmatch(r"[\w.]+:[\w.]+", self.callback):
+            raise ValueError('callback must be MODULE:FUNCTION, such as "shop.tenants:urls"')
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
     """All settings, validated.
 
     The URLs may contain passwords, so `repr` omits them; use `redacted` to print them.
     """
 
-    store: str = field(default="sqlite:///postroom.db", repr=False)
+    store: str = field(default=_ImplicitUrl("sqlite:///postroom.db"), repr=False)
     """URL of the database with the outbox."""
+    outbox_name: str | None = None
+    """The name of the outbox in `store`; its messages, events and metrics carry it."""
+    outboxes: Mapping[str, str] = field(default_factory=dict, repr=False, hash=False)
+    """Store URLs by outbox name, for one outbox per module or tenant."""
+    discovery: Discovery = field(default_factory=Discovery)
     broker: str = field(default=_ImplicitUrl("sqlite:///postroom-broker.db"), repr=False)
     """URL of the broker."""
     brokers: Mapping[str, str] = field(default_factory=dict, repr=False, hash=False)
@@ -148,6 +174,43 @@ class Settings:
             _check_name(name)
         for route in self.routes:
             require_broker(route.broker, self.by_broker, f"routes: {route.name!r} goes to")
+        for name in (*self.outboxes, *([] if self.outbox_name is None else [self.outbox_name])):
+            check_outbox_name(name)
+        own = self.outbox_name or DEFAULT_OUTBOX
+        if own in self.outboxes and not self.store_is_implicit:
+            raise SettingsError(f"outboxes: {own!r} is already the name of the outbox in `store`")
+
+    @property
+    def store_is_implicit(self) -> bool:
+        """Whether `store` has its default value because no file, variable or argument set it."""
+        return isinstance(self.store, _ImplicitUrl)
+
+    @property
+    def has_many_outboxes(self) -> bool:
+        """Whether `outboxes` or `discovery.callback` is set."""
+        return bool(self.outboxes) or self.discovery.callback is not None
+
+    @property
+    def by_outbox(self) -> Mapping[str, str]:
+        """The store URLs by outbox name: `store` if it is set, then `outboxes`."""
+        own = {} if self.store_is_implicit else {self.outbox_name or DEFAULT_OUTBOX: self.store}
+        return {**own, **self.outboxes}
+
+    def for_outbox(self, name: str, url: str | None = None) -> "Settings":
+        """Return the settings of one outbox alone; `url` is for one that `by_outbox` lacks."""
+        known = self.by_outbox
+        if url is None and name not in known:
+            raise unknown_outbox(name, known)
+        key = f"outboxes.{name}" if name in self.outboxes else "store"
+        origin = self.origins.get(key, key) if name in known else f"outbox {name!r}"
+        return replace(
+            self,
+            store=known[name] if url is None else url,
+            outbox_name=name,
+            outboxes={},
+            discovery=Discovery(),
+            origins={**self.origins, "store": origin},
+        )
 
     @property
     def broker_is_implicit(self) -> bool:
@@ -172,17 +235,47 @@ class Settings:
         of the wrong type.
         """
         file = _file(path, environ)
+        if file is None:
+            return cls.from_mapping({}, environ=environ)
+        settings = cls.from_mapping(_document(file), source=str(file), environ=environ)
+        return _with_resolved_paths(file, settings, _variables(_table(), environ))
+
+    @classmethod
+    def from_mapping(
+        cls,
+        document: Mapping[str, Any],
+        *,
+        source: str = "settings",
+        environ: Mapping[str, str] = os.environ,
+    ) -> "Settings":
+        """Read a dict with the keys and values of `postroom.toml`; errors call it `source`.
+
+        The environment takes precedence.
+        """
         table = _table()
-        variables = _variables(table, environ)
-        reader = Reader(file=str(file or "settings"), variables=variables, root=table)
-        document = _document(file) if file else {}
+        reader = Reader(file=source, variables=_variables(table, environ), root=table)
         settings: Settings = reader.build(table, document)
         given = {*document, *reader.variables}
         _check_misnamed_urls(environ, settings, given)
         url_keys: list[str] = [key for key in ("store", "broker") if key in given]
         url_keys += [f"brokers.{name}" for name in settings.brokers]
-        settings = replace(settings, origins={key: reader.origin(key) for key in url_keys})
-        return _with_resolved_paths(file, settings, reader.variables) if file else settings
+        url_keys += [f"outboxes.{name}" for name in settings.outboxes]
+        return replace(settings, origins={key: reader.origin(key) for key in url_keys})
+
+
+def check_outbox_name(name: object) -> None:
+    """Reject a name that some broker would not accept as part of a topic."""
+    if not isinstance(name, str) or not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}", name):
+        raise SettingsError(
+            f"the outbox name {redacted(repr(name))[:80]} must be a string of up to 63 letters, "
+            "digits, _ and -, which starts with a letter or digit"
+        )
+
+
+def unknown_outbox(name: str, known: Collection[str]) -> SettingsError:
+    """Return the error for an outbox that is neither in the settings nor discovered."""
+    hint = suggestion(name, known) if known else f'under [outboxes], add {name} = "URL"'
+    return SettingsError(f"no outbox is called {name!r}; {hint}")
 
 
 def require_broker(name: str, known: Collection[str], subject: str) -> None:
@@ -229,10 +322,11 @@ def _with_resolved_paths(file: Path, settings: Settings, variables: Collection[s
     def found(key: str, url: str) -> str:
         return url if key in variables else resolve_sqlite_url(url, folder)
 
-    broker = found("broker", settings.broker)
+    store, broker = found("store", settings.store), found("broker", settings.broker)
     return replace(
         settings,
-        store=found("store", settings.store),
+        store=_ImplicitUrl(store) if settings.store_is_implicit else store,
+        outboxes={name: found(f"outboxes.{name}", at) for name, at in settings.outboxes.items()},
         broker=_ImplicitUrl(broker) if settings.broker_is_implicit else broker,
         brokers={name: found(f"brokers.{name}", at) for name, at in settings.brokers.items()},
     )
@@ -251,6 +345,9 @@ def _table() -> Table:
             "broker": URL,
             "grace": GRACE,
             "brokers": Named(URL),
+            "outbox_name": NAME,
+            "outboxes": Named(URL),
+            "discovery": table_of(Discovery()),
             "relay": Table(timing, relay.build),
             "routes": Tables(table_of(Route(), retry=_retry_table(RetryPolicy()))),
             "retention": Table({"keep_sent": FLAG, **table_of(Retention()).keys}, _retention),
@@ -335,8 +432,8 @@ def _check_unknown_variable(name: str, known: list[str]) -> None:
     if section == "ROUTES":
         raise SettingsError(f"{name}: routes are set in {FILE}, not by the environment")
     close = difflib.get_close_matches(own, known, n=1, cutoff=0.75)
-    # GRACE is so short that it resembles unrelated names, such as TRACE.
-    if close and close != ["GRACE"]:
+    # These resemble unrelated names, such as TRACE and OUTBOX_TABLE.
+    if close and close[0] not in {"GRACE", "OUTBOX_NAME"}:
         raise SettingsError(f"{name}: unknown variable; did you mean {PREFIX}{close[0]}?")
     if "__" in own:
         near = [each for each in known if each.startswith(f"{section}__")] or known
@@ -357,7 +454,7 @@ def _check_misnamed_urls(
     environ: Mapping[str, str], settings: Settings, given: Collection[str]
 ) -> None:
     """Report variables such as POSTROOM_DATABASE_URL; refuse if a default would take effect."""
-    used = {settings.store, *settings.by_broker.values()}
+    used = {settings.store, *settings.outboxes.values(), *settings.by_broker.values()}
     for key, pattern in _MISNAMED_URLS.items():
         meant = PREFIX + key.upper()
         for name, text in environ.items():

@@ -26,8 +26,9 @@ def command_line(
     options: Iterable[tuple[str, str | None]] = (),
 ) -> str:
     """Return the command with this run's settings file; options without a value are left out."""
-    config, arguments = global_options(context).config, list(arguments)
-    words = ["postroom", *_option("--config", None if config is None else str(config)), *command]
+    chosen, arguments = global_options(context), list(arguments)
+    config = None if chosen.config is None else str(chosen.config)
+    words = [*shlex.split(chosen.program), *_option("--config", config), *command]
     words += [word for name, value in options for word in _option(name, value)]
     words += ["--"] if any(one.startswith("-") for one in arguments) else []
     return " ".join(map(_quoted, [*words, *arguments]))

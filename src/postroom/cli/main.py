@@ -1,5 +1,6 @@
 """The `postroom` command."""
 
+from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import Annotated
@@ -25,7 +26,7 @@ from postroom.cli import (
 )
 from postroom.cli.exit_codes import MEANINGS
 from postroom.cli.group import RootGroup
-from postroom.cli.runtime import EPILOG_BREAK, GlobalOptions, examples
+from postroom.cli.runtime import EPILOG_BREAK, examples, global_options
 
 _EPILOG = EPILOG_BREAK.join(
     [
@@ -83,4 +84,4 @@ def options(
     ] = False,
 ) -> None:
     """Take the options of all commands, before or after the command's name."""
-    context.obj = GlobalOptions(config=config, debug=debug)
+    context.obj = replace(global_options(context), config=config, debug=debug)

@@ -59,9 +59,15 @@ class GlobalOptions:
 
     config: Path | None = None
     debug: bool = False
+    given: Settings | None = None
+    """The settings of a framework that runs the command line, in place of a file."""
+    program: str = "postroom"
+    """How suggested commands start."""
 
     def settings(self) -> Settings:
         """Read the settings."""
+        if self.given is not None and self.config is None:
+            return self.given
         return Settings.load(self.config)
 
 
