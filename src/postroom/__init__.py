@@ -18,6 +18,7 @@ from postroom.inbox import Inbox
 from postroom.limits import Limits
 from postroom.message import Entry, Message, State, message, upcast
 from postroom.outbox import Outbox, SyncOutbox
+from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.relay import Relay, RelayOptions
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import Route, Routes
@@ -40,6 +41,7 @@ __all__ = [
     "Limits",
     "Message",
     "Outbox",
+    "Outboxes",
     "ParkGaps",
     "Postroom",
     "PostroomError",
@@ -52,6 +54,7 @@ __all__ = [
     "Settings",
     "State",
     "SyncOutbox",
+    "TenantConsumer",
     "message",
     "upcast",
 ]

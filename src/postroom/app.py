@@ -31,7 +31,7 @@ from postroom.events import Committed, ConsumerPaused, Event, Observer, Stopping
 from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
-from postroom.observers import Observers, Subscribers
+from postroom.observers import Observers, Subscribers, naming
 from postroom.outbox import Outbox, SyncOutbox
 from postroom.relay import Relay
 from postroom.retry import Backoff
@@ -89,11 +89,16 @@ class Postroom:
             patient=patient,
         )
         self.settings = settings or Settings()
+        if store is None:
+            _require_one_store(self.settings)
+        self.name = self.settings.outbox_name
+        """The name of its outbox, if it has one."""
         self.health = Health()
         """The health of the relays and consumers that this object runs."""
         given = (LogObserver(),) if observers is None else tuple(observers)
         self._subscribers = Subscribers()
-        self.observers: tuple[Observer, ...] = (self.health, *given, self._subscribers)
+        named = () if self.name is None else (naming(self.name),)
+        self.observers: tuple[Observer, ...] = (*named, self.health, *given, self._subscribers)
         self.routes = Routes(self.settings.routes)
         self.store: Store = store or store_of(self.settings)
         self.broker: Broker = broker or broker_of(self.settings)
@@ -125,9 +130,7 @@ class Postroom:
         async with AsyncExitStack() as opened:
             await self._open(self.store)
             opened.push_async_callback(self.store.close)
-            for broker in self.brokers.values():
-                await broker.open()
-                opened.push_async_callback(broker.close)
+            await self._open_brokers(opened)
             opened.enter_context(self.observing(self._failures))
             self._opened = opened.pop_all()
         return self
@@ -144,6 +147,11 @@ class Postroom:
             await self._failures.close()
         finally:
             await self._opened.aclose()
+
+    async def _open_brokers(self, opened: AsyncExitStack) -> None:
+        for broker in self.brokers.values():
+            await broker.open()
+            opened.push_async_callback(broker.close)
 
     async def _open(self, store: Store, *, wait: bool = True) -> None:
         """Open the store; if `patient` and `wait`, retry while the error is transient."""
@@ -185,6 +193,7 @@ class Postroom:
             options=self.settings.relay,
             observers=self.observers,
             name=None if name is None else f"{name}-{token_hex(4)}",
+            outbox=self.name,
         )
 
     async def run_relay(
@@ -348,7 +357,7 @@ class Postroom:
                     yield
         """
         relay = self.relay()
-        async with _in_background(partial(self.run_relay, relay=relay)):
+        async with in_background(partial(self.run_relay, relay=relay)):
             yield relay
 
     @asynccontextmanager
@@ -368,7 +377,7 @@ class Postroom:
                 started.set()
 
         observed = consumer.within(observers=[observe])
-        async with _in_background(partial(self.run_consumer, observed)) as running:
+        async with in_background(partial(self.run_consumer, observed)) as running:
             running.add_done_callback(lambda _: started.set())
             await started.wait()
             if running.done():
@@ -376,8 +385,16 @@ class Postroom:
             yield
 
 
+def _require_one_store(settings: Settings) -> None:
+    if settings.has_many_outboxes and settings.store_is_implicit:
+        raise SettingsError(
+            "the settings have many outboxes and no `store`: use Outboxes in place of Postroom, "
+            'or choose one with Postroom(settings.for_outbox("NAME"))'
+        )
+
+
 @asynccontextmanager
-async def _in_background(
+async def in_background(
     run: Callable[[asyncio.Event], Coroutine[None, None, None]],
 ) -> AsyncIterator[asyncio.Task[None]]:
     """Run a task during the block, then set its stop event and await it."""
@@ -395,9 +412,9 @@ def require_unique_names(consumers: Iterable[Consumer]) -> None:
     seen: set[tuple[str, str | None]] = set()
     for consumer in consumers:
         # The same name on another broker is allowed: that is how a consumer migrates.
-        if (consumer.name, consumer.broker) in seen:
+        if (consumer.group, consumer.broker) in seen:
             raise SettingsError(
                 f"two consumers are called {consumer.name!r}, and each would get only some of "
                 "the messages: give each a unique name"
             )
-        seen.add((consumer.name, consumer.broker))
+        seen.add((consumer.group, consumer.broker))

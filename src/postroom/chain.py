@@ -12,10 +12,13 @@ from postroom.message import Message
 CAUSATION, CORRELATION = "causation-id", "correlation-id"
 TRACEPARENT, TRACESTATE = "traceparent", "tracestate"
 
+OUTBOX = "postroom-outbox"
+"""The name of the outbox that a message comes from; relays of named outboxes add it."""
+
 TraceHeaders = tuple[str, str]
 """A well-formed `traceparent`, and its `tracestate` or an empty string."""
 
-_LABELS = frozenset({"postroom-seq", "postroom-epoch", "postroom-cloudevent"})
+_LABELS = frozenset({"postroom-seq", "postroom-epoch", "postroom-cloudevent", OUTBOX})
 """Headers that a relay adds to one message; they must not be copied to another."""
 _EVENT_ID = "ce-id"
 _TRACEPARENT = re.compile(

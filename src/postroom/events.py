@@ -12,6 +12,9 @@ from postroom.message import Entry, Message
 class Event:
     """The base class of all events."""
 
+    outbox: str | None = None
+    """The name of the outbox that the event is about, if it has one."""
+
 
 # The relay
 
@@ -381,6 +384,29 @@ class ConsumerResumed(Event):
     consumer: str
     stored: bool = False
     """As for `ConsumerPaused`."""
+
+
+# Many outboxes
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OutboxAdded(Event):
+    """The discovery callback listed a new outbox, or a new URL for one."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OutboxRemoved(Event):
+    """The discovery callback no longer lists the outbox; its relay and consumers stop."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OutboxFailed(Event):
+    """The relay or a consumer of one of many outboxes failed, and restarts after `delay`."""
+
+    part: str
+    """`relay`, or `consumer NAME`."""
+    error: str
+    delay: timedelta
 
 
 # The process and operators

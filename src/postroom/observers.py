@@ -40,4 +40,14 @@ class Subscribers(Observers):
             self._observers = tuple(remaining)
 
 
+def naming(outbox: str) -> Observer:
+    """Return an observer that sets `Event.outbox` for the observers after it."""
+
+    def name(event: Event) -> None:
+        # Nobody has seen the event yet, and a copy would slow down every message.
+        object.__setattr__(event, "outbox", outbox)
+
+    return name
+
+
 _log = logging.getLogger(__name__)

@@ -39,6 +39,8 @@ class Route:
     """Also send CloudEvents attributes, with this source: a URI, or a reference like `/shop`."""
     allow_no_subscribers: bool = False
     """Count a message as sent when the broker drops it because its topic has no subscriber."""
+    per_outbox: bool = False
+    """Publish to `OUTBOX.TOPIC`, so that each tenant has its own topics and queues."""
 
     @property
     def places(self) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from types import MappingProxyType
-from typing import Literal, NamedTuple, Protocol, runtime_checkable
+from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
 from postroom._arguments import check_fields
 from postroom.lane import Lane
@@ -604,4 +604,18 @@ class Upgradable(Protocol):
 
     async def pending_migrations(self) -> Sequence[str]:
         """Return the names of the migrations that `migrate` would apply."""
+        ...
+
+
+@runtime_checkable
+class Sharing(Protocol):
+    """Optional: a store that can share connections with other outboxes in its database."""
+
+    def share(self, pools: dict[object, Any]) -> None:
+        """Use the pool in `pools` for this database, or add one; call it before `open`."""
+        ...
+
+    @property
+    def watched(self) -> bool:
+        """Whether `wait` returns after every put, and when this property becomes false."""
         ...

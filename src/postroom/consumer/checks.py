@@ -81,7 +81,7 @@ class SubscriptionChecks:
             self._warn(one)
         if not isinstance(self._broker, SubscriptionChecker):
             return ()
-        found = await self._broker.check_subscription(options.name, options.topics, repair=True)
+        found = await self._broker.check_subscription(options.group, options.topics, repair=True)
         for one in found:
             self._warn(one)
         return tuple(f"{one.problem} ({one.fix})" for one in found)

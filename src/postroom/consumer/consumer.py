@@ -17,7 +17,6 @@ from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.result import Result
 from postroom.consumer.subscription import Subscription
 from postroom.consumer.versions import VersionTracker
-from postroom.errors import SettingsError
 from postroom.observers import Observers
 from postroom.tracing import tracer
 
@@ -69,10 +68,7 @@ class _Runtime:
 
     def __init__(self, options: ConsumerOptions, stop: asyncio.Event, driver: str = "") -> None:
         """Build the components; no more handlers can be registered after this."""
-        if not options.topics:
-            raise SettingsError(
-                f"consumer {options.name} has no handlers; register some with .on()"
-            )
+        options.check()
         options.handlers.complete = True
         self._options = options
         self._stop = stop

@@ -159,7 +159,7 @@ class _TaskExecutor:
         """Return the error as a value: a task that raises SystemExit would stop the event loop."""
 
         def wrap(connection: Any) -> HandlerTransaction:
-            return _TaskTransaction(connection, self._options.name, self._outbox, parent)
+            return _TaskTransaction(connection, self._options, self._outbox, parent)
 
         try:
             return await _transact(self._begin, wrap, work, cause, span), None
@@ -179,11 +179,15 @@ class _TaskExecutor:
 
 class _TaskTransaction:
     def __init__(
-        self, connection: Any, consumer: str, outbox: Outbox, parent: asyncio.Task[Any] | None
+        self,
+        connection: Any,
+        options: ConsumerOptions,
+        outbox: Outbox,
+        parent: asyncio.Task[Any] | None,
     ) -> None:
         self.joined = join_async(connection)
         self._connection = connection
-        self._consumer = consumer
+        self._options = options
         self._outbox = outbox
         self._parent = parent
 
@@ -191,7 +195,8 @@ class _TaskTransaction:
         self, message: Message, attempt: int | None, span: ProcessSpan
     ) -> AsyncContext[Any]:
         return AsyncContext(
-            consumer=self._consumer,
+            consumer=self._options.name,
+            _tenant=self._options.tenant,
             message=message,
             attempt=attempt,
             connection=self._connection,
@@ -281,7 +286,7 @@ class _ThreadExecutor:
     ) -> T:
         def in_thread(job: _Job) -> T:
             def wrap(connection: Any) -> HandlerTransaction:
-                return _ThreadTransaction(connection, self._options.name, self._outbox, job)
+                return _ThreadTransaction(connection, self._options, self._outbox, job)
 
             return at_once(_transact(self._begin, wrap, work, cause, span))
 
@@ -302,16 +307,19 @@ class _ThreadExecutor:
 
 
 class _ThreadTransaction:
-    def __init__(self, connection: Any, consumer: str, outbox: SyncOutbox, job: "_Job") -> None:
+    def __init__(
+        self, connection: Any, options: ConsumerOptions, outbox: SyncOutbox, job: "_Job"
+    ) -> None:
         self.joined = join(connection)
         self._connection = connection
-        self._consumer = consumer
+        self._options = options
         self._outbox = outbox
         self._job = job
 
     def context(self, message: Message, attempt: int | None, span: ProcessSpan) -> Context[Any]:
         return Context(
-            consumer=self._consumer,
+            consumer=self._options.name,
+            _tenant=self._options.tenant,
             message=message,
             attempt=attempt,
             connection=self._connection,

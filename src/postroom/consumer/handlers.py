@@ -1,5 +1,6 @@
 """The registry that maps message types to handlers, and the contexts that handlers receive."""
 
+import copy
 import hashlib
 import inspect
 import sys
@@ -11,7 +12,7 @@ from typing import Any, Generic, NamedTuple, TypeVar, Unpack
 
 from postroom._arguments import check_arguments, check_run
 from postroom._clock import check_span
-from postroom.chain import caused_by
+from postroom.chain import OUTBOX, caused_by
 from postroom.codecs import PutOptions, decode
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
 from postroom.connections import AsyncConnection, SyncConnection
@@ -35,14 +36,23 @@ class _BaseContext:
     attempt: int | None
     """1 for the first attempt; None if the broker does not count attempts."""
     _span: ProcessSpan = field(default=NO_SPAN, repr=False, compare=False)
+    _tenant: str | None = field(default=None, repr=False)
+
+    @property
+    def tenant(self) -> str | None:
+        """The tenant of a `TenantConsumer`; otherwise the name of the outbox that sent the message.
+
+        None if that outbox has no name.
+        """
+        return self._tenant or self.message.headers.get(OUTBOX)
 
     def idempotency_key(self, step: str) -> str:
         """Return an idempotency key for an external call, which the inbox cannot deduplicate.
 
-        The key depends only on the consumer, the message id and `step`, so it is stable across
-        crashes, redeliveries and replays, and differs between steps.
+        The key depends only on the consumer, its tenant, the message id and `step`, so it is stable
+        across crashes, redeliveries and replays, and differs between steps.
         """
-        parts = (self.consumer, self.message.id, step)
+        parts = (self.consumer, self.message.id, step, *filter(None, [self._tenant]))
         sized = b"".join(len(part.encode()).to_bytes(4) + part.encode() for part in parts)
         return hashlib.sha256(sized).hexdigest()[:32]
 
@@ -122,12 +132,23 @@ class Handlers:
         self._untyped: dict[str, _Registration | None] = {}
         """By topic: the handler for untyped messages; None if the topic has several types."""
         self._keyed: list[tuple[str, str, str | None]] = []
+        self._prefix = ""
         self.complete = False
         """Whether a consumer has started; it reads topics and handler kinds only once."""
 
     def __iter__(self) -> Iterator[Handler]:
         """Iterate over the handlers."""
         return (registration.handler for registration in self._table.values())
+
+    def of_tenant(self, tenant: str) -> "Handlers":
+        """Return the same handlers, for the topics of this tenant."""
+        handlers = copy.copy(self)
+        handlers._prefix = f"{tenant}."  # noqa: SLF001 - a copy of this object
+        return handlers
+
+    def types(self) -> Iterator[tuple[str, str | None]]:
+        """Yield each handled type's current name, and the topic given for it."""
+        return ((names[0], topic) for topic, names in self._topics)
 
     def topics(self, routes: Routes) -> tuple[str, ...]:
         """Return the topics of the handled types, in registration order.
@@ -138,7 +159,7 @@ class Handlers:
         for topic, names in self._topics:
             for name in names:
                 route = routes.of_type(name)
-                found[topic or (route and route.topic) or name] = None
+                found[self._prefix + (topic or (route and route.topic) or name)] = None
         return tuple(found)
 
     def keyed(self, routes: Routes) -> Iterator[KeyedType]:
@@ -224,7 +245,7 @@ class Handlers:
             return registration
         # Drivers name a message without a type after its topic.
         listed = (self._table[name] for name in envelope_types(message) if name in self._table)
-        return self._untyped.get(message.topic) or next(listed, None)
+        return self._untyped.get(message.topic.removeprefix(self._prefix)) or next(listed, None)
 
 
 def _no_type(message: Message) -> str:

@@ -89,6 +89,8 @@ class ConsumerOptions:
     observers: Sequence[Observer] = ()
     """Functions that receive the consumer's events."""
     clock: Clock = field(default_factory=SystemClock)
+    tenant: str | None = None
+    """Set by `TenantConsumer`: the outbox whose own topics and queue it consumes."""
     handlers: Handlers = field(default_factory=Handlers)
     """Filled by `on` and `on_batch`; pass another consumer's to share its handlers."""
 
@@ -131,6 +133,31 @@ class ConsumerOptions:
     def max_payload_bytes(self) -> int:
         """How large a payload may be after decompression."""
         return (self.limits or Limits()).max_payload_bytes
+
+    @property
+    def group(self) -> str:
+        """Its consumer group on the broker: its name, or `NAME@TENANT`."""
+        return self.name if self.tenant is None else f"{self.name}@{self.tenant}"
+
+    def check(self) -> None:
+        """Raise SettingsError if it has no handlers, or the routes send to other topics."""
+        if not self.topics:
+            raise SettingsError(f"consumer {self.name} has no handlers; register some with .on()")
+        routes = self.routes or Routes()
+        for name, topic in self.handlers.types() if self.broker is not None else ():
+            route = routes.of_type(name)
+            if route is None or route.consumers:
+                continue
+            if self.tenant is not None and not route.per_outbox:
+                raise SettingsError(
+                    f"consumer {self.name!r} has a queue per tenant, but {name} goes to one topic "
+                    "for all tenants: give that type a route with per_outbox = true"
+                )
+            if self.tenant is None and route.per_outbox and topic is None:
+                raise SettingsError(
+                    f"consumer {self.name!r} would receive no {name}, because route {route.name!r} "
+                    "has a topic per outbox: use a TenantConsumer, or remove per_outbox"
+                )
 
     @property
     def topics(self) -> tuple[str, ...]:

@@ -116,7 +116,7 @@ class Subscription:
         warnings = await checks.before_subscribing()
         prefetch = self._stalls.prefetch
         subscription = broker.subscribe(
-            self._options.topics, group=self._consumer, prefetch=prefetch
+            self._options.topics, group=self._options.group, prefetch=prefetch
         )
         async with subscription as deliveries:
             self._observers.emit(events.Subscribed(consumer=self._consumer, warnings=warnings))

@@ -38,6 +38,9 @@ _LEVELS: Mapping[type[events.Event], int] = {
     events.Resumed: _INFO,
     events.StoreLost: _WARNING,
     events.StoreBack: _INFO,
+    events.OutboxAdded: _INFO,
+    events.OutboxRemoved: _INFO,
+    events.OutboxFailed: _ERROR,
     events.Stopping: _INFO,
     events.Warned: _WARNING,
     events.ConsumerStarted: _INFO,
@@ -156,6 +159,8 @@ class LogObserver:
 
     def _add(self, event: events.Event) -> None:
         group, count = _group_of(event)
+        if event.outbox is not None:
+            group = (("outbox", event.outbox), *group)
         sums = self._sums.get(type(event))
         if sums is None:
             sums = self._sums[type(event)] = _Sums(self._begin())

@@ -186,6 +186,7 @@ class Dispatcher:
         batch = await self._claim(lanes, await self._read(lanes))
         if not batch.entries:
             return done
+        self.sweeper.soon()
         try:
             self._observers.emit(events.Read(route=self.route.name, entries=batch.entries))
             return await self._plan_round(batch, done)

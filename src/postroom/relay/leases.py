@@ -9,6 +9,7 @@ from postroom._clock import Clock
 from postroom.events import LanesGiven, LanesLost, LanesTaken, Renewed
 from postroom.lane import Lane
 from postroom.observers import Observers
+from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.store import Store
 
@@ -34,6 +35,7 @@ class LaneLeases:
         self._store = store
         self._relay = relay
         self._options = options
+        self._intervals = Intervals(store, options)
         self._clock = clock
         self._observers = observers
         self._reachable = reachable
@@ -102,8 +104,7 @@ class LaneLeases:
                 busy=tuple(self._busy),
             )
             self._valid_until = sent_at + self._options.lease.total_seconds()
-            pause = min(self._options.renewal, self._options.share).total_seconds()
-            self._renew_at = sent_at + pause
+            self._renew_at = sent_at + self._intervals.renewal.total_seconds()
             self._reported = reachable
             remaining = timedelta(seconds=max(self.remaining, 0))
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))

@@ -30,6 +30,8 @@ class RelayOptions:
     """Maximum time between two polls of the outbox; a wake-up triggers an earlier one."""
     sweep: timedelta = timedelta(seconds=1)
     """Interval of the sweep that frees held rows that nothing blocks."""
+    idle_poll: timedelta = timedelta(seconds=10)
+    """Replaces `poll` and `sweep` for an idle outbox on a shared pool, which reports each put."""
     keep_sent: bool = True
     """Whether to keep sent rows until they are pruned, instead of deleting them immediately."""
     suspect_after: int = 2
@@ -47,6 +49,7 @@ class RelayOptions:
         check_span("lease", self.lease, least=timedelta(milliseconds=100))
         for name in ("share", "poll", "sweep"):
             check_span(name, getattr(self, name))
+        check_span("idle_poll", self.idle_poll, least=timedelta(milliseconds=1))
         if not timedelta(0) < self.renewal * 2 < self.lease:
             raise ValueError("renewal must be positive and less than half of the lease")
         if not timedelta(0) < self.publish_timeout <= self.lease - self.renewal:

@@ -7,13 +7,21 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from datetime import timedelta
 from typing import Protocol, runtime_checkable
 
 from postroom._clock import Clock
 from postroom.broker import BrokerFeatures, Pipelining, Publisher
+from postroom.chain import OUTBOX
 from postroom.cloudevents import event_of
-from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    OutcomeUnknown,
+    RefusedForNow,
+    SettingsError,
+)
 from postroom.events import Published, Publishing
 from postroom.lane import Lane
 from postroom.message import Entry, Message
@@ -66,8 +74,15 @@ class RelayBroker(Publisher, Protocol):
 class BrokerCarrier:
     """A carrier that publishes to a broker."""
 
-    def __init__(self, broker: RelayBroker, route: Route) -> None:
-        """Publish to `broker` with the settings of `route`."""
+    def __init__(self, broker: RelayBroker, route: Route, outbox: str | None = None) -> None:
+        """Publish to `broker` with the settings of `route`, from the outbox of this name."""
+        if route.per_outbox and outbox is None:
+            raise SettingsError(
+                f"route {route.name!r} has per_outbox, but this outbox has no name: list it under "
+                "[outboxes], or set `outbox_name`"
+            )
+        self._labels = {} if outbox is None else {OUTBOX: outbox}
+        self._prefix = f"{outbox}." if route.per_outbox else ""
         self._broker = broker
         self.name: str = getattr(broker, "name", "")
         self._source = route.cloudevents
@@ -88,7 +103,9 @@ class BrokerCarrier:
     ) -> Sequence[Answer]:
         """Publish the messages."""
         epochs = {number: str(lane.epoch) for number, lane in lanes.items()}
-        messages = [_with_debug_headers(entry, epochs[entry.lane]) for entry in entries]
+        messages = [_labelled(entry, epochs[entry.lane], self._labels) for entry in entries]
+        if self._prefix:
+            messages = [replace(one, topic=self._prefix + one.topic) for one in messages]
         if self._source is not None:
             messages = [event_of(message, self._source) for message in messages]
         return await self._publish(messages, timeout=timeout)
@@ -98,9 +115,13 @@ class BrokerCarrier:
         await self._broker.ping()
 
 
-def carrier_of(destination: RelayBroker | Carrier, route: Route) -> Carrier:
+def carrier_of(
+    destination: RelayBroker | Carrier, route: Route, outbox: str | None = None
+) -> Carrier:
     """Return `destination` if it is a carrier; otherwise wrap the broker in one."""
-    return destination if isinstance(destination, Carrier) else BrokerCarrier(destination, route)
+    if isinstance(destination, Carrier):
+        return destination
+    return BrokerCarrier(destination, route, outbox)
 
 
 def error_of(answer: BrokerError | Retry | Dead) -> str:
@@ -108,10 +129,10 @@ def error_of(answer: BrokerError | Retry | Dead) -> str:
     return answer.reason if isinstance(answer, BrokerError) else answer.error
 
 
-def _with_debug_headers(entry: Entry, epoch: str) -> Message:
-    """Add the seq and epoch headers. They are for debugging only; nothing may depend on them."""
+def _labelled(entry: Entry, epoch: str, others: Mapping[str, str]) -> Message:
+    """Add the relay's headers. Seq and epoch are for debugging only; nothing may depend on them."""
     message = entry.message
-    labels = {"postroom-seq": str(entry.seq), "postroom-epoch": epoch}
+    labels = {"postroom-seq": str(entry.seq), "postroom-epoch": epoch, **others}
     return message.with_headers({**message.headers, **labels} if message.headers else labels)
 
 

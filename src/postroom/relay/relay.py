@@ -17,10 +17,11 @@ from postroom.errors import PostroomError, SettingsError, StoreError, printable
 from postroom.events import Observer
 from postroom.observers import Observers
 from postroom.relay.dispatcher import Dispatcher
+from postroom.relay.intervals import Intervals
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
 from postroom.relay.outages import Outage, StoreOutageGuard
-from postroom.relay.publisher import Carrier, RelayBroker
+from postroom.relay.publisher import Carrier, RelayBroker, carrier_of
 from postroom.relay.results import Step
 from postroom.route import DEFAULT_BROKER, Route, Routes
 from postroom.store import Store
@@ -55,6 +56,7 @@ class Relay:
         observers: Iterable[Observer] = (),
         clock: Clock | None = None,
         name: str | None = None,
+        outbox: str | None = None,
     ) -> None:
         """Create a relay from `store` to `broker`; both must already be open.
 
@@ -62,7 +64,7 @@ class Relay:
         does not stop the routes of the others.
 
         `name` must be unique among all relays that ever run. The default consists of the host name,
-        the process id and a random suffix.
+        the process id and a random suffix. `outbox` is sent in the header `postroom-outbox`.
         """
         check_arguments(
             Relay.__init__,
@@ -75,10 +77,12 @@ class Relay:
             observers=observers,
             clock=clock,
             name=name,
+            outbox=outbox,
         )
         self.name = name or f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
         self._store = store
         self._options = options or RelayOptions()
+        self._intervals = Intervals(store, self._options)
         self._clock = clock or SystemClock()
         self._observers = Observers(observers)
         self._leases = LaneLeases(
@@ -91,7 +95,7 @@ class Relay:
         )
         every = {DEFAULT_BROKER: broker, **(brokers or {})}
         self._dispatchers = [
-            self._dispatcher(route, _broker_of(route, every))
+            self._dispatcher(route, carrier_of(_broker_of(route, every), route, outbox))
             for route in (Routes() if routes is None else routes)
             if not route.consumers
         ]
@@ -221,8 +225,8 @@ class Relay:
         The deadline allows for a round (less than a lease to publish, plus the settle), for idle
         loops that wait in turn, and for the backoff during a database outage.
         """
-        options = self._options
-        within = 2 * options.lease + options.probe.maximum + (1 + options.overlap) * options.poll
+        options, poll = self._options, self._intervals.poll
+        within = 2 * options.lease + options.probe.maximum + (1 + options.overlap) * poll
         self._observers.emit(events.Turned(relay=self.name, loop=loop, within=within))
 
     async def _wait_for_work(self, dispatcher: Dispatcher) -> None:
@@ -230,7 +234,7 @@ class Relay:
         # polls again anyway.
         if dispatcher.idle and math.isfinite(dispatcher.next_in):
             self._route_idle.set()
-        await dispatcher.wait_for_work(self._options.poll)
+        await dispatcher.wait_for_work(self._intervals.poll)
 
     async def _renew_loop(self) -> None:
         while True:
@@ -248,8 +252,10 @@ class Relay:
         """Wait for commits, but only while a route is idle; a busy route polls anyway."""
         while True:
             await self._route_idle.wait()
-            await self._guarded(lambda: self._store.wait(self._options.poll))
+            await self._guarded(lambda: self._store.wait(self._intervals.wait))
             self._route_idle.clear()
+            for dispatcher in self._dispatchers:
+                dispatcher.sweeper.soon()  # the commit may have scheduled a message
             self._wake_all()
 
     async def _guarded(self, work: Callable[[], Awaitable[T]]) -> T | None:

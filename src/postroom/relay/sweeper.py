@@ -8,6 +8,7 @@ from postroom._clock import Clock
 from postroom.errors import StoreError
 from postroom.lane import Lane
 from postroom.observers import Observers
+from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.store import Store
 
@@ -21,6 +22,7 @@ class Sweeper:
         """Sweep `store` at least once per `options.sweep`."""
         self._store = store
         self._options = options
+        self._intervals = Intervals(store, options)
         self._clock = clock
         self._observers = observers
         self._lanes: Sequence[Lane] = ()
@@ -29,6 +31,8 @@ class Sweeper:
         self._next_at = 0.0
         self._orphans_at = 0.0
         self._immediately = False
+        self._changed = False
+        """Whether rows have changed since the last sweep began."""
 
     @property
     def next_in(self) -> float:
@@ -48,6 +52,12 @@ class Sweeper:
         # A separate flag, because a running sweep overwrites `_next_at` when it ends.
         self._immediately = True
 
+    def soon(self) -> None:
+        """Sweep within the normal interval, not the idle one, because rows have changed."""
+        if self._intervals.watched:
+            self._changed = True
+            self.within(self._options.sweep)
+
     def restart(self) -> None:
         """Make the next sweep immediate and complete."""
         self._lanes = ()
@@ -60,7 +70,7 @@ class Sweeper:
             self._next_at = self._orphans_at = now
         if now < self._next_at and not self._immediately:
             return 0
-        self._immediately = False
+        self._immediately = self._changed = False
         orphans = now >= self._orphans_at
         try:
             swept = await self._store.sweep(lanes, limit=self._options.batch, orphans=orphans)
@@ -72,7 +82,8 @@ class Sweeper:
             self._ahead = await self._store.now() - self._clock.now()
             self._orphans_at = now + self._options.sweep.total_seconds()
         ready = swept.due + swept.scheduled + swept.freed
-        self._next_at = now + self._options.sweep.total_seconds()
+        interval = self._options.sweep if self._changed or ready else self._intervals.sweep
+        self._next_at = now + interval.total_seconds()
         if ready:
             self._observers.emit(
                 events.Swept(due=swept.due, scheduled=swept.scheduled, freed=swept.freed)

@@ -3,7 +3,7 @@
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeVar
@@ -201,7 +201,7 @@ class Database:
     async def _in_transaction(self, begin: str, seconds: float) -> AsyncIterator[Any]:
         """Yield a connection in a transaction; on any error, roll back or close the connection."""
         pool = self._open_pool()
-        async with pool.acquire(timeout=self._connector.total_timeout) as connection:
+        async with self._acquire(pool) as connection:
             try:
                 await self._start(connection, begin, seconds)
                 yield connection
@@ -218,6 +218,12 @@ class Database:
             except BaseException:
                 _terminate(connection)
                 raise
+
+    def _acquire(self, pool: Any) -> AbstractAsyncContextManager[Any]:
+        acquiring: AbstractAsyncContextManager[Any] = pool.acquire(
+            timeout=self._connector.total_timeout
+        )
+        return acquiring
 
     async def _start(self, connection: Any, begin: str, seconds: float) -> None:
         """Begin the transaction; raise `_NotBegun`, for a retry, if the connection is dead."""

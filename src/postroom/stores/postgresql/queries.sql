@@ -905,6 +905,31 @@ from (
 ) as until, postroom_asleep as asleep
 where asleep.last_value < until.moment - cast(:length as bigint) / 2;
 
+-- name: watch-objects
+-- Reads the sequence too, so that it fails if the watcher's query would.
+select cast(cast('postroom_place' as regclass) as bigint),
+    cast(cast('postroom_outbox' as regclass) as bigint), pg_sequence_last_value('postroom_place');
+
+-- name: watch-positions
+-- Gives -1 for a sequence that was dropped or may no longer be read.
+select array_agg(
+    case
+        when has_sequence_privilege(cast(id as oid), 'usage, select')
+            then coalesce(pg_sequence_last_value(cast(id as regclass)), 0)
+        else -1
+    end
+    order by number
+)
+from unnest(cast(:sequences as bigint[])) with ordinality as watched (id, number);
+
+-- name: watch-writers
+select cast(relation as bigint), array_agg(virtualtransaction)
+from pg_locks
+where locktype = 'relation' and mode = 'RowExclusiveLock'
+    and database = (select oid from pg_database where datname = current_database())
+    and cast(relation as bigint) = any (cast(:tables as bigint[]))
+group by relation;
+
 -- name: own-session
 -- For a session that no pooler shares. Prepared reads use a generic plan and these settings, also
 -- when they are replanned.

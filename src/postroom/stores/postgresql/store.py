@@ -30,7 +30,9 @@ from postroom.stores.postgresql.names import Names, migrations, queries
 from postroom.stores.postgresql.read_connection import ReadConnection
 from postroom.stores.postgresql.schema import create_schema, require_utf8
 from postroom.stores.postgresql.search_budget import Progress
+from postroom.stores.postgresql.shared_pool import POOL_SIZE, SHARE_SIZE, PoolShare, SharedPool
 from postroom.stores.postgresql.transaction import Transaction
+from postroom.stores.postgresql.watcher import Watch, Watcher
 from postroom.stores.rows import used_lanes
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.migrations import check, script
@@ -81,19 +83,43 @@ class PostgresqlStore(SqlStore):
         self._migrations = migrations(self._names)
         self._marks = Marks(lookback=LOOKBACK)
         self._progress = Progress()
-        self._database = Database(
-            dsn,
-            self._sql,
-            size=connections,
-            timeouts=patience or Patience(),
-            now=self._now,
-            password=password,
+        self._password = password
+        self._use(
+            Database(
+                dsn,
+                self._sql,
+                size=connections,
+                timeouts=patience or Patience(),
+                now=self._now,
+                password=password,
+            )
         )
-        self._dialect = PostgresqlDialect(self._database, self._names)
-        self._database.check = self._check
-        self._database.on_lost = self._forget
         self._listener: Listener | None = None
         self._reader: ReadConnection | None = None
+        self._watch: Watch | None = None
+
+    def _use(self, database: Database) -> None:
+        self._database = database
+        self._dialect = PostgresqlDialect(database, self._names)
+        database.check = self._check
+        database.on_lost = self._forget
+
+    def share(self, pools: dict[object, Any]) -> None:
+        """Share connections with the other stores of this URL, if it has a schema or a prefix."""
+        if self._names == Names(None, "postroom_"):
+            return
+        if (key := (self.dsn, self._password)) not in pools:
+            timeouts = self._database.timeouts
+            pool = SharedPool(self.dsn, size=POOL_SIZE, timeouts=timeouts, password=self._password)
+            pools[key] = pool, Watcher(self.dsn, self._password)
+        pool, watcher = pools[key]
+        self._use(PoolShare(pool, self.dsn, self._sql, size=SHARE_SIZE, now=self._now))
+        self._watch = Watch(watcher, self._database)
+
+    @property
+    def watched(self) -> bool:
+        """Whether `wait` returns after every put; only on a shared pool."""
+        return self._watch is not None and self._watch.active
 
     @property
     def url(self) -> str:
@@ -124,7 +150,7 @@ class PostgresqlStore(SqlStore):
     async def open(self) -> None:
         """Connect; idempotent."""
         await self._database.open()
-        if self._listener is None:
+        if self._listener is None and self._watch is None:
             self._listener = Listener(self._database, self._wrap)
             self._reader = ReadConnection(self._database, self._wrap_prepared)
 
@@ -137,6 +163,8 @@ class PostgresqlStore(SqlStore):
         try:
             if reader is not None:
                 await reader.close()
+            if self._watch is not None:
+                await self._watch.close()
         finally:
             await self._database.close()
         self._marks.forget()
@@ -290,7 +318,7 @@ class PostgresqlStore(SqlStore):
         time. A transaction that began before the wait may send no notification, so the caller must
         still poll.
         """
-        listener = self._listener
+        listener = self._watch or self._listener
         if listener is None:
             self._database.require_open()
             return

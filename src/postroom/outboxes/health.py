@@ -1,0 +1,40 @@
+"""Combine the health of many outboxes, so that one that fails does not fail the process."""
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+
+from postroom.observe.health import Health, Report
+from postroom.outboxes.member import Member
+
+
+class CombinedHealth(Health):
+    """Ready while any outbox works; the problems of the others are warnings."""
+
+    def __init__(
+        self, members: Callable[[], Iterable[Member]], problems: Callable[[], Iterable[str]]
+    ) -> None:
+        """Combine these members; `problems` returns those of the discovery."""
+        super().__init__()
+        self._members = members
+        self._problems = problems
+
+    def report(self) -> Report:
+        """Return the current health."""
+        own = super().report()
+        parts, live = dict(own.parts), own.live
+        warnings = [*own.warnings, *self._problems()]
+        outboxes: dict[str, tuple[str, ...]] = {}
+        for member in self._members():
+            member.health.longest_handler = self.longest_handler
+            report = member.report()
+            live = live and report.live
+            if member.name is None:
+                parts |= report.parts
+                warnings += report.warnings
+            elif report.parts:
+                outboxes[f"outbox {member.name}"] = report.reasons
+                warnings += (f"outbox {member.name}: {note}" for note in report.warnings)
+        if not all(outboxes.values()):
+            warnings += (f"{name}: {why}" for name, reasons in outboxes.items() for why in reasons)
+            outboxes = {name: () for name, reasons in outboxes.items() if not reasons}
+        return replace(own, parts=parts | outboxes, live=live, warnings=tuple(warnings))

@@ -1,0 +1,129 @@
+"""One of many outboxes: a `Postroom` on shared brokers, whose failures are retried."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
+from types import TracebackType
+from typing import Self
+
+from postroom import events
+from postroom.app import Postroom
+from postroom.broker import Broker
+from postroom.observe.health import Report
+from postroom.observers import Observers
+from postroom.outboxes.discovery import reason_of
+from postroom.route import DEFAULT_BROKER
+from postroom.settings import Settings
+from postroom.store import Store
+
+_RECOVERY = 1.0
+"""Seconds for which a restarted relay or consumer must run to count as recovered."""
+
+Work = Callable[[Postroom, asyncio.Event], Awaitable[None]]
+
+
+def part_of(consumer: str) -> str:
+    """Return the name under which a consumer's failures are reported."""
+    return f"consumer {consumer}"
+
+
+class Member(Postroom):
+    """Opens its store on first use. `Outboxes` closes it, and owns the brokers."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        store: Store,
+        brokers: Mapping[str, Broker],
+        observers: Sequence[events.Observer],
+        actor: str,
+    ) -> None:
+        super().__init__(
+            settings,
+            store=store,
+            broker=brokers[DEFAULT_BROKER],
+            brokers=brokers,
+            observers=observers,
+            actor=actor,
+        )
+        self.failures: dict[str, str] = {}
+        """Why the relay or a consumer is waiting to be restarted."""
+        self._is_open = False
+        self._lock = asyncio.Lock()
+        self._running = 0
+        self._retired = False
+
+    async def __aenter__(self) -> Self:
+        """Open the store, unless it is open."""
+        async with self._lock:
+            if not self._is_open:
+                await super().__aenter__()
+                self._is_open = True
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        """Leave the store open, because a relay or consumer may be using it."""
+
+    async def close(self) -> None:
+        """Close the store, if it is open."""
+        if self._is_open:
+            self._is_open = False
+            await super().__aexit__(None, None, None)
+        self._lock = asyncio.Lock()  # the next use may be on another event loop
+
+    async def retire(self) -> None:
+        """Close the store as soon as nothing runs on it."""
+        self._retired = True
+        if not self._running:
+            await self.close()
+
+    def report(self) -> Report:
+        """Return its health; what has failed is restarted here, and needs no new process."""
+        report = self.health.report()
+        failed = {part: (f"has failed: {why}",) for part, why in dict(self.failures).items()}
+        return replace(report, parts=failed, live=True) if failed else report
+
+    async def supervise(self, part: str, work: Work, stop: asyncio.Event) -> None:
+        """Run `work` until `stop` is set, and restart it with a backoff after any error."""
+        self._running += 1
+        failures = 0
+        try:
+            while not stop.is_set():
+                try:
+                    await self._attempt(part, work, stop)
+                except Exception as error:  # noqa: BLE001 - it must not stop the other outboxes
+                    failures = failures + 1 if part in self.failures else 1
+                    await self._wait_after(part, error, failures, stop)
+        finally:
+            self.failures.pop(part, None)
+            self._running -= 1
+            if self._retired:
+                await self.retire()
+
+    async def _wait_after(
+        self, part: str, error: Exception, failures: int, stop: asyncio.Event
+    ) -> None:
+        reason, delay = reason_of(error), self.settings.relay.probe.delay(failures)
+        self.failures[part] = reason
+        Observers(self.observers).emit(events.OutboxFailed(part=part, error=reason, delay=delay))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(delay.total_seconds()):
+                await stop.wait()
+
+    async def _attempt(self, part: str, work: Work, stop: asyncio.Event) -> None:
+        await self.__aenter__()
+        # A wrong schema or `begin` fails at once, so what keeps running has recovered.
+        recovered = asyncio.get_running_loop().call_later(_RECOVERY, self.failures.pop, part, None)
+        try:
+            await work(self, stop)
+        finally:
+            recovered.cancel()
+
+    async def _open_brokers(self, opened: AsyncExitStack) -> None:
+        pass

@@ -1,0 +1,443 @@
+"""`Outboxes`: run relays and consumers for a changing set of outboxes."""
+
+import asyncio
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
+from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Self
+
+from postroom import events
+from postroom._arguments import check_arguments
+from postroom._signals import stopped_by_signals
+from postroom._tasks import task_group
+from postroom.app import Postroom, in_background, require_unique_names
+from postroom.broker import Broker
+from postroom.consumer import Consumer
+from postroom.doctor import implicit_broker
+from postroom.drivers import broker_of, open_store, store_of
+from postroom.errors import PostroomError, SettingsError, StoreError
+from postroom.events import Event, Observer
+from postroom.observe.logs import LogObserver
+from postroom.observers import Observers, Subscribers
+from postroom.outboxes.discovery import Discover, Discoverer, reason_of
+from postroom.outboxes.health import CombinedHealth
+from postroom.outboxes.member import Member, Work, part_of
+from postroom.outboxes.tenant_consumer import TenantConsumer
+from postroom.route import DEFAULT_BROKER, Routes
+from postroom.settings import Settings, check_outbox_name, require_broker, unknown_outbox
+from postroom.store import Sharing, Writer
+
+_DISCOVERY = "discovery"
+
+
+class Outboxes:
+    """Many outboxes, one per module or tenant, which share brokers, routes and observers.
+
+    `outboxes["acme"]` is the `Postroom` of one outbox. An outbox that fails is reported and
+    retried, and does not stop the others.
+
+        async with Outboxes.from_settings() as outboxes:
+            await outboxes.serve(billing)
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        discover: Discover | None = None,
+        broker: Broker | None = None,
+        brokers: Mapping[str, Broker] | None = None,
+        observers: Iterable[Observer] | None = None,
+        actor: str = "",
+        patient: bool = False,
+    ) -> None:
+        """Take the outboxes that the settings name; nothing connects yet.
+
+        `discover` replaces `discovery.callback`. It is first called by `async with`, which raises
+        SettingsError if the call fails, unless `patient` is set. See `Postroom` for the rest.
+        """
+        check_arguments(
+            Outboxes.__init__,
+            SettingsError,
+            settings=settings,
+            discover=discover,
+            broker=broker,
+            brokers=brokers,
+            observers=observers,
+            actor=actor,
+            patient=patient,
+        )
+        callback = discover or settings.discovery.callback
+        if callback is None and not settings.by_outbox:
+            raise SettingsError(
+                'the settings name no outbox: under [outboxes], add NAME = "URL", or set '
+                "discovery.callback"
+            )
+        self.settings = settings
+        self.routes = Routes(settings.routes)
+        given = {**({DEFAULT_BROKER: broker} if broker else {}), **(brokers or {})}
+        self.brokers: Mapping[str, Broker] = {
+            name: broker_of(settings, name) for name in settings.by_broker if name not in given
+        } | given
+        self.problems: Mapping[str, str] = {}
+        """Why discovered outboxes are left out, or why the last discovery failed."""
+        self._members: dict[str, Member] = {}
+        self._unnamed: list[Member] = []
+        """These run the consumers whose database is none of the outboxes."""
+        self.health = CombinedHealth(
+            lambda: [*self._members.values(), *self._unnamed], lambda: [*self.problems.values()]
+        )
+        """The process is ready while any outbox works; the others' problems are warnings."""
+        self._subscribers = Subscribers()
+        self._observers: tuple[Observer, ...] = (
+            *((LogObserver(),) if observers is None else observers),
+            self._subscribers,
+        )
+        self._emit = Observers((self.health, *self._observers)).emit
+        self._discoverer = None if callback is None else Discoverer(callback)
+        self._warn_of_broker = DEFAULT_BROKER not in given
+        self._actor = actor
+        self._patient = patient
+        self._pools: dict[object, Any] = {}
+        self._changed = asyncio.Event()
+        self._refreshing = asyncio.Lock()
+        self._opened: AsyncExitStack | None = None
+        for name in settings.by_outbox:
+            self._members[name] = self._member(name, None, self._members)
+
+    @classmethod
+    def from_settings(
+        cls,
+        path: Path | str | None = None,
+        *,
+        discover: Discover | None = None,
+        observers: Iterable[Observer] | None = None,
+    ) -> Self:
+        """Read `postroom.toml` and the environment as `Settings.load` does."""
+        return cls(Settings.load(path), discover=discover, observers=observers)
+
+    # The outboxes
+
+    def __getitem__(self, name: str) -> Postroom:
+        """Return an outbox's `Postroom`, which can put without being open; see also `open`."""
+        if name in self._members:
+            return self._members[name]
+        if name in self.problems:
+            raise SettingsError(self.problems[name])
+        raise unknown_outbox(name, self._members)
+
+    def __iter__(self) -> Iterator[str]:
+        """Iterate over the names of the current outboxes."""
+        return iter(list(self._members))
+
+    def __contains__(self, name: object) -> bool:
+        """Return whether there is an outbox of this name now."""
+        return name in self._members
+
+    def name_of(self, store: Writer) -> str | None:
+        """Return the name of the outbox that has the same tables as this store, if any."""
+        location = _location(store)
+        members = self._members.items()
+        return next((name for name, one in members if _location(one.store) == location), None)
+
+    async def open(self, name: str) -> Postroom:
+        """Return an outbox's `Postroom` with its store open, until this object closes."""
+        self._require_open()
+        return await self[name].__aenter__()
+
+    async def migrate(self) -> Mapping[str, Sequence[str]]:
+        """Create or upgrade the tables of every outbox; return the migrations applied to each.
+
+        If some fail, the others are still migrated, and then StoreError names those that failed.
+        """
+        self._require_open()
+        applied: dict[str, Sequence[str]] = {}
+        errors: dict[str, PostroomError] = {}
+        for name in self:
+            try:
+                applied[name] = await (await self.open(name)).store.migrate()
+            except PostroomError as error:
+                errors[name] = error
+        if errors:
+            reasons = (f"outbox {name}: {error.reason}" for name, error in errors.items())
+            raise StoreError("; ".join(reasons)) from next(iter(errors.values()))
+        return applied
+
+    async def refresh(self) -> None:
+        """Call the discovery callback now, for example after creating a tenant.
+
+        If it fails, SettingsError is raised and the outboxes stay as they are. An entry with an
+        invalid name or URL is left out, with a warning.
+        """
+        if self._discoverer is None:
+            return
+        async with self._refreshing:
+            members, problems = self._listed(await self._discoverer.urls())
+            self._report(problems)
+            before, self._members = self._members, members
+            removed = [one for name, one in before.items() if members.get(name) is not one]
+            added = [name for name, one in members.items() if before.get(name) is not one]
+            for member in removed:
+                self._emit(events.OutboxRemoved(outbox=member.name))
+            for name in added:
+                self._emit(events.OutboxAdded(outbox=name))
+            if removed or added:
+                self._changed.set()
+                self._changed = asyncio.Event()
+            await asyncio.gather(*(member.retire() for member in removed))
+
+    def _listed(self, urls: Mapping[str, str]) -> tuple[dict[str, Member], dict[str, str]]:
+        """Return the members for these URLs, reusing current ones, and the problems of the rest."""
+        fixed = self.settings.by_outbox
+        members = {
+            name: one
+            for name, one in self._members.items()
+            if name in fixed or urls.get(name) == one.settings.store
+        }
+        problems = {}
+        for name, url in urls.items():
+            try:
+                _check_entry(name, url, fixed)
+                if name not in members:
+                    members[name] = self._member(name, url, members)
+            except SettingsError as error:
+                problems[str(name)] = reason_of(error)
+        return members, problems
+
+    def _member(self, name: str, url: str | None, others: Mapping[str, Member]) -> Member:
+        settings = self.settings.for_outbox(name, url)
+        store = store_of(settings)
+        for other, member in others.items():
+            # Their relays would divide the messages, and each would send its own name with them.
+            if _location(member.store) == _location(store):
+                raise SettingsError(
+                    f"outbox {name!r} has the same tables as {other!r}: give each its own "
+                    "database, or add ?schema=NAME or ?prefix=NAME_ to its URL"
+                )
+        if isinstance(store, Sharing):
+            store.share(self._pools)
+        return Member(settings, store, self.brokers, self._observers, self._actor)
+
+    def _report(self, problems: Mapping[str, str]) -> None:
+        for key, problem in problems.items():
+            if self.problems.get(key) != problem:
+                fix = "the other outboxes keep running, and the callback is called again"
+                self._emit(events.Warned(about=_DISCOVERY, problem=problem, cure=fix))
+        self.problems = problems
+
+    async def _try_refresh(self) -> None:
+        try:
+            await self.refresh()
+        except SettingsError as error:
+            self._report({**self.problems, "": error.reason})
+
+    async def _refresh_periodically(self) -> None:
+        while True:
+            await asyncio.sleep(self.settings.discovery.interval.total_seconds())
+            await self._try_refresh()
+
+    # Opening and closing
+
+    async def __aenter__(self) -> Self:
+        """Open the brokers and start the discovery; each store opens when it is first used."""
+        self._changed, self._refreshing = asyncio.Event(), asyncio.Lock()
+        async with AsyncExitStack() as opened:
+            for broker in self.brokers.values():
+                await broker.open()
+                opened.push_async_callback(broker.close)
+            opened.push_async_callback(self._close_stores)
+            if self._discoverer is not None:
+                await (self._try_refresh() if self._patient else self.refresh())
+                refreshing = asyncio.create_task(self._refresh_periodically(), name=_DISCOVERY)
+                opened.push_async_callback(asyncio.wait, (refreshing,))
+                opened.callback(refreshing.cancel)
+            self._opened = opened.pop_all()
+        return self
+
+    async def __aexit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        """Close the stores and the brokers."""
+        opened, self._opened = self._opened, None
+        if opened is not None:
+            await opened.aclose()
+
+    async def _close_stores(self) -> None:
+        await asyncio.gather(*(member.close() for member in self._members.values()))
+
+    def _require_open(self) -> None:
+        if self._opened is None:
+            raise StoreError("the outboxes are not open: `async with outboxes:` opens them")
+
+    # Relays and consumers
+
+    def observing(self, observer: Observer) -> AbstractContextManager[None]:
+        """Add an observer of all outboxes during the block."""
+        return self._subscribers.added(observer)
+
+    def stopping(self) -> None:
+        """Report that shutdown is about to begin; see `Postroom.stopping`."""
+        self._emit(events.Stopping())
+
+    async def run_relay(
+        self, stop: asyncio.Event | None = None, *, name: str | None = None
+    ) -> None:
+        """Relay every outbox, also those discovered later, until `stop` is set, or forever."""
+
+        async def relay(postroom: Postroom, stop: asyncio.Event) -> None:
+            self._check_broker(postroom)
+            await postroom.run_relay(stop, relay=postroom.relay(name=name))
+
+        await self._run_each("relay", self._members_now, relay, stop or asyncio.Event())
+
+    async def run_consumer(
+        self, consumer: Consumer | TenantConsumer, stop: asyncio.Event | None = None
+    ) -> None:
+        """Run a consumer until `stop` is set, or forever; a `TenantConsumer` for every outbox.
+
+        Raises SettingsError if it has no handlers, or does not fit the routes or brokers. Any later
+        error restarts it, for that outbox only.
+        """
+        self._check(consumer)
+        part, stop = part_of(consumer.name), stop or asyncio.Event()
+
+        async def consume(postroom: Postroom, stop: asyncio.Event) -> None:
+            one = consumer if isinstance(consumer, Consumer) else consumer.for_outbox(postroom)
+            await postroom.run_consumer(one, stop)
+
+        if isinstance(consumer, TenantConsumer):
+            await self._run_each(part, self._members_now, consume, stop)
+        elif (name := self.name_of(consumer.store)) and name in self.settings.by_outbox:
+            await self._run_each(part, lambda: [self._members[name]], consume, stop)
+        else:
+            settings = replace(self.settings, outbox_name=None, outboxes={})
+            store = open_store("memory:")
+            member = Member(settings, store, self.brokers, self._observers, self._actor)
+            self._unnamed.append(member)
+            try:
+                await self._run_each(part, lambda: [member], consume, stop)
+            finally:
+                self._unnamed.remove(member)
+                await member.close()
+
+    async def serve(self, *consumers: Consumer | TenantConsumer) -> None:
+        """Run the relays and these consumers until SIGTERM or Ctrl-C; see `Postroom.serve`."""
+        require_unique_names(map(sample_of, consumers))
+        stop = asyncio.Event()
+        with stopped_by_signals(stop, lambda _kind: self.stopping()):
+            async with task_group() as group:
+                group.create_task(self.run_relay(stop))
+                for consumer in consumers:
+                    group.create_task(self.run_consumer(consumer, stop))
+
+    @asynccontextmanager
+    async def running_relay(self) -> AsyncIterator[None]:
+        """Run the relays in the background during the block."""
+        self._require_open()
+        async with in_background(self.run_relay):
+            yield
+
+    @asynccontextmanager
+    async def running_consumer(self, consumer: Consumer | TenantConsumer) -> AsyncIterator[None]:
+        """Run a consumer in the background during the block.
+
+        The block starts once the consumer has subscribed, paused or failed, for every outbox.
+        """
+        self._require_open()
+        self._check(consumer)
+        started, seen = asyncio.Event(), set[str | None]()
+
+        def observe(event: Event) -> None:
+            match event:
+                case events.Subscribed(consumer=name) | events.ConsumerPaused(consumer=name):
+                    seen.update([event.outbox] if name == consumer.name else [])
+                case events.OutboxFailed(part=part):
+                    seen.update([event.outbox] if part == part_of(consumer.name) else [])
+                case events.OutboxRemoved():
+                    pass
+                case _:
+                    return
+            if seen >= self._members.keys() if isinstance(consumer, TenantConsumer) else seen:
+                started.set()
+
+        async with in_background(partial(self.run_consumer, consumer)) as running:
+            running.add_done_callback(lambda _: started.set())
+            if isinstance(consumer, Consumer) or self._members:
+                with self.observing(observe):
+                    await started.wait()
+            yield
+
+    def _members_now(self) -> Collection[Member]:
+        return self._members.values()
+
+    async def _run_each(
+        self, part: str, members: Callable[[], Collection[Member]], work: Work, stop: asyncio.Event
+    ) -> None:
+        """Keep `work` running on each member, and stop it gracefully on those that are removed."""
+        self._require_open()
+        running: dict[Member, asyncio.Event] = {}
+        async with task_group() as group:
+            stopping = group.create_task(stop.wait())
+            while not stop.is_set():
+                for member in running.keys() - set(members()):
+                    running.pop(member).set()
+                for member in members():
+                    if member not in running:
+                        running[member] = asyncio.Event()
+                        group.create_task(member.supervise(part, work, running[member]))
+                changed = group.create_task(self._changed.wait())
+                # Without any outbox, the process is still ready for the first one.
+                with nullcontext() if running else self.health.part(part):
+                    await asyncio.wait((stopping, changed), return_when=asyncio.FIRST_COMPLETED)
+                changed.cancel()
+            for event in running.values():
+                event.set()
+
+    def _check(self, consumer: Consumer | TenantConsumer) -> None:
+        """Raise the errors that no restart would fix."""
+        check_arguments(Outboxes._check, SettingsError, consumer=consumer)
+        sample = sample_of(consumer).within(self.routes)
+        sample.check()
+        if sample.broker is not None:
+            require_broker(sample.broker, self.brokers, f"consumer {sample.name!r} consumes from")
+
+    def _check_broker(self, postroom: Postroom) -> None:
+        """Warn once if database servers are paired with the default local broker file."""
+        found = implicit_broker(self.settings, postroom.store, postroom.broker)
+        if found is not None and self._warn_of_broker:
+            self._warn_of_broker = False
+            self._emit(events.Warned(about=found.about, problem=found.problem, cure=found.fix))
+
+
+def sample_of(consumer: Consumer | TenantConsumer) -> Consumer:
+    """Return the consumer, or one that stands for every tenant's in checks of names and routes."""
+    return consumer.template("*") if isinstance(consumer, TenantConsumer) else consumer
+
+
+def _check_entry(name: str, url: object, fixed: Mapping[str, str]) -> None:
+    check_outbox_name(name)
+    if not isinstance(url, str):
+        raise SettingsError(f"outbox {name!r}: expected a URL string, not a {type(url).__name__}")
+    if fixed.get(name, url) != url:
+        raise SettingsError(
+            f"outbox {name!r} is discovered, but the settings have another URL for it"
+        )
+
+
+def _location(store: Writer) -> object:
+    """Return a value that is equal for stores of the same tables, as far as their URLs tell."""
+    return getattr(store, "url", None) or id(store)

@@ -1,0 +1,87 @@
+"""Share one connection pool among the outboxes in the schemas of one database."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from typing import Any
+
+from postroom.stores.postgresql.connector import Connector, Password
+from postroom.stores.postgresql.database import Database, Patience
+
+POOL_SIZE = 16
+"""The connections of a shared pool."""
+SHARE_SIZE = 2
+"""How many of them one outbox may use at once."""
+
+
+class SharedPool(Database):
+    """One pool for the stores of several outboxes; it is open while any of them is."""
+
+    def __init__(
+        self, dsn: str, *, size: int, timeouts: Patience, password: Password | None
+    ) -> None:
+        super().__init__(dsn, {}, size=size, timeouts=timeouts, now=lambda: None, password=password)
+        self.on_lost = self._tell_users
+        self._users: set[Database] = set()
+        self._opening: asyncio.Task[None] | None = None
+
+    async def join(self, user: Database) -> tuple[Any, Connector]:
+        """Open the pool for this user; those who join together share one attempt to connect."""
+        self._users.add(user)
+        try:
+            if self._opening is None or self._opening.done():
+                self._opening = asyncio.create_task(self.open())
+            await asyncio.shield(self._opening)
+        except BaseException:
+            await self.leave(user)
+            raise
+        return self._pool, self._connector
+
+    async def leave(self, user: Database) -> None:
+        """Close the pool if this was its last user."""
+        self._users.discard(user)
+        if not self._users and (opening := self._opening) is not None:
+            self._opening = None
+            opening.cancel()
+            await asyncio.gather(opening, return_exceptions=True)
+            if not self._users:
+                await self.close()
+
+    def _tell_users(self) -> None:
+        for user in self._users:
+            user.on_lost()
+
+
+class PoolShare(Database):
+    """At most `size` connections of a shared pool, so that one outbox cannot take them all."""
+
+    def __init__(
+        self,
+        shared: SharedPool,
+        dsn: str,
+        sql: Mapping[str, str],
+        *,
+        size: int,
+        now: Callable[[], int | None],
+    ) -> None:
+        super().__init__(dsn, sql, size=size, timeouts=shared.timeouts, now=now)
+        self._shared = shared
+        self._slots = asyncio.Semaphore(size)
+
+    async def open(self) -> None:
+        """Join the pool; idempotent."""
+        if self._pool is None:
+            self._checked = False
+            self._slots = asyncio.Semaphore(self._size)  # the event loop may be a new one
+            self._pool, self._connector = await self._shared.join(self)
+
+    async def close(self) -> None:
+        """Leave the pool; idempotent."""
+        if self._pool is not None:
+            self._pool = None
+            await self._shared.leave(self)
+
+    @asynccontextmanager
+    async def _acquire(self, pool: Any) -> AsyncIterator[Any]:
+        async with self._slots, super()._acquire(pool) as connection:
+            yield connection
