@@ -17,7 +17,8 @@ from postroom.errors import PostroomError
 from postroom.inbox import Inbox
 from postroom.limits import Limits
 from postroom.message import Entry, Message, State, message, upcast
-from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox import BoundOutbox, Outbox, SyncBoundOutbox, SyncOutbox
+from postroom.port import OutboxPort, SyncOutboxPort
 from postroom.relay import Relay, RelayOptions
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import Route, Routes
@@ -31,6 +32,7 @@ __all__ = [
     "AsyncContext",
     "Backoff",
     "BatchContext",
+    "BoundOutbox",
     "Consumer",
     "Context",
     "Desk",
@@ -40,6 +42,7 @@ __all__ = [
     "Limits",
     "Message",
     "Outbox",
+    "OutboxPort",
     "ParkGaps",
     "Postroom",
     "PostroomError",
@@ -51,7 +54,9 @@ __all__ = [
     "Routes",
     "Settings",
     "State",
+    "SyncBoundOutbox",
     "SyncOutbox",
+    "SyncOutboxPort",
     "message",
     "upcast",
 ]

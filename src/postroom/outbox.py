@@ -6,7 +6,7 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
-from typing import NamedTuple, Unpack
+from typing import NamedTuple, Self, Unpack
 
 from postroom._arguments import check_arguments
 from postroom.chain import chained
@@ -21,7 +21,7 @@ from postroom.connections import (
 )
 from postroom.connections.await_check import must_await
 from postroom.connections.clients import async_client, sync_client, unwrapped
-from postroom.errors import InvalidMessage, PutRefused, SettingsError
+from postroom.errors import InvalidMessage, NoTransaction, PutRefused, SettingsError
 from postroom.limits import Limits
 from postroom.message import Message
 from postroom.route import Routes
@@ -94,6 +94,13 @@ class SyncOutbox:
         self._check(connection)
         store, groups = self._encoder.store, self._encoder.id_groups(message_ids)
         return sum(min(run(connection, store.move(ids, deliver_at)), len(ids)) for ids in groups)
+
+    def bind(self, connection: SyncConnection) -> "SyncBoundOutbox":
+        """Return this outbox with the connection filled in, to pass to a use case.
+
+        No transaction has to be open yet. Raises PutRefused if it is not a synchronous connection.
+        """
+        return SyncBoundOutbox(self, connection)
 
     def prepare(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
         """Return the events as messages, checked as `put` would, without writing them.
@@ -169,8 +176,109 @@ class Outbox:
             count += min(await run_async(connection, store.move(ids, deliver_at)), len(ids))
         return count
 
+    def bind(self, connection: AsyncConnection) -> "BoundOutbox":
+        """Return this outbox with the connection filled in, to pass to a use case.
+
+        The same as `SyncOutbox.bind`; do not await it.
+        """
+        return BoundOutbox(self, connection)
+
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
         return require_transaction_async(connection, self._encoder.driver)
+
+
+class _Binding:
+    """Lets a block limit the life of a bound outbox."""
+
+    _closed = False
+
+    def close(self) -> None:
+        """Refuse all further calls; a pool may lend the connection to another transaction."""
+        self._closed = True
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _require_open(self) -> None:
+        if self._closed:
+            raise NoTransaction(
+                "this bound outbox is closed, because its unit of work has ended; call "
+                "outbox.bind(connection) again for each unit of work"
+            )
+
+
+class SyncBoundOutbox(_Binding):
+    """A `SyncOutbox` bound to a connection; it satisfies `SyncOutboxPort`.
+
+        with engine.begin() as connection, outbox.bind(connection) as bound:
+            place_order(Orders(connection), bound)
+
+    Each call joins the transaction that the connection has open, and raises `NoTransaction` if
+    there is none, or after `close` or the end of the `with` block.
+    """
+
+    def __init__(self, outbox: SyncOutbox, connection: SyncConnection) -> None:
+        """Bind the outbox; `SyncOutbox.bind` calls this."""
+        sync_client(type(unwrapped(connection)))
+        self._outbox = outbox
+        self._connection = connection
+
+    def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Write the events to the outbox; see `SyncOutbox.put`."""
+        self._require_open()
+        return self._outbox.put(self._connection, *events, **options)
+
+    def cancel(self, *message_ids: str) -> int:
+        """Delete scheduled messages; see `SyncOutbox.cancel`."""
+        self._require_open()
+        return self._outbox.cancel(self._connection, *message_ids)
+
+    def move(self, *message_ids: str, deliver_at: datetime) -> int:
+        """Reschedule scheduled messages; see `SyncOutbox.move`."""
+        self._require_open()
+        return self._outbox.move(self._connection, *message_ids, deliver_at=deliver_at)
+
+
+class BoundOutbox(_Binding):
+    """An `Outbox` bound to a connection; it satisfies `OutboxPort`.
+
+    The same as `SyncBoundOutbox`, awaited. It works with both `with` and `async with`.
+    """
+
+    def __init__(self, outbox: Outbox, connection: AsyncConnection) -> None:
+        """Bind the outbox; `Outbox.bind` calls this."""
+        async_client(type(unwrapped(connection)))
+        self._outbox = outbox
+        self._connection = connection
+
+    async def __aenter__(self) -> Self:
+        """Return this object."""
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        """Refuse all further calls."""
+        self.close()
+
+    @must_await
+    async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Write the events to the outbox; see `SyncOutbox.put`."""
+        self._require_open()
+        return await self._outbox.put(self._connection, *events, **options)
+
+    @must_await
+    async def cancel(self, *message_ids: str) -> int:
+        """Delete scheduled messages; see `SyncOutbox.cancel`."""
+        self._require_open()
+        return await self._outbox.cancel(self._connection, *message_ids)
+
+    @must_await
+    async def move(self, *message_ids: str, deliver_at: datetime) -> int:
+        """Reschedule scheduled messages; see `SyncOutbox.move`."""
+        self._require_open()
+        return await self._outbox.move(self._connection, *message_ids, deliver_at=deliver_at)
 
 
 class _Encoder:
@@ -226,8 +334,8 @@ class _Encoder:
     def id_groups(self, message_ids: tuple[str, ...]) -> list[tuple[str, ...]]:
         """Return the distinct ids, grouped into the statements that cancel or move them.
 
-        A statement reports only its row count, and a message has one row per consumer of its route.
-        So if a route has several consumers, each id needs its own statement to be counted once.
+        A statement reports only its row count, and a message has one row per destination. So if a
+        route has several destinations, each id needs its own statement to be counted once.
         """
         ids = tuple(dict.fromkeys(_checked_ids(message_ids)))
         return [(one,) for one in ids] if self._fans_out else [ids]

@@ -37,6 +37,7 @@ from postroom import (
     Limits,
     Message,
     Outbox,
+    OutboxPort,
     Postroom,
     Query,
     Relay,
@@ -47,6 +48,7 @@ from postroom import (
     Settings,
     State,
     SyncOutbox,
+    SyncOutboxPort,
     ids,
     message,
     upcast,
@@ -71,6 +73,7 @@ from postroom.store import Store
 from postroom.stores.memory import MemoryStore, MemoryTransaction
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
+from postroom.testing.recording import RecordingOutbox, SyncRecordingOutbox
 from postroom.testing.scripted import ScriptedBroker
 
 
@@ -213,6 +216,29 @@ def sessions(store: Store, session: Session, later: AsyncSession) -> None:
     outbox.collect(Aggregate, lambda aggregate: aggregate.pull_events())
     assert_type(outbox.put(session, OrderPlaced(UUID(int=0), 1), key="7"), tuple[Message, ...])
     outbox.put(later, Message(type="raw", payload=b""))
+
+
+def sync_ports(store: Store, session: Session, context: Context[Session]) -> list[SyncOutboxPort]:
+    """A synchronous use case accepts each of these."""
+    fake = SyncRecordingOutbox()
+    assert_type(fake.one(OrderPlaced), OrderPlaced)
+    with SyncOutbox(store).bind(session) as bound:
+        assert_type(bound.cancel("id"), int)
+        return [bound, context, SessionOutbox(store).for_session(session), fake]
+
+
+async def ports(
+    store: Store, session: AsyncSession, context: AsyncContext[AsyncSession]
+) -> list[OutboxPort]:
+    """An async use case accepts each of these."""
+    async with Outbox(store).bind(session) as bound:
+        assert_type(await bound.move("id", deliver_at=datetime.now(UTC)), int)
+        return [bound, context, SessionOutbox(store).for_session(session), RecordingOutbox()]
+
+
+def wrong_ports(store: Store, session: AsyncSession) -> tuple[SyncOutboxPort, OutboxPort]:
+    """A checker tells the two kinds apart."""
+    return Outbox(store).bind(session), SyncRecordingOutbox()  # type: ignore[return-value]
 
 
 async def refused(store: Store, session: Session, later: AsyncSession) -> None:

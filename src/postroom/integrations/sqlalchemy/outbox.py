@@ -1,14 +1,16 @@
 """An outbox for SQLAlchemy sessions that defers writing messages until the commit."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar, Unpack
+from typing import Any, TypeVar, Unpack, overload
 
 from sqlalchemy import Connection, event
 from sqlalchemy.exc import UnboundExecutionError
-from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.ext.asyncio import AsyncSession, async_scoped_session
+from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from postroom.codecs import PutOptions
 from postroom.connections import require_transaction
+from postroom.connections.await_check import must_await
 from postroom.connections.sqlalchemy_sessions import UNBOUND, join, write_bind
 from postroom.errors import NoTransaction, PutRefused
 from postroom.integrations.sqlalchemy.pending import (
@@ -21,6 +23,7 @@ from postroom.integrations.sqlalchemy.sessions import AnySession, Sessions, sync
 from postroom.limits import Limits
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
+from postroom.port import OutboxPort, SyncOutboxPort
 from postroom.route import Routes
 from postroom.store import Writer, driver_of
 
@@ -104,6 +107,24 @@ class SessionOutbox:
         if pending.writing:
             self._write(inner, pending)
         return messages
+
+    @overload
+    def for_session(self, session: Session | scoped_session[Any]) -> SyncOutboxPort: ...
+
+    @overload
+    def for_session(self, session: AsyncSession | async_scoped_session[Any]) -> OutboxPort: ...
+
+    def for_session(self, session: AnySession) -> SyncOutboxPort | OutboxPort:
+        """Return this outbox with the session filled in, to pass to a use case.
+
+        Its `put` is awaited if the session is async. The session must come from a factory that was
+        passed to `bind`. With a scoped session, each call uses the session of the current scope.
+        """
+        if isinstance(session, AsyncSession | async_scoped_session):
+            return _AsyncPort(self, session)
+        if not isinstance(session, scoped_session):
+            sync_session(session)  # rejects what is not a session
+        return _SyncPort(self, session)
 
     def _open(self, session: Session) -> tuple[PendingMessages, SessionTransaction]:
         owner = current(session)
@@ -276,6 +297,23 @@ class SessionOutbox:
         self, instance: object
     ) -> Iterator[tuple[type[Any], Callable[[Any], Iterable[object]]]]:
         return (collector for collector in self._collectors if isinstance(instance, collector[0]))
+
+
+class _Port:
+    def __init__(self, outbox: SessionOutbox, session: AnySession) -> None:
+        self._outbox = outbox
+        self._session = session
+
+
+class _SyncPort(_Port):
+    def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        return self._outbox.put(self._session, *events, **options)
+
+
+class _AsyncPort(_Port):
+    @must_await
+    async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        return self._outbox.put(self._session, *events, **options)
 
 
 def _chunks(item: Sequence[PendingMessage], limits: Limits) -> Iterator[list[PendingMessage]]:
