@@ -230,9 +230,7 @@ async def unmigrated(about: str, store: Store) -> Finding | None:
 
 def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding | None:
     """Report a database server that is paired with the default local broker file."""
-    used = any(
-        one.broker == DEFAULT_BROKER and not one.consumers for one in Routes(settings.routes)
-    )
+    used = any(one.broker == DEFAULT_BROKER and one.uses_broker for one in Routes(settings.routes))
     if not (used and settings.broker_is_implicit) or store.name in {"sqlite", "memory"}:
         return None
     return Finding(

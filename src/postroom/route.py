@@ -28,6 +28,8 @@ class Route:
     """The destination broker, by its name in the settings."""
     consumers: tuple[str, ...] = ()
     """Consumers in the same database whose inboxes `put` writes to directly, without a broker."""
+    publish: bool = False
+    """Publish to the broker as well as to `consumers`; a route without them always publishes."""
     retry: RetryPolicy = field(default_factory=RetryPolicy)
     on_dead: Literal["continue", "park"] = "continue"
     """Whether a key continues past a dead message, or is blocked until an operator acts."""
@@ -41,9 +43,19 @@ class Route:
     """Count a message as sent when the broker drops it because its topic has no subscriber."""
 
     @property
+    def uses_broker(self) -> bool:
+        """Whether a relay publishes its messages."""
+        return self.publish or not self.consumers
+
+    @property
     def places(self) -> tuple[str, ...]:
-        """The route names of its outbox rows: its own name, or its consumers' inbox routes."""
-        return tuple(inbox_route(each) for each in self.consumers) or (self.name,)
+        """The route names of a message's rows: its own for the broker, and one per consumer."""
+        inboxes = tuple(inbox_route(each) for each in self.consumers)
+        return (self.name, *inboxes) if self.uses_broker else inboxes
+
+    def reaches_twice(self, consumer: str) -> bool:
+        """Return whether the broker may deliver copies of what `put` writes to this inbox."""
+        return self.publish and consumer in self.consumers
 
     def __post_init__(self) -> None:
         """Check the field types and the CloudEvents source."""

@@ -99,6 +99,8 @@ def follow(page: Iterable[Block], folder: Path) -> None:
         "docs/guides/consumers.md",
         "docs/guides/evolving-messages.md",
         "docs/guides/one-database.md",
+        "docs/guides/domain-events.md",
+        "docs/guides/use-cases.md",
     ],
 )
 def test_tutorial(page: str, tmp_path: Path) -> None:

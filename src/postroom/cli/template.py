@@ -145,6 +145,8 @@ topic = "shop.orders"
 # at_most_once = false
 # Let the put write directly to these consumers' inboxes in this database, without a broker:
 # consumers = ["billing"]
+# With `consumers`, publish to the broker as well:
+# publish = false
 # Publish in the CloudEvents format too, with this source:
 # cloudevents = "https://example.com/shop"
 # [routes.retry]

@@ -189,7 +189,7 @@ def consume(
 
 def _check_routes(postroom: Postroom) -> None:
     """Warn if no route uses a broker, or if the default broker is a new, unconfigured file."""
-    used = {route.broker for route in postroom.routes if not route.consumers}
+    used = {route.broker for route in postroom.routes if route.uses_broker}
     if not used:
         eprint(_NOTHING_TO_SEND)
     warn_of_new_broker(postroom, used)

@@ -145,7 +145,7 @@ class Handlers:
         """Yield the types that declare a key."""
         for name, key, topic in self._keyed:
             route = routes.of_type(name)
-            if route is None or not route.consumers:
+            if route is None or route.uses_broker:
                 chosen = topic or (route.topic if route else None)
                 yield KeyedType(key, chosen or name, explicit=bool(chosen))
 

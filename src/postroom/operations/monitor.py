@@ -198,7 +198,7 @@ class Monitor:
             status = await self._snapshots.take()
         except Exception as error:  # noqa: BLE001 - a driver may raise anything
             return _Reading(f"cannot read the database: {reason_of(error)}", DATABASE_DOWN)
-        routes = [route.name for route in self._postroom.routes if not route.consumers]
+        routes = [route.name for route in self._postroom.routes if route.uses_broker]
         consumers = [one.name for one in self._consumers]
         return _Reading(status, gauges_of(status, routes=routes, consumers=consumers))
 

@@ -68,7 +68,7 @@ def _subscribers(postroom: Postroom, evidence: Evidence) -> set[str]:
     if message is None or (row is not None and row.state is not State.SENT):
         return set()
     route = postroom.routes.of(message) if row is None else postroom.routes.named(row.route)
-    if route is not None and route.consumers:
+    if route is not None and not route.uses_broker:
         return set()  # no broker is involved
     topic = message.topic or message.type
     brokers = postroom.brokers.keys() if route is None else {route.broker}

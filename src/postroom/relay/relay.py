@@ -93,7 +93,7 @@ class Relay:
         self._dispatchers = [
             self._dispatcher(route, _broker_of(route, every))
             for route in (Routes() if routes is None else routes)
-            if not route.consumers
+            if route.uses_broker
         ]
         outage = Outage(self._options.probe, self._clock)
         self._store_outage = StoreOutageGuard(self.name, self._renew, outage, self._observers)
