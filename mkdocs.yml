@@ -48,6 +48,8 @@ nav:
       - guides/slow-handlers.md
       - guides/failures.md
       - guides/one-database.md
+      - guides/domain-events.md
+      - guides/use-cases.md
       - guides/foreign-messages.md
       - guides/own-loop.md
       - guides/evolving-messages.md

@@ -45,6 +45,7 @@ class DeliveryProcessor:
         self._failures = options.failures
         self._broker_retries = options.mode == "broker"
         """Nothing is stored in this mode, so no stored message can be ahead of a delivery."""
+        self._is_copy = options.copies()
         self._database = database
         self._attempts = attempts
         self._versions = versions
@@ -90,6 +91,8 @@ class DeliveryProcessor:
             attempt = self._failed_attempts.get(message.id, 0) + 1
         if (missing_id := id_error(delivery)) is not None:
             return await self._failed(delivery, missing_id, attempt)
+        if self._is_copy(message):
+            return await self._leave_to_inbox(delivery, attempt)
         outcome = await self._attempts.attempt(
             message,
             attempt,
@@ -110,12 +113,29 @@ class DeliveryProcessor:
                 assert_never(outcome)
 
     def _may_share_batch(self, delivery: Delivery) -> bool:
-        if id_error(delivery) is not None:
+        if id_error(delivery) is not None or self._is_copy(delivery.message):
             return False
         return not delivery.redelivered or not (
             # It may have failed before, if the broker does the retries or once did.
             self._broker_retries or delivery.attempt not in {None, 1} or stable_name(delivery)
         )
+
+    async def _leave_to_inbox(self, delivery: Delivery, attempt: int) -> Result:
+        """Acknowledge a message whose put also wrote it to the inbox; store it if none did.
+
+        Handling it now would bypass that row's backoff, or revive it out of order if it is dead.
+        """
+        row = Kept(self._consumer, with_position(delivery))
+        try:
+            stored = await self._database.store_messages([row])
+        except Exception as failure:
+            if (reason := outage(failure)) is None:
+                return await self._return_to_broker(delivery, failure, attempt)
+            return await self._requeue(delivery, printable(reason))
+        event = events.Stored if stored else events.Duplicate
+        self._emit(event(consumer=self._consumer, message=delivery.message))
+        await self._acks.ack(delivery)
+        return Result.STORED if stored else Result.DUPLICATE
 
     async def _requeue(self, delivery: Delivery, reason: str) -> Result:
         await self._acks.requeue(delivery, reason)

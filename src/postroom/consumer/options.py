@@ -13,8 +13,9 @@ from postroom.consumer.handlers import SHORTEST_TIMEOUT, BatchHandler, Handlers,
 from postroom.consumer.versions import IgnoreStale, ParkGaps
 from postroom.errors import SettingsError
 from postroom.events import Observer
-from postroom.ids import Ids, own
+from postroom.ids import Ids, native, own
 from postroom.limits import Limits
+from postroom.message import Message
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import Writer
@@ -117,10 +118,31 @@ class ConsumerOptions:
                 "batch applies only to broker deliveries in the mode 'direct' or 'broker'; stored "
                 "messages are handled one by one, so leave it out"
             )
+        self._check_routes()
         check_span("lease", self.lease, least=timedelta(milliseconds=100))
         check_span("poll", self.poll, least=timedelta(milliseconds=1))
         if self.timeout is not None:
             check_span("timeout", self.timeout, least=SHORTEST_TIMEOUT)
+
+    def _check_routes(self) -> None:
+        """Reject options with which a broker's copy of a local message could be handled too."""
+        route = next((one for one in self.routes or () if one.reaches_twice(self.name)), None)
+        if route is None or self.broker is None:
+            return
+        if self.mode == "broker" or self.ids not in (own, native):
+            option = "mode='broker'" if self.mode == "broker" else "`ids`"
+            raise SettingsError(
+                f"route {route.name!r} writes to the inbox of consumer {self.name!r} and also "
+                f"publishes, and with {option} the consumer cannot skip the broker's copies: leave "
+                "that option out, or remove the consumer from the route's `consumers`"
+            )
+
+    def copies(self) -> Callable[[Message], bool]:
+        """Return a test for deliveries of a type that `put` also writes to this inbox."""
+        routes = self.routes
+        if routes is None or not any(one.reaches_twice(self.name) for one in routes):
+            return lambda _: False
+        return lambda one: (route := routes.of(one)) is not None and route.reaches_twice(self.name)
 
     @property
     def stalled_after(self) -> float:
