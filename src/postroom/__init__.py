@@ -17,8 +17,9 @@ from postroom.errors import PostroomError
 from postroom.inbox import Inbox
 from postroom.limits import Limits
 from postroom.message import Entry, Message, State, message, upcast
-from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox import BoundOutbox, Outbox, SyncBoundOutbox, SyncOutbox
 from postroom.outboxes import Outboxes, TenantConsumer
+from postroom.port import OutboxPort, SyncOutboxPort
 from postroom.relay import Relay, RelayOptions
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import Route, Routes
@@ -32,6 +33,7 @@ __all__ = [
     "AsyncContext",
     "Backoff",
     "BatchContext",
+    "BoundOutbox",
     "Consumer",
     "Context",
     "Desk",
@@ -41,6 +43,7 @@ __all__ = [
     "Limits",
     "Message",
     "Outbox",
+    "OutboxPort",
     "Outboxes",
     "ParkGaps",
     "Postroom",
@@ -53,7 +56,9 @@ __all__ = [
     "Routes",
     "Settings",
     "State",
+    "SyncBoundOutbox",
     "SyncOutbox",
+    "SyncOutboxPort",
     "TenantConsumer",
     "message",
     "upcast",
