@@ -157,8 +157,10 @@ class Relay:
             raise
         finally:
             self._loop = None
-            await self._leave(silently=store_hangs)
-            self._observers.emit(events.RelayStopped(relay=self.name, error=failure))
+            try:
+                await self._leave(silently=store_hangs)
+            finally:
+                self._observers.emit(events.RelayStopped(relay=self.name, error=failure))
 
     async def leave(self) -> None:
         """Give up all lanes. Call this at shutdown if you drive the relay with `step`."""

@@ -35,8 +35,8 @@ class Names:
         return f"{self.prefix}{group}"
 
     def dead(self, group: str) -> str:
-        """Return the name of a group's dead-letter topic."""
-        return f"{self.prefix}{group}.dead"
+        """Return the name of a group's dead-letter topic; `@`, as in a tenant's, becomes `.`."""
+        return f"{self.prefix}{group.replace('@', '.')}.dead"
 
 
 def required_topics(

@@ -1,5 +1,6 @@
 """Implement the broker contract and queue administration for NATS JetStream."""
 
+import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
@@ -109,6 +110,8 @@ class NatsBroker:
         self._publishing_client: PublishingClient | None = None
         self._consuming_client: Client | None = None
         self._subscriptions: set[Subscription] = set()
+        self._updating = asyncio.Lock()
+        """JetStream updates a stream as a whole, so concurrent updates would lose subjects."""
         self._admin = admin.Admin(self._names, lambda: self._consuming().api())
 
     def __repr__(self) -> str:
@@ -134,6 +137,7 @@ class NatsBroker:
     async def open(self) -> None:
         """Prepare for use; connections are opened on demand."""
         if self._consuming_client is None:
+            self._updating = asyncio.Lock()  # the event loop may be a new one
             self._consuming_client = Client(self._options, "postroom consumer")
             self._publishing_client = PublishingClient(
                 self._options,
@@ -213,7 +217,10 @@ class NatsBroker:
     ) -> Sequence[Problem]:
         """Report topics that an existing group lacks; `repair` adds them and removes none."""
         api = await self._consuming().api()
-        return await diagnostics.check_subscription(api, self._names, group, topics, repair=repair)
+        async with self._updating:
+            return await diagnostics.check_subscription(
+                api, self._names, group, topics, repair=repair
+            )
 
     async def diagnose(self) -> Sequence[Problem]:
         """Report streams that are nearly full."""
@@ -228,7 +235,11 @@ class NatsBroker:
 
         Raises SettingsError if one exists with different settings, and leaves it unchanged.
         """
-        await topology.create(await self._consuming().api(), self._names, self._topology, groups)
+        await self._create(await self._consuming().api(), groups)
+
+    async def _create(self, api: JetStream, groups: Mapping[str, Sequence[str]]) -> None:
+        async with self._updating:
+            await topology.create(api, self._names, self._topology, groups)
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:  # noqa: ARG002 - one stream
         """Return the stream's `max_age`, or None if it has none."""
@@ -321,7 +332,7 @@ class NatsBroker:
     async def _prepare(self, api: JetStream) -> None:
         """Create the streams if the option `declare` is set; called once per connection."""
         if self._declare:
-            await topology.create(api, self._names, self._topology, {})
+            await self._create(api, {})
 
     @property
     def _stream(self) -> bytes:
