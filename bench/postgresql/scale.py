@@ -39,6 +39,10 @@ class Scale:
     half_seconds: float = 15.0
     memory_backlog: int = 1_000_000
     memory_drained: int = 100_000
+    tenants: int = 100
+    tenant_backlog: int = 100_000
+    tenant_idle_seconds: float = 30.0
+    tenant_rounds: int = 3
     suffix: str = ""
     """Follows the names of the results, so that nobody takes the one for the other."""
 
@@ -65,5 +69,9 @@ QUICK = Scale(
     half_seconds=2.5,
     memory_backlog=50_000,
     memory_drained=10_000,
+    tenants=10,
+    tenant_backlog=10_000,
+    tenant_idle_seconds=3.0,
+    tenant_rounds=1,
     suffix=" (quick)",
 )

@@ -22,6 +22,7 @@ from bench.postgresql import (
     released,
     snapshot,
     stored,
+    tenants,
 )
 from bench.postgresql.ground import Ground, prepared
 from bench.postgresql.scale import FULL, QUICK, Scale
@@ -41,6 +42,7 @@ MEASUREMENTS: Mapping[str, Callable[[Ground, Scale], Iterator[Result]]] = {
     "relays": relays.measure,
     "latency": latency.measure,
     "memory": memory.measure,
+    "tenants": tenants.measure,
     "telemetry": telemetry.measure_postgresql,
     "search": search.measure_postgresql,
 }
