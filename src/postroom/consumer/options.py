@@ -168,7 +168,7 @@ class ConsumerOptions:
         routes = self.routes or Routes()
         for name, topic in self.handlers.types() if self.broker is not None else ():
             route = routes.of_type(name)
-            if route is None or route.consumers:
+            if route is None or not route.uses_broker or self.name in route.consumers:
                 continue
             if self.tenant is not None and not route.per_outbox:
                 raise SettingsError(

@@ -34,6 +34,8 @@ class CombinedHealth(Health):
             elif report.parts:
                 outboxes[f"outbox {member.name}"] = report.reasons
                 warnings += (f"outbox {member.name}: {note}" for note in report.warnings)
+        if not outboxes and (problems := tuple(self._problems())):
+            parts["discovery"] = tuple(f"has failed: {why}" for why in problems)
         if not all(outboxes.values()):
             warnings += (f"{name}: {why}" for name, reasons in outboxes.items() for why in reasons)
             outboxes = {name: () for name, reasons in outboxes.items() if not reasons}

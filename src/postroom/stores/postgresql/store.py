@@ -101,8 +101,8 @@ class PostgresqlStore(SqlStore):
     def _use(self, database: Database) -> None:
         self._database = database
         self._dialect = PostgresqlDialect(database, self._names)
-        database.check = self._check
-        database.on_lost = self._forget
+        self._database.check = self._check
+        self._database.on_lost = self._forget
 
     def share(self, pools: dict[object, Any]) -> None:
         """Share connections with the other stores of this URL, if it has a schema or a prefix."""

@@ -1,0 +1,169 @@
+"""Outboxes in the schemas of one PostgreSQL database share a pool and a watcher.
+
+Every interval is an hour, so a message is sent only if the watcher reports it.
+"""
+
+import asyncio
+from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
+
+import psycopg
+import pytest
+
+from postroom import Backoff, Message, Outboxes, RelayOptions, Settings, events
+from postroom.stores.postgresql.shared_pool import POOL_SIZE
+from tests.postgresql import database
+from tests.servers import needed, postgresql_servers
+from tests.waiting import until
+
+HOUR = timedelta(hours=1)
+OPTIONS = RelayOptions(
+    idle_poll=HOUR,
+    sweep=timedelta(milliseconds=50),
+    probe=Backoff(initial=timedelta(milliseconds=10), maximum=timedelta(milliseconds=200)),
+)
+
+
+class Server:
+    def __init__(self, url):
+        self.url = url
+        self.events = []
+
+    @asynccontextmanager
+    async def relaying(self, *names):
+        urls = {name: f"{self.url}?schema={name}" for name in names}
+        settings = Settings(outboxes=urls, broker="memory:", relay=OPTIONS)
+        async with Outboxes(settings, observers=[self.events.append]) as self.outboxes:
+            await self.outboxes.migrate()
+            async with self.outboxes.running_relay():
+                await self.watched(*names)
+                yield
+
+    async def watched(self, *names):
+        stores = [self.outboxes[name].store for name in names]
+        await until(lambda: all(one.watched and one._watch.position is not None for one in stores))
+
+    def connect(self, **options):
+        return psycopg.connect(self.url, **options)
+
+    def put(self, name, connection=None, **fields):
+        if connection is None:
+            with self.connect() as own:
+                return self.put(name, own, **fields)
+        connection.execute("select 1")
+        return self.outboxes[name].sync_outbox.put(
+            connection, Message(type="placed", payload=b"{}", **fields)
+        )
+
+    def seen(self, kind):
+        return [event.outbox for event in self.events if isinstance(event, kind)]
+
+    async def sent(self, *names):
+        await until(lambda: self.seen(events.Sent) == list(names))
+
+    def execute(self, sql):
+        with self.connect(autocommit=True) as connection:
+            cursor = connection.execute(sql)
+            return cursor.fetchall() if cursor.description else None
+
+    def connections(self):
+        others = "datname = current_database() and pid <> pg_backend_pid()"
+        clients = f"from pg_stat_activity where {others} and backend_type = 'client backend'"
+        return len(self.execute(f"select pid {clients}"))
+
+
+def locks(connection, sql):
+    """Run DDL, which can lose a deadlock against a query that the relay has under way."""
+    try:
+        return connection.execute(sql)
+    except psycopg.errors.DeadlockDetected:
+        return connection.rollback()
+
+
+@pytest.fixture(params=needed(postgresql_servers(), "PostgreSQL"))
+def server(request):
+    with database(request.param.url) as url:
+        yield Server(url)
+
+
+async def test_many_schemas_share_few_connections_and_close_them(server):
+    names = [f"tenant_{number}" for number in range(POOL_SIZE + 4)]
+
+    async with server.relaying(*names):
+        with server.connect() as connection:
+            for name in names:
+                server.put(name, connection)
+        await until(lambda: sorted(server.seen(events.Sent)) == sorted(names))
+
+        assert server.connections() <= POOL_SIZE + 1
+    await until(lambda: server.connections() == 0)
+
+
+async def test_a_late_commit_is_sent_although_a_later_put_committed_first(server):
+    async with server.relaying("acme"):
+        with server.connect() as late:
+            server.put("acme", late)
+            server.put("acme")
+            await server.sent("acme")
+            # Let the relay finish the reads that follow a send.
+            await asyncio.sleep(0.3)
+        await server.sent("acme", "acme")
+
+    assert server.seen(events.Sent) == ["acme", "acme"]
+
+
+async def test_a_scheduled_message_is_sent_when_it_is_due(server):
+    async with server.relaying("acme"):
+        server.put("acme", deliver_at=datetime.now(UTC) + timedelta(seconds=0.5))
+        await server.sent("acme")
+
+    assert server.seen(events.Swept) == ["acme"]
+
+
+@pytest.mark.parametrize(
+    "lock",
+    ["drop schema acme cascade", "lock table acme.postroom_outbox, acme.postroom_lane"],
+    ids=["sequence", "tables"],
+)
+async def test_a_locked_tenant_stops_no_other(server, lock):
+    async with server.relaying("acme", "globex"):
+        with server.connect() as locking:
+            await until(lambda: asyncio.to_thread(locks, locking, lock))
+            server.put("globex")
+            await server.sent("globex")
+            await server.watched("globex")
+            locking.rollback()
+        server.put("acme")
+        await server.sent("globex", "acme")
+
+    assert "globex" not in server.seen(events.StoreLost)
+
+
+async def test_a_dropped_schema_is_reported_and_served_again_once_recreated(server):
+    async with server.relaying("acme", "globex"):
+        with server.connect() as dropping:
+            await until(lambda: asyncio.to_thread(locks, dropping, "drop schema acme cascade"))
+        await until(lambda: server.seen(events.StoreLost))
+        server.put("globex")
+        await server.sent("globex")
+
+        await server.outboxes.migrate()
+        server.put("acme")
+        await server.sent("globex", "acme")
+
+    assert set(server.seen(events.StoreLost)) == {"acme"}
+
+
+async def test_it_recovers_when_the_server_ends_every_connection(server):
+    async with server.relaying("acme", "globex"):
+        server.execute(
+            "select pg_terminate_backend(pid) from pg_stat_activity"
+            " where datname = current_database() and pid <> pg_backend_pid()"
+        )
+        server.put("acme")
+        await server.sent("acme")
+        await server.watched("acme", "globex")
+        server.put("globex")
+        await server.sent("acme", "globex")
+
+    assert not server.seen(events.OutboxFailed)
