@@ -10,7 +10,7 @@ import pytest
 
 from postroom.errors import SchemaMismatch, StoreUnavailable
 from postroom.stores.postgresql import Patience, PostgresqlStore
-from postroom.stores.postgresql.schema import _MIGRATION_LOCK
+from postroom.stores.postgresql.names import MIGRATION_LOCK
 from postroom.stores.sqlite import SqliteStore
 from tests.compat.future import add_future_migrations
 from tests.postgresql import database
@@ -130,7 +130,7 @@ async def test_an_interrupted_index_build_is_repeated(ground, how):
         await until(lambda: ground.sql(INDEX))
         await ground.put(message("during the build"))
         # Release 0.1.0 takes this lock whenever it starts with `migrate`.
-        await ground.sql("select pg_advisory_xact_lock($1)", _MIGRATION_LOCK)
+        await ground.sql("select pg_advisory_xact_lock($1)", MIGRATION_LOCK)
         if how == "cancelled":
             migrating.cancel()
         else:

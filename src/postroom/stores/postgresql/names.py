@@ -7,6 +7,9 @@ from functools import cache, lru_cache
 
 from postroom.stores.sql.queries import Migration, load_migrations, load_queries
 
+MIGRATION_LOCK = 5795975185870843756
+"""The advisory lock for migrations. All schemas share it, which at worst makes one wait."""
+
 _PACKAGE = "postroom.stores.postgresql"
 _BASELINE = 2
 """The last migration that older releases cannot run with."""

@@ -206,6 +206,17 @@ select current_setting('server_encoding');
 -- Reading pg_class refreshes the catalog cache, which may predate a migration that was waited for.
 select exists (select from pg_class where oid = to_regclass('postroom_schema'));
 
+-- name: alembic
+-- Alembic's version table is on the search path, or in the store's schema.
+select exists (
+    select from pg_class where relname = 'alembic_version' and (
+        pg_table_is_visible(oid) or relnamespace = (
+            select oid from pg_namespace
+            where nspname = (parse_ident('postroom_schema'))[1]
+        )
+    )
+);
+
 -- name: lock-migrations
 select pg_advisory_xact_lock(:number);
 

@@ -8,16 +8,14 @@ from postroom.connections.sqlstates import sqlstate
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.postgresql.database import Database
 from postroom.stores.postgresql.errors import CLIENT_ERRORS, translate
-from postroom.stores.postgresql.names import Names, identifier
+from postroom.stores.postgresql.names import MIGRATION_LOCK, Names, identifier
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.queries import Migration
 
 T = TypeVar("T")
 
-_MIGRATION_LOCK = 5795975185870843756
-"""The advisory lock for migrations. All schemas share it, which at worst makes one wait."""
-_INDEX_LOCK = _MIGRATION_LOCK - 1
+_INDEX_LOCK = MIGRATION_LOCK - 1
 """A separate lock, because release 0.1.0 takes the migration lock in every `migrate` call."""
 _LOCK_TIMEOUT = "100ms"
 """Writers queue behind an ALTER TABLE that waits for its lock, so it must give up quickly."""
@@ -41,7 +39,7 @@ async def alter(database: Database, names: Names, procedure: Procedure[T]) -> T:
 
     async def attempt(tx: Transaction) -> T:
         await require_utf8(tx, database.location)
-        await tx.value("lock-migrations", number=_MIGRATION_LOCK)
+        await tx.value("lock-migrations", number=MIGRATION_LOCK)
         await tx.value("set-lock-timeout", timeout=_LOCK_TIMEOUT)
         if names.schema is not None and not await tx.value("schema-exists", name=names.schema):
             await tx.script(create_schema(names.schema))

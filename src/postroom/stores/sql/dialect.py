@@ -3,7 +3,7 @@
 A dialect's `queries.sql` must define these, and may override any in `stores/sql/queries.sql`:
 
 - fragments: `now`, `blocks` (true for a blocking row), `where-states`, `where-ids`, `where-seqs`
-- migrations: `tables` (true if the schema table exists)
+- migrations: `tables` (true if the schema table exists), `alembic` (true if Alembic's does)
 - leases: `renew`, `leave-lanes`, and for `change_many`: `new-lane`, `pass-lane`, `give-lane`
 - operators: `record`, and for `change_many`: `unblock`
 - search: `where-header_text`, `where-ranges`, `has-key-index`

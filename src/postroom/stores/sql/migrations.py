@@ -11,6 +11,8 @@ from postroom.errors import SchemaMismatch
 from postroom.stores.sql.dialect import Dialect, Transaction
 from postroom.stores.sql.queries import Migration
 
+ALEMBIC_GUIDE = "docs/guides/alembic.md"
+
 _BY_HAND = "-- On a table in use, run CREATE INDEX CONCURRENTLY before the transaction instead.\n"
 
 
@@ -23,12 +25,26 @@ async def check(tx: Transaction, migrations: Sequence[Migration], location: str)
     """Raise SchemaMismatch, naming the fix, unless this release can use the tables."""
     missing = await pending(tx, migrations, location)
     if len(missing) == len(migrations):
-        raise SchemaMismatch(f"{location} has no Postroom tables yet: run `postroom init`")
+        raise SchemaMismatch(f"{location} has no Postroom tables yet: {await _fix(tx)}")
     if not all(one.optional for one in missing):
         raise SchemaMismatch(
             f"the tables in {location} have version {missing[0].version - 1}, this Postroom needs "
-            f"{migrations[-1].version}: run `postroom init`"
+            f"{migrations[-1].version}: {await _fix(tx)}"
         )
+
+
+async def uses_alembic(tx: Transaction) -> bool:
+    """Return whether the database has Alembic's version table."""
+    return bool(await tx.value("alembic"))
+
+
+async def _fix(tx: Transaction) -> str:
+    if await uses_alembic(tx):
+        return (
+            "run `postroom init`, or, since this database uses Alembic, `alembic upgrade head` "
+            f"with a revision that calls upgrade_tables(); see {ALEMBIC_GUIDE}"
+        )
+    return "run `postroom init`"
 
 
 async def pending(
@@ -79,15 +95,21 @@ def script(migrations: Sequence[Migration], migrated: str, *, begin: str, now: s
     """Return the SQL that `migrate` runs on an empty database; `now` is an SQL expression."""
     parts = []
     for migration in migrations:
-        values = {"version": str(migration.recorded_as), "name": f"'{migration.name}'", "now": now}
-        # Only the row: a schema name, which comes earlier, may look like a parameter.
-        insert, _, row = migrated.rpartition(" values ")
-        for name, value in values.items():
-            row = row.replace(f":{name}", value)
         sql = migration.blocking_sql
         note = "" if sql == migration.sql else _BY_HAND
-        parts.append(f"{note}{begin};\n\n{sql.strip()}\n\n{insert} values {row};\ncommit;\n")
+        insert = record(migration, migrated, now=now)
+        parts.append(f"{note}{begin};\n\n{sql.strip()}\n\n{insert};\ncommit;\n")
     return "\n".join(parts)
+
+
+def record(migration: Migration, migrated: str, *, now: str) -> str:
+    """Return the query `migrated` with the migration's values in place of its parameters."""
+    values = {"version": str(migration.recorded_as), "name": f"'{migration.name}'", "now": now}
+    # Only the row: a schema name, which comes earlier, may look like a parameter.
+    insert, _, row = migrated.rpartition(" values ")
+    for name, value in values.items():
+        row = row.replace(f":{name}", value)
+    return f"{insert} values {row}"
 
 
 async def _recorded(tx: Transaction) -> list[int]:

@@ -46,6 +46,10 @@ class SqlStore(SqlWriter):
         )
         return [one.name for one in await self._dialect.read(find, checked=False)]
 
+    async def uses_alembic(self) -> bool:
+        """Return whether the database has Alembic's version table."""
+        return await self._dialect.read(migrations.uses_alembic, checked=False)
+
     async def _applied(self) -> Sequence[Migration]:
         pending = await self.pending_migrations()
         return [one for one in self._migrations if one.name not in pending]

@@ -102,6 +102,9 @@ where version = (select max(version) from postroom_schema)
 -- name: tables
 select count(*) from sqlite_master where type = 'table' and name = 'postroom_schema';
 
+-- name: alembic
+select count(*) from sqlite_master where type = 'table' and name = 'alembic_version';
+
 -- name: renew
 insert into postroom_relay (name, seen_at, lease, suspected_at, routes)
 values (:name, :now, :lease, null, :routes)
