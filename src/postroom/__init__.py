@@ -17,7 +17,9 @@ from postroom.errors import PostroomError
 from postroom.inbox import Inbox
 from postroom.limits import Limits
 from postroom.message import Entry, Message, State, message, upcast
-from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox import BoundOutbox, Outbox, SyncBoundOutbox, SyncOutbox
+from postroom.outboxes import Outboxes, TenantConsumer
+from postroom.port import OutboxPort, SyncOutboxPort
 from postroom.relay import Relay, RelayOptions
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import Route, Routes
@@ -31,6 +33,7 @@ __all__ = [
     "AsyncContext",
     "Backoff",
     "BatchContext",
+    "BoundOutbox",
     "Consumer",
     "Context",
     "Desk",
@@ -40,6 +43,8 @@ __all__ = [
     "Limits",
     "Message",
     "Outbox",
+    "OutboxPort",
+    "Outboxes",
     "ParkGaps",
     "Postroom",
     "PostroomError",
@@ -51,7 +56,10 @@ __all__ = [
     "Routes",
     "Settings",
     "State",
+    "SyncBoundOutbox",
     "SyncOutbox",
+    "SyncOutboxPort",
+    "TenantConsumer",
     "message",
     "upcast",
 ]

@@ -13,8 +13,9 @@ from postroom.consumer.handlers import SHORTEST_TIMEOUT, BatchHandler, Handlers,
 from postroom.consumer.versions import IgnoreStale, ParkGaps
 from postroom.errors import SettingsError
 from postroom.events import Observer
-from postroom.ids import Ids, own
+from postroom.ids import Ids, native, own
 from postroom.limits import Limits
+from postroom.message import Message
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import Writer
@@ -89,6 +90,8 @@ class ConsumerOptions:
     observers: Sequence[Observer] = ()
     """Functions that receive the consumer's events."""
     clock: Clock = field(default_factory=SystemClock)
+    tenant: str | None = None
+    """Set by `TenantConsumer`: the outbox whose own topics and queue it consumes."""
     handlers: Handlers = field(default_factory=Handlers)
     """Filled by `on` and `on_batch`; pass another consumer's to share its handlers."""
 
@@ -117,10 +120,31 @@ class ConsumerOptions:
                 "batch applies only to broker deliveries in the mode 'direct' or 'broker'; stored "
                 "messages are handled one by one, so leave it out"
             )
+        self._check_routes()
         check_span("lease", self.lease, least=timedelta(milliseconds=100))
         check_span("poll", self.poll, least=timedelta(milliseconds=1))
         if self.timeout is not None:
             check_span("timeout", self.timeout, least=SHORTEST_TIMEOUT)
+
+    def _check_routes(self) -> None:
+        """Reject options with which a broker's copy of a local message could be handled too."""
+        route = next((one for one in self.routes or () if one.reaches_twice(self.name)), None)
+        if route is None or self.broker is None:
+            return
+        if self.mode == "broker" or self.ids not in (own, native):
+            option = "mode='broker'" if self.mode == "broker" else "`ids`"
+            raise SettingsError(
+                f"route {route.name!r} writes to the inbox of consumer {self.name!r} and also "
+                f"publishes, and with {option} the consumer cannot skip the broker's copies: leave "
+                "that option out, or remove the consumer from the route's `consumers`"
+            )
+
+    def copies(self) -> Callable[[Message], bool]:
+        """Return a test for deliveries of a type that `put` also writes to this inbox."""
+        routes = self.routes
+        if routes is None or not any(one.reaches_twice(self.name) for one in routes):
+            return lambda _: False
+        return lambda one: (route := routes.of(one)) is not None and route.reaches_twice(self.name)
 
     @property
     def stalled_after(self) -> float:
@@ -131,6 +155,31 @@ class ConsumerOptions:
     def max_payload_bytes(self) -> int:
         """How large a payload may be after decompression."""
         return (self.limits or Limits()).max_payload_bytes
+
+    @property
+    def group(self) -> str:
+        """Its consumer group on the broker: its name, or `NAME@TENANT`."""
+        return self.name if self.tenant is None else f"{self.name}@{self.tenant}"
+
+    def check(self) -> None:
+        """Raise SettingsError if it has no handlers, or the routes send to other topics."""
+        if not self.topics:
+            raise SettingsError(f"consumer {self.name} has no handlers; register some with .on()")
+        routes = self.routes or Routes()
+        for name, topic in self.handlers.types() if self.broker is not None else ():
+            route = routes.of_type(name)
+            if route is None or route.consumers:
+                continue
+            if self.tenant is not None and not route.per_outbox:
+                raise SettingsError(
+                    f"consumer {self.name!r} has a queue per tenant, but {name} goes to one topic "
+                    "for all tenants: give that type a route with per_outbox = true"
+                )
+            if self.tenant is None and route.per_outbox and topic is None:
+                raise SettingsError(
+                    f"consumer {self.name!r} would receive no {name}, because route {route.name!r} "
+                    "has a topic per outbox: use a TenantConsumer, or remove per_outbox"
+                )
 
     @property
     def topics(self) -> tuple[str, ...]:
