@@ -14,6 +14,7 @@ from postroom.connections.clients import (
 )
 from postroom.connections.conflicts import persistently, persistently_async
 from postroom.connections.dbapi import SqliteConnection, sqlite3_transactions
+from postroom.connections.django import DjangoConnection, django_transactions
 from postroom.connections.outages import conflict, explain, outage
 from postroom.connections.psycopg import (
     AsyncPsycopgConnection,
@@ -29,6 +30,7 @@ __all__ = [
     "aiosqlite_transactions",
     "asyncpg_transactions",
     "conflict",
+    "django_transactions",
     "outage",
     "persistently",
     "persistently_async",
@@ -71,9 +73,10 @@ SyncConnection = (
     | PsycopgConnection
     | Psycopg2Connection
     | SqlalchemyConnection
+    | DjangoConnection
     | OwnTransaction
 )
-"""Accepted by `SyncOutbox.put`: sqlite3, psycopg, psycopg2, SQLAlchemy `Connection`, `Session`."""
+"""Accepted by `SyncOutbox.put`: sqlite3, psycopg, psycopg2, Django, `Connection`, `Session`."""
 
 AsyncConnection = (
     AsyncSqliteConnection

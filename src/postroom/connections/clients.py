@@ -3,7 +3,6 @@
 A client library is imported only when one of its connections is first used.
 """
 
-import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import cache
@@ -50,6 +49,10 @@ def _postgresql(_connection: object) -> str:
     return "postgresql"
 
 
+def _itself(connection: object) -> list[Any]:
+    return [connection]
+
+
 def no_reported_setting(_connection: object, _setting: str) -> str | None:
     """Return None, for clients that do not receive or expose the server's settings."""
     return None
@@ -65,6 +68,8 @@ class SyncClient(NamedTuple):
     """Returns a setting as last reported by the server, if the transaction is known healthy."""
     database: Callable[[Any], str] = _unknown
     """Returns the kind of database, as the name of a store driver; empty if unknown."""
+    driver_connections: Callable[[Any], list[Any]] = _itself
+    """Returns the open DB-API connections behind a connection."""
 
     def awaited(self) -> "AsyncClient":
         """Return this client with an async interface that never suspends."""
@@ -103,46 +108,118 @@ class AsyncClient(NamedTuple):
         return savepoint(connection, self.run)
 
 
+def _sqlite3(_cls: type) -> SyncClient:
+    from postroom.connections import dbapi
+
+    return SyncClient(dbapi.run, dbapi.require, database=_sqlite)
+
+
+def _aiosqlite(_cls: type) -> AsyncClient:
+    from postroom.connections import aiosqlite
+
+    return AsyncClient(aiosqlite.run, aiosqlite.require, database=_sqlite)
+
+
+def _asyncpg(_cls: type) -> AsyncClient:
+    from postroom.connections import asyncpg
+
+    return AsyncClient(asyncpg.run, asyncpg.require, None, asyncpg.reported_setting, _postgresql)
+
+
+def _psycopg(_cls: type) -> SyncClient:
+    from postroom.connections import psycopg
+
+    return SyncClient(psycopg.run, psycopg.require, None, psycopg.reported_setting, _postgresql)
+
+
+def _psycopg_async(_cls: type) -> AsyncClient:
+    from postroom.connections import psycopg
+
+    return AsyncClient(
+        psycopg.run_async, psycopg.require_async, None, psycopg.reported_setting, _postgresql
+    )
+
+
+def _psycopg2(_cls: type) -> SyncClient:
+    from postroom.connections import psycopg2
+
+    return SyncClient(psycopg2.run, psycopg2.require, None, psycopg2.reported_setting, _postgresql)
+
+
+def _sqlalchemy(cls: type) -> SyncClient:
+    from postroom.connections import sqlalchemy
+
+    return SyncClient(
+        sqlalchemy.run,
+        sqlalchemy.require,
+        sqlalchemy.savepoint,
+        sqlalchemy.reported_setting,
+        sqlalchemy.database(cls),
+        sqlalchemy.driver_connections,
+    )
+
+
+def _sqlalchemy_async(cls: type) -> AsyncClient:
+    from postroom.connections import sqlalchemy
+
+    return AsyncClient(
+        sqlalchemy.run_async,
+        sqlalchemy.require_async,
+        sqlalchemy.savepoint_async,
+        database=sqlalchemy.database(cls),
+    )
+
+
+def _django(_cls: type) -> SyncClient:
+    from postroom.connections import django
+
+    return SyncClient(
+        django.run,
+        django.require,
+        django.savepoint,
+        django.reported_setting,
+        django.database,
+        django.driver_connections,
+    )
+
+
+class _Library(NamedTuple):
+    """How to recognize the connections of a client library, and how to load its client."""
+
+    package: str
+    attributes: str
+    """Attributes, separated by spaces, that its connections have but its pools do not all have."""
+    load: Callable[[type], SyncClient | AsyncClient]
+
+
+_CLIENTS = {
+    "sqlalchemy.ext.asyncio": _Library("sqlalchemy.ext.asyncio", "begin_nested", _sqlalchemy_async),
+    "sqlalchemy": _Library("sqlalchemy", "begin_nested", _sqlalchemy),
+    "django": _Library("django.db", "on_commit", _django),
+    "sqlite3": _Library("sqlite3", "in_transaction", _sqlite3),
+    "aiosqlite": _Library("aiosqlite", "in_transaction", _aiosqlite),
+    "asyncpg": _Library("asyncpg", "is_in_transaction", _asyncpg),
+    "psycopg, awaited": _Library("psycopg", "transaction __aenter__", _psycopg_async),
+    "psycopg": _Library("psycopg", "transaction", _psycopg),
+    "psycopg2": _Library("psycopg2", "get_transaction_status", _psycopg2),
+}
+"""The supported clients by name; a class belongs to the first that matches."""
+
+
+def _client(cls: type) -> SyncClient | AsyncClient:
+    name = client_name(cls)
+    if name == "own":
+        return SyncClient(_run_own, _require_own, _savepoint_own)
+    if not name:
+        raise _unsupported(cls)
+    return _CLIENTS[name].load(cls)
+
+
 @cache
 def sync_client(cls: type) -> SyncClient:
     """Return the client of a connection's class; raises PutRefused if there is none."""
-    match client_name(cls):
-        case "sqlite3":
-            from postroom.connections import dbapi
-
-            return SyncClient(dbapi.run, dbapi.require, database=_sqlite)
-        case "sqlalchemy":
-            from postroom.connections import sqlalchemy
-
-            return SyncClient(
-                sqlalchemy.run,
-                sqlalchemy.require,
-                sqlalchemy.savepoint,
-                sqlalchemy.reported_setting,
-                sqlalchemy.database(cls),
-            )
-        case "psycopg":
-            from postroom.connections import psycopg
-
-            return SyncClient(
-                psycopg.run,
-                psycopg.require,
-                reported_setting=psycopg.reported_setting,
-                database=_postgresql,
-            )
-        case "psycopg2":
-            from postroom.connections import psycopg2
-
-            return SyncClient(
-                psycopg2.run,
-                psycopg2.require,
-                reported_setting=psycopg2.reported_setting,
-                database=_postgresql,
-            )
-        case "own":
-            return SyncClient(_run_own, _require_own, _savepoint_own)
-        case "":
-            raise _unsupported(cls)
+    if isinstance(client := _client(cls), SyncClient):
+        return client
     raise PutRefused(
         f"{cls.__name__} is asynchronous: use Outbox and await its put, or pass its synchronous "
         "counterpart"
@@ -152,42 +229,10 @@ def sync_client(cls: type) -> SyncClient:
 @cache
 def async_client(cls: type) -> AsyncClient:
     """Return the client of a connection's class; raises PutRefused if there is none."""
-    match client_name(cls):
-        case "aiosqlite":
-            from postroom.connections import aiosqlite
-
-            return AsyncClient(aiosqlite.run, aiosqlite.require, database=_sqlite)
-        case "sqlalchemy.ext.asyncio":
-            from postroom.connections import sqlalchemy
-
-            return AsyncClient(
-                sqlalchemy.run_async,
-                sqlalchemy.require_async,
-                sqlalchemy.savepoint_async,
-                database=sqlalchemy.database(cls),
-            )
-        case "asyncpg":
-            from postroom.connections import asyncpg
-
-            return AsyncClient(
-                asyncpg.run,
-                asyncpg.require,
-                reported_setting=asyncpg.reported_setting,
-                database=_postgresql,
-            )
-        case "psycopg, awaited":
-            from postroom.connections import psycopg
-
-            return AsyncClient(
-                psycopg.run_async,
-                psycopg.require_async,
-                reported_setting=psycopg.reported_setting,
-                database=_postgresql,
-            )
-        case "own":
-            return sync_client(cls).awaited()
-        case "":
-            raise _unsupported(cls)
+    if isinstance(client := _client(cls), AsyncClient):
+        return client
+    if client_name(cls) == "own":
+        return client.awaited()
     raise PutRefused(
         f"{cls.__name__} is synchronous and would block the event loop: use SyncOutbox, in a "
         "separate thread"
@@ -209,18 +254,6 @@ def require_database(client: SyncClient | AsyncClient, connection: object, store
             f"{_DATABASES[store]}: connect to the database of the store, or point the store "
             "(`store` in postroom.toml, or POSTROOM_STORE) at the connection's database"
         )
-
-
-_CLIENTS = {
-    "sqlalchemy.ext.asyncio": "begin_nested",
-    "sqlalchemy": "begin_nested",
-    "sqlite3": "in_transaction",
-    "aiosqlite": "in_transaction",
-    "asyncpg": "is_in_transaction",
-    "psycopg": "transaction",
-    "psycopg2": "get_transaction_status",
-}
-"""Each client's package, and an attribute that its connections have but its pools do not."""
 
 
 def unwrapped(connection: T) -> T:
@@ -250,12 +283,10 @@ def _target(proxy: object) -> object:
 def client_name(cls: type) -> str:
     """Return which client library a connection's class, or a base of it, comes from."""
     modules = [f"{base.__module__}." for base in cls.__mro__]
-    for client, attribute in _CLIENTS.items():
-        if hasattr(cls, attribute) and any(module.startswith(f"{client}.") for module in modules):
-            awaited = client == "psycopg" and inspect.iscoroutinefunction(
-                getattr(cls, "commit", None)
-            )
-            return f"{client}, awaited" if awaited else client
+    for name, (package, attributes, _) in _CLIENTS.items():
+        inherits = any(module.startswith(f"{package}.") for module in modules)
+        if inherits and all(hasattr(cls, one) for one in attributes.split()):
+            return name
     own = hasattr(cls, "in_transaction") and hasattr(cls, "execute")
     return "own" if own and not hasattr(cls, "executemany") else ""
 
@@ -263,8 +294,8 @@ def client_name(cls: type) -> str:
 def _unsupported(cls: type) -> PutRefused:
     return PutRefused(
         f"cannot join a transaction of {cls.__module__}.{cls.__qualname__}; as the first argument, "
-        "pass a connection of sqlite3, aiosqlite, asyncpg, psycopg or psycopg2, or a SQLAlchemy "
-        "Connection, Session, AsyncConnection or AsyncSession"
+        "pass a connection of sqlite3, aiosqlite, asyncpg, psycopg, psycopg2 or Django, or a "
+        "SQLAlchemy Connection, Session, AsyncConnection or AsyncSession"
     )
 
 

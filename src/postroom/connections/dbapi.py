@@ -127,6 +127,53 @@ def release_writer_lock(connection: sqlite3.Connection) -> None:
         release()
 
 
+@contextmanager
+def releasing(connection: object, release: Callable[[], None]) -> Iterator[None]:
+    """Have `release_writer_lock` call `release` for this connection, during the block."""
+    key = id(unwrapped(connection))
+    _RELEASES[key] = release
+    try:
+        yield
+    finally:
+        del _RELEASES[key]
+
+
+class WriterQueue:
+    """Lets the threads of a process write to one database in turn.
+
+    SQLite allows one writer, and its busy handler sleeps up to 100 ms between tries. Threads queue
+    here instead, without a timeout, because a slow handler is not an outage. A nested call in one
+    thread skips the queue, so it gets SQLite's error instead of a deadlock.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._owner = os.getpid(), 0
+        """The process and thread that hold the lock."""
+
+    @contextmanager
+    def turn(self) -> Iterator[Callable[[], None]]:
+        """Wait for this thread's turn; yield a function that ends it early."""
+        me = os.getpid(), threading.get_ident()
+        if self._owner[0] != me[0]:
+            self._lock, self._owner = threading.Lock(), (me[0], 0)
+        queued = self._owner != me
+        if queued:
+            self._lock.acquire()
+            self._owner = me
+
+        def release() -> None:
+            nonlocal queued
+            if queued:
+                queued, self._owner = False, (me[0], 0)
+                self._lock.release()
+
+        try:
+            yield release
+        finally:
+            release()
+
+
 class SqliteTransactions(Forkable):
     """Opens transactions on one database file, and reuses the connections."""
 
@@ -139,43 +186,21 @@ class SqliteTransactions(Forkable):
         self._timeout = max(float(arguments.get("timeout", DEFAULT_TIMEOUT)), 0.0)
         self._locked_since: float | None = None
         """When the current series of failed lock waits began; None after a successful one."""
-        self._writer_lock = threading.Lock()
-        self._owner = os.getpid(), 0
-        """The process and thread that hold `_writer_lock`."""
+        self._writers = WriterQueue()
         # This also runs at exit: Python 3.13 warns about every unclosed connection.
         weakref.finalize(self, _close_all, self._idle)
 
     @contextmanager
     def __call__(self) -> Iterator[sqlite3.Connection]:
         """Begin with BEGIN IMMEDIATE; commit at the end of the block, roll back on an error."""
-        # SQLite allows one writer, and its busy handler sleeps up to 100 ms between tries. Threads
-        # of one process queue here instead, without a timeout, because a slow handler is not an
-        # outage. A nested call in one thread skips the queue, so it gets SQLite's error instead of
-        # a deadlock.
-        asked, me = time.monotonic(), (os.getpid(), threading.get_ident())
-        if self._owner[0] != me[0]:
-            self._writer_lock, self._owner = threading.Lock(), (me[0], 0)
-        queued = self._owner != me
-        if queued:
-            self._writer_lock.acquire()
-            self._owner = me
-
-        def release() -> None:
-            nonlocal queued
-            if queued:
-                queued, self._owner = False, (me[0], 0)
-                self._writer_lock.release()
-
-        try:
-            with self.using(), self._transaction(asked) as connection:
-                key = id(unwrapped(connection))
-                _RELEASES[key] = release
-                try:
-                    yield connection
-                finally:
-                    del _RELEASES[key]
-        finally:
-            release()
+        asked = time.monotonic()
+        with (
+            self._writers.turn() as release,
+            self.using(),
+            self._transaction(asked) as connection,
+            releasing(connection, release),
+        ):
+            yield connection
 
     @contextmanager
     def _transaction(self, asked: float) -> Iterator[sqlite3.Connection]:

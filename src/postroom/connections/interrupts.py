@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from postroom.connections.clients import client_name, unwrapped
+from postroom.connections.clients import client_name, sync_client, unwrapped
 from postroom.connections.dbapi import release_writer_lock
 from postroom.connections.outages import read_only
 
@@ -90,13 +90,10 @@ class Interruption:
             raise
 
     def _drivers(self) -> list[Any]:
-        connection = self._connection
-        if _client_of(connection) != "sqlalchemy":
-            return [connection]
-        from postroom.connections.sqlalchemy import driver_connections
-
+        cls: type = type(self._connection)
         with suppress(Exception):
-            return [unwrapped(driver) for driver in driver_connections(connection)]
+            drivers = sync_client(cls).driver_connections(self._connection)
+            return [unwrapped(driver) for driver in drivers]
         return []
 
 

@@ -7,6 +7,7 @@ from typing import Any
 from postroom.connections.paramstyle import STYLES, translate
 from postroom.connections.sqlstates import (
     conflicting,
+    django_cause,
     failed,
     full,
     missing,
@@ -24,6 +25,10 @@ _MISSING = (
     "The database of this connection has no Postroom tables, or those of another version. If it "
     "is the database of the store{place}, run `postroom init`, or `await store.migrate()`. If it "
     "is another one, first set its URL as `store` in postroom.toml, or in POSTROOM_STORE."
+)
+_NOT_MIGRATED = (
+    "The database of this connection has no Postroom tables, or those of another version. With "
+    '"postroom.integrations.django" in INSTALLED_APPS, `python manage.py migrate` creates them.'
 )
 
 _SQLITE = {
@@ -87,7 +92,7 @@ def disk_full(error: BaseException) -> bool:
 
 
 def code_of(error: BaseException) -> str | None:
-    """Return the SQLSTATE of an error, unwrapping SQLAlchemy's errors."""
+    """Return the SQLSTATE of an error, unwrapping those of SQLAlchemy and Django."""
     return sqlstate(_original(error))
 
 
@@ -102,7 +107,9 @@ def explain(error: Exception, statement: Statement) -> None:
     if failed(code):
         raise FailedTransaction(FAILED) from error
     at_fault = getattr(original, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR or missing(code)
-    if at_fault and _is_ours(getattr(error, "statement", None), statement):
+    if at_fault and django_cause(error) is not None:
+        error.add_note(_NOT_MIGRATED)
+    elif at_fault and _is_ours(getattr(error, "statement", None), statement):
         error.add_note(_MISSING.format(place=f", {statement.place}" if statement.place else ""))
 
 
@@ -125,8 +132,8 @@ def _causes(error: BaseException) -> Iterator[BaseException]:
 
 
 def _original(error: BaseException) -> BaseException:
-    """Return the driver's error that SQLAlchemy has wrapped, or the error itself."""
-    original = getattr(error, "orig", None)
+    """Return the driver's error that SQLAlchemy or Django has wrapped, or the error itself."""
+    original = getattr(error, "orig", None) or django_cause(error)
     return original if isinstance(original, BaseException) else error
 
 

@@ -34,6 +34,7 @@ _MISSING = {"42P01", "42703", "3F000"}
 
 def sqlstate(error: BaseException) -> str | None:
     """Return the SQLSTATE of a database error from any supported client, or None."""
+    error = django_cause(error) or error
     for name in ("sqlstate", "pgcode"):
         code = getattr(error, name, None)
         if isinstance(code, str) and len(code) == len(_FAILED):
@@ -41,6 +42,11 @@ def sqlstate(error: BaseException) -> str | None:
             # Treat it as a conflict, because a retry succeeds.
             return _SERIALIZATION if code == _UNIQUE_VIOLATION and _of_the_catalog(error) else code
     return None
+
+
+def django_cause(error: BaseException) -> BaseException | None:
+    """Return the driver's error that Django has wrapped; None for any other error."""
+    return error.__cause__ if type(error).__module__ == "django.db.utils" else None
 
 
 def _of_the_catalog(error: BaseException) -> bool:

@@ -1,0 +1,234 @@
+"""Run statements and open transactions on Django's database connections.
+
+Django is imported on first use, so that this module can be imported without it.
+"""
+
+import logging
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from typing import Any, Protocol
+
+from postroom.connections import psycopg, psycopg2
+from postroom.connections.clients import unwrapped
+from postroom.connections.dbapi import CLOSED, WriterQueue, releasing
+from postroom.connections.outages import FailedTransaction, read_only
+from postroom.connections.paramstyle import bind
+from postroom.connections.redaction import redact_error
+from postroom.errors import NoTransaction, PutRefused, StoreUnavailable
+from postroom.statement import Statement
+
+VENDORS = ("sqlite", "postgresql")
+"""The supported values of a connection's `vendor`, which are also the names of their stores."""
+
+_log = logging.getLogger("postroom.consumer")
+_NOT_BEGUN = (
+    "the Django connection {alias!r} is not in an atomic block, so the message would be committed "
+    "alone; use `{opening}` around the business writes and the put (in async code, move the block "
+    "into a function and call that with sync_to_async)"
+)
+_ONLY_TEST_CASE = (
+    "the Django connection {alias!r} is only in the transaction of a TestCase, which does not "
+    "exist in production; use `{opening}` around the business writes and the put"
+)
+_FAILED = (
+    "the atomic block will be rolled back, because a statement in it failed or set_rollback() was "
+    "called; wrap statements that may fail in their own transaction.atomic(), and catch the error "
+    "outside of that"
+)
+_ENDED = (
+    "the transaction of the atomic block was ended without Django, so the message would be "
+    "committed alone; do not run COMMIT or ROLLBACK inside transaction.atomic()"
+)
+_PSYCOPG2_BEGUN = 2
+"""`psycopg2.extensions.STATUS_BEGIN`."""
+_PSYCOPG2_LOST = 2
+"""psycopg2's `closed` for a connection that was lost rather than closed."""
+
+
+class DjangoConnection(Protocol):
+    """`django.db.connection`, or an item of `django.db.connections`."""
+
+    @property
+    def alias(self) -> str:
+        """Its name in DATABASES."""
+        ...
+
+    @property
+    def in_atomic_block(self) -> bool:
+        """Whether it is inside `transaction.atomic()`."""
+        ...
+
+
+def run(connection: Any, statement: Statement) -> int:
+    """Run the statement on a Django cursor, where query logs and execute wrappers see it."""
+    if not statement.rows:
+        return 0
+    sql, rows = bind(statement, "pyformat")
+    with connection.cursor() as cursor:
+        if len(rows) == 1:
+            cursor.execute(sql, rows[0])
+        else:
+            with savepoint(connection):
+                cursor.executemany(sql, rows)
+        return int(cursor.rowcount)
+
+
+def require(connection: Any) -> None:
+    """Raise `NoTransaction` unless the connection is in an atomic block that can still commit."""
+    if connection.vendor not in VENDORS:
+        raise PutRefused(
+            f"the Django database {connection.alias!r} is on {connection.display_name}; Postroom "
+            "supports SQLite and PostgreSQL"
+        )
+    # Django makes the same exception for the blocks of a TestCase in atomic(durable=True).
+    if all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks):
+        using = "" if connection.alias == "default" else f"using={connection.alias!r}"
+        opening = f"with transaction.atomic({using}):"
+        reason = _ONLY_TEST_CASE if connection.atomic_blocks else _NOT_BEGUN
+        raise NoTransaction(reason.format(alias=connection.alias, opening=opening), opening=opening)
+    if connection.closed_in_transaction or connection.connection is None:
+        raise NoTransaction(CLOSED)
+    if connection.needs_rollback:
+        raise FailedTransaction(_FAILED)
+    driver = unwrapped(connection.connection)
+    if connection.vendor == "postgresql":
+        _require_postgresql(driver)
+    elif not driver.in_transaction and driver.isolation_level is None:
+        raise NoTransaction(_ENDED)
+
+
+def _require_postgresql(driver: Any) -> None:
+    status = psycopg.UNKNOWN if driver.closed else driver.info.transaction_status
+    if status == psycopg.UNKNOWN:
+        raise NoTransaction(CLOSED)
+    if status == psycopg.IN_ERROR:
+        raise FailedTransaction(_FAILED)
+    # An idle connection is fine if the driver will send BEGIN before the next statement.
+    begins = not driver.autocommit and getattr(driver, "status", None) != _PSYCOPG2_BEGUN
+    if status != psycopg.IN_TRANSACTION and not begins:
+        raise NoTransaction(_ENDED)
+
+
+@contextmanager
+def savepoint(connection: Any) -> Iterator[None]:
+    """Roll back only the block's changes and `on_commit` hooks if it raises."""
+    from django.db import transaction
+
+    with transaction.atomic(using=connection.alias):
+        yield
+        require(connection)  # Django would roll back silently
+
+
+def reported_setting(connection: Any, setting: str) -> str | None:
+    """Return a setting as last reported by the server; None outside of a healthy transaction."""
+    if connection.vendor != "postgresql" or connection.needs_rollback or not connection.connection:
+        return None
+    driver = unwrapped(connection.connection)
+    client = psycopg if hasattr(driver, "pgconn") else psycopg2
+    value: str | None = client.reported_setting(driver, setting)
+    return value
+
+
+def database(connection: Any) -> str:
+    """Return the kind of database."""
+    return str(connection.vendor)
+
+
+def driver_connections(connection: Any) -> list[Any]:
+    """Return the open DB-API connection behind a Django connection, if there is one."""
+    return [] if connection.connection is None else [connection.connection]
+
+
+def django_transactions(using: str = "default") -> Callable[[], AbstractContextManager[Any]]:
+    """Return a function that opens `transaction.atomic(using)` and yields Django's connection.
+
+    Each transaction is treated like a request: before and after it, this thread's connections are
+    closed if they are broken or older than CONN_MAX_AGE, and their query logs are cleared. A block
+    that Django would roll back silently raises NoTransaction. An error of an `on_commit` hook is
+    logged, not raised, because the transaction has committed.
+    """
+    writers = WriterQueue()
+
+    @contextmanager
+    def begin() -> Iterator[Any]:
+        from django.db import connections
+
+        connection = connections[using]
+        if connection.in_atomic_block:
+            with savepoint(connection):
+                yield connection
+            return
+        with ExitStack() as stack:
+            _recycle_connections()
+            stack.callback(_recycle_connections)
+            if connection.vendor == "sqlite":
+                release = stack.enter_context(writers.turn())
+                connection.ensure_connection()
+                stack.enter_context(releasing(connection.connection, release))
+            with _transaction(connection):
+                yield connection
+
+    return begin
+
+
+@contextmanager
+def _transaction(connection: Any) -> Iterator[None]:
+    from django.db import transaction
+
+    committed = threading.Event()
+    driver: Any = None
+    try:
+        with transaction.atomic(using=connection.alias):
+            driver = connection.connection
+            connection.on_commit(committed.set)  # runs before the hooks of the block
+            yield
+            require(connection)
+    except Exception as error:
+        if committed.is_set():
+            _log.error("an on_commit hook failed after the commit", exc_info=redact_error(error))
+            return
+        if isinstance(error, NoTransaction) and _is_lost(driver):
+            raise StoreUnavailable("the connection to the database was lost") from error
+        if read_only(error) and connection.connection is not None:
+            # It may stay read-only after a failover; a pool discards a closed connection.
+            connection.connection.close()
+            connection.close()
+        raise
+
+
+def _is_lost(driver: object) -> bool:
+    return getattr(driver, "broken", False) or getattr(driver, "closed", 0) == _PSYCOPG2_LOST
+
+
+class _ThreadConnections:
+    """Closes the persistent connections of a thread when the thread ends; Django does not."""
+
+    def __init__(self) -> None:
+        self.connections: list[Any] = []
+
+    def __del__(self) -> None:
+        for connection in self.connections:
+            # Django refuses this in another thread, which protects the parent of a fork.
+            with suppress(Exception):
+                if not connection.in_atomic_block:  # or it is shared with a test
+                    connection.close()
+
+
+_thread = threading.local()
+
+
+def _recycle_connections() -> None:
+    """Do what Django does before and after a request."""
+    from django.db import Error, connections
+
+    used = connections.all(initialized_only=True)
+    for connection in used:
+        if not connection.in_atomic_block:
+            connection.queries_log.clear()
+            with suppress(Error):  # must not turn a commit into a failure
+                connection.close_if_unusable_or_obsolete()
+    if threading.current_thread() is not threading.main_thread():
+        if not hasattr(_thread, "owned"):
+            _thread.owned = _ThreadConnections()
+        _thread.owned.connections = used
