@@ -1,0 +1,36 @@
+"""System checks; none of them connects to a database."""
+
+from collections.abc import Iterator
+
+from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
+from django.db import connections
+
+from postroom.app import Postroom
+from postroom.errors import SettingsError
+from postroom.integrations.django.conf import databases, settings_of
+from postroom.integrations.django.store_url import IN_MEMORY, UnsupportedEngine
+
+
+def check_settings(**_: object) -> list[CheckMessage]:
+    """Check POSTROOM, and the databases that have an outbox."""
+    try:
+        return [found for alias in databases() for found in _check_database(alias)]
+    except UnsupportedEngine as error:
+        return [Error(error.reason, id="postroom.E002")]
+    except SettingsError as error:
+        return [Error(error.reason, id="postroom.E001")]
+
+
+def _check_database(alias: str) -> Iterator[CheckMessage]:
+    settings, connection = settings_of(alias), connections[alias]
+    Postroom(settings)  # checks the URLs, and that their client libraries are installed
+    if connection.vendor != "sqlite" or settings.store.startswith(IN_MEMORY):
+        return
+    mode = connection.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"
+    if mode.upper() == "DEFERRED":
+        yield Warning(
+            f"In the SQLite database {alias!r}, an atomic block that reads and then writes fails "
+            "with 'database is locked' if a relay or consumer writes in between.",
+            hint=f'Add "transaction_mode": "IMMEDIATE" to DATABASES[{alias!r}]["OPTIONS"].',
+            id="postroom.W001",
+        )

@@ -1,0 +1,112 @@
+"""Read Postroom's settings from Django's POSTROOM and DATABASES."""
+
+import os
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from django.conf import settings as django_settings
+from django.db import DEFAULT_DB_ALIAS, connections
+
+from postroom.errors import SettingsError
+from postroom.integrations.django.store_url import store_url
+from postroom.settings import PREFIX, Settings, resolve_sqlite_url, suggestion
+
+_DATABASES = 'POSTROOM["databases"]'
+_STORE = f"{PREFIX}STORE"
+
+
+def databases() -> Mapping[str, Mapping[str, object]]:
+    """Return the aliases that have an outbox, each with its options for the store's URL."""
+    given = _document().get("databases", [DEFAULT_DB_ALIAS])
+    if isinstance(given, list | tuple) and all(isinstance(alias, str) for alias in given):
+        given = {alias: {} for alias in given}
+    valid = isinstance(given, Mapping) and all(isinstance(one, Mapping) for one in given.values())
+    if not valid or not given:
+        raise SettingsError(
+            f'{_DATABASES} must be a list of aliases, such as ["default"], or a dict with store '
+            'options for each, such as {"default": {"schema": "postroom"}}'
+        )
+    for alias in given:
+        if alias not in connections:
+            hint = suggestion(str(alias), list(connections))
+            raise SettingsError(f"{_DATABASES}: {alias!r} is not in DATABASES; {hint}")
+    return dict(given)
+
+
+def load_settings() -> Settings:
+    """Return the settings, with an outbox for each of `databases`."""
+    document = {key: value for key, value in _document().items() if key != "databases"}
+    if "store" in document:
+        raise SettingsError(
+            'POSTROOM: remove "store", because the store comes from DATABASES; options for its '
+            f'URL go into {_DATABASES}, as in {{"default": {{"schema": "postroom"}}}}'
+        )
+    urls = {alias: store_url(connections[alias], options) for alias, options in databases().items()}
+    origins = {f"outboxes.{alias}": f"DATABASES[{alias!r}]" for alias in urls}
+    if DEFAULT_DB_ALIAS in urls:
+        document["store"] = urls.pop(DEFAULT_DB_ALIAS)
+        origins["store"] = origins.pop(f"outboxes.{DEFAULT_DB_ALIAS}")
+    environ = {name: text for name, text in os.environ.items() if name != _STORE}
+    settings = Settings.from_mapping(document, source="POSTROOM", environ=environ)
+    if both := sorted(urls.keys() & settings.outboxes.keys()):
+        raise SettingsError(
+            f'POSTROOM: {both[0]!r} is in both "databases" and "outboxes"; remove it from one'
+        )
+    return replace(
+        _with_resolved_brokers(settings),
+        outboxes={**urls, **settings.outboxes},
+        origins={**settings.origins, **origins},
+    )
+
+
+def settings_of(alias: str) -> Settings:
+    """Return the settings of one database's outbox; raises SettingsError if it has none."""
+    if alias not in (known := databases()):
+        raise SettingsError(
+            f"the database {alias!r} has no outbox: pass using= with one of {', '.join(known)}, or "
+            f"add it to {_DATABASES} and run `python manage.py migrate --database {alias}`"
+        )
+    settings = load_settings()
+    if not settings.has_many_outboxes:
+        return settings
+    default = alias == DEFAULT_DB_ALIAS
+    return settings.for_outbox((settings.outbox_name or alias) if default else alias)
+
+
+def command_settings() -> Settings:
+    """Return the settings of `manage.py postroom`, which POSTROOM_STORE can point elsewhere."""
+    settings = load_settings()
+    if url := os.environ.get(_STORE, "").strip():
+        return replace(settings, store=url, origins={**settings.origins, "store": _STORE})
+    return settings
+
+
+def _document() -> Mapping[str, Any]:
+    document = getattr(django_settings, "POSTROOM", {})
+    if not isinstance(document, Mapping):
+        raise SettingsError(
+            f"POSTROOM must be a dict, not a {type(document).__name__}: write "
+            'POSTROOM = {"broker": "amqp://host"}'
+        )
+    return document
+
+
+def _with_resolved_brokers(settings: Settings) -> Settings:
+    """Resolve relative SQLite paths against BASE_DIR, so that all processes use the same file."""
+    base = getattr(django_settings, "BASE_DIR", None)
+    if base is None:
+        return settings
+
+    def resolved(key: str, url: str) -> str:
+        if settings.origins.get(key, "").startswith(PREFIX):
+            return url
+        # The type marks the default URL.
+        return type(url)(resolve_sqlite_url(url, Path(base).absolute()))
+
+    return replace(
+        settings,
+        broker=resolved("broker", settings.broker),
+        brokers={name: resolved(f"brokers.{name}", url) for name, url in settings.brokers.items()},
+    )

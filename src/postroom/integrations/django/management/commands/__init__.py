@@ -1,0 +1,1 @@
+"""The commands `postroom` and `flush`."""

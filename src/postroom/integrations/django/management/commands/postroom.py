@@ -1,0 +1,111 @@
+"""`manage.py postroom`: the `postroom` command with Django's settings."""
+
+import shlex
+from argparse import Namespace
+from collections.abc import Sequence
+from contextlib import ExitStack, redirect_stderr, redirect_stdout
+from pathlib import Path
+from typing import Any
+
+from django.core.management.base import BaseCommand, CommandError, CommandParser
+
+from postroom.cli.exit_codes import Exit
+from postroom.cli.main import app
+from postroom.cli.runtime import GlobalOptions
+from postroom.errors import SettingsError
+from postroom.integrations.django.conf import command_settings
+from postroom.integrations.django.store_url import IN_MEMORY
+from postroom.settings import Settings
+
+_WITHOUT_SETTINGS = {"--help", "--version"}
+
+
+class _Parser(CommandParser):
+    """Takes Django's options, and leaves all other arguments to Postroom."""
+
+    def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
+        words = list(args)
+        end = words.index("--") if "--" in words else len(words)
+        known, rest = self.parse_known_args(words[:end], namespace or Namespace())
+        known.args = [*rest, *words[end:]]
+        return known
+
+
+class Command(BaseCommand):
+    """Runs any command of Postroom."""
+
+    help = "Runs Postroom's relay and consumers, and inspects and repairs its messages."
+    requires_system_checks = ()  # an unrelated error must not stop the tools for an incident
+    _program = "python manage.py postroom"
+    _from_shell = False
+
+    def create_parser(self, prog_name: str, subcommand: str, **_: Any) -> CommandParser:
+        """Return a parser for the options that Django needs."""
+        parser = _Parser(
+            prog=f"{prog_name} {subcommand}",
+            add_help=False,
+            allow_abbrev=False,
+            called_from_command_line=self._from_shell,
+        )
+        for option in ("--settings", "--pythonpath", "--verbosity"):
+            parser.add_argument(option)
+        for flag in ("--traceback", "--no-color", "--force-color", "--skip-checks"):
+            parser.add_argument(flag, action="store_true")
+        return parser
+
+    def print_help(self, prog_name: str, subcommand: str) -> None:
+        """Print Postroom's help, for `manage.py help postroom`."""
+        self._program = shlex.join([*_launcher(prog_name), subcommand])
+        self.handle("--help")
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        """Run from a shell; suggested commands then start as this one did."""
+        self._from_shell = True
+        given = self.create_parser(*argv[:2]).parse_args(argv[2:])
+        words = [*_launcher(argv[0]), argv[1]]
+        for option in ("settings", "pythonpath"):
+            if value := getattr(given, option):
+                words += [f"--{option}", value]
+        self._program = shlex.join(words)
+        super().run_from_argv(argv)
+
+    def handle(self, *args: str, **options: Any) -> None:
+        """Run the command; under `call_command`, an exit code becomes a CommandError."""
+        settings = _settings() if args and _WITHOUT_SETTINGS.isdisjoint(args) else None
+        given = GlobalOptions(given=settings, program=self._program)
+        args = ("--debug", *args) if options.get("traceback") else args
+        with ExitStack() as stack:
+            if options.get("stdout"):
+                stack.enter_context(redirect_stdout(options["stdout"]))
+            if options.get("stderr"):
+                stack.enter_context(redirect_stderr(options["stderr"]))
+            try:
+                app(list(args), prog_name=self._program, obj=given)
+            except SystemExit as end:
+                if not end.code:
+                    return
+                if self._from_shell or not isinstance(end.code, int):
+                    raise
+                raise CommandError(
+                    f"postroom exited with code {end.code}", returncode=end.code
+                ) from None
+
+
+def _launcher(script: str) -> Sequence[str]:
+    if Path(script).name in {"__main__.py", "python -m django"}:
+        return "python", "-m", "django"
+    return ("python", script) if script.endswith(".py") else (Path(script).name,)
+
+
+def _settings() -> Settings:
+    try:
+        settings = command_settings()
+    except SettingsError as error:
+        raise CommandError(error.reason, returncode=Exit.USAGE) from error
+    if any(url.startswith(IN_MEMORY) for url in settings.by_outbox.values()):
+        raise CommandError(
+            "Postroom's commands cannot open an in-memory SQLite database: set a file as NAME in "
+            'DATABASES, or in tests as "TEST": {"NAME": ...}',
+            returncode=Exit.USAGE,
+        )
+    return settings

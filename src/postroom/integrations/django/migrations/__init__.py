@@ -1,0 +1,1 @@
+"""Django migrations; each names a version of the tables of each store."""

@@ -1,0 +1,107 @@
+"""Create, drop, empty and read Postroom's tables on Django's connections."""
+
+from collections.abc import Sequence
+from functools import partial
+from typing import Any
+
+from django.db import connections, transaction
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.recorder import MigrationRecorder
+
+from postroom.errors import OperationError
+from postroom.integrations.django.conf import databases, settings_of
+from postroom.message import Entry
+from postroom.stores.ddl import LATEST, Tables, table_names, tables_for
+from postroom.stores.postgresql.names import Names
+from postroom.stores.rows import entry_of
+from postroom.stores.sql.queries import load_queries
+
+_LABEL = "postroom"
+_NOT_FLUSHED = {"schema", "lane", "relay"}
+"""These hold no messages, and running relays depend on their rows."""
+
+
+def tables_of(alias: str) -> Tables:
+    """Return the statements for the tables of a database that has an outbox."""
+    names = _names(alias)
+    return tables_for(connections[alias].vendor, schema=names.schema, prefix=names.prefix)
+
+
+def upgrade_tables(alias: str, version: int) -> None:
+    """Create the tables or upgrade them to this version; skips what is done already."""
+    concurrently = not connections[alias].in_atomic_block
+    with transaction.atomic(using=alias):
+        steps = tables_of(alias).upgrade(version, partial(_run, alias), concurrently=concurrently)
+        while steps and steps[0].transactional:
+            _run(alias, steps.pop(0).sql)
+    for step in steps:
+        _run(alias, step.sql)
+
+
+def drop_tables(alias: str) -> None:
+    """Drop the tables; raises OperationError if that would lose messages."""
+    with transaction.atomic(using=alias):
+        try:
+            steps = tables_of(alias).drop(partial(_run, alias))
+        except OperationError:
+            raise OperationError(
+                f"the outbox of the database {alias!r} has messages that are unsent, unhandled or "
+                "dead, so its tables were not dropped",
+                fix="deliver or discard them first; `python manage.py postroom status` counts them",
+            ) from None
+        for step in steps:
+            _run(alias, step.sql)
+
+
+def create_missing_tables(*, using: str, plan: object = None, **_: object) -> None:
+    """After `migrate`, create the tables where no migration will.
+
+    That is the case if migrations are disabled, as for fast tests, or if they were recorded for
+    this database before it had an outbox.
+    """
+    if plan is None or using not in databases():  # `flush` sends the signal without a plan
+        return
+    disabled = MigrationLoader.migrations_module(_LABEL)[0] is None
+    recorded = MigrationRecorder(connections[using]).applied_migrations()
+    if (disabled or any(app == _LABEL for app, _ in recorded)) and not _exists(using, "schema"):
+        upgrade_tables(using, LATEST)
+
+
+def empty_tables(alias: str) -> None:
+    """Delete all messages, inbox rows and history, if the database has an outbox."""
+    if alias not in databases():
+        return
+    names = _names(alias)
+    with transaction.atomic(using=alias):
+        for table in (name.removeprefix(names.prefix) for name in table_names(names.prefix)):
+            if table not in _NOT_FLUSHED and _exists(alias, table):
+                _run(alias, f"delete from {names.quoted(table)}")  # noqa: S608
+
+
+def outbox_entries(alias: str) -> list[Entry]:
+    """Return all rows of the outbox, as the current transaction sees them."""
+    settings_of(alias)  # explains a database without an outbox
+    names = _names(alias)
+    find = load_queries(f"postroom.stores.{connections[alias].vendor}", names.prefix)["find"]
+    rows = _run(alias, f"{names.qualified(find)} order by entry.seq")
+    # psycopg2 returns a memoryview for bytea.
+    return [entry_of([bytes(v) if isinstance(v, memoryview) else v for v in row]) for row in rows]
+
+
+def _names(alias: str) -> Names:
+    options = databases()[alias]
+    schema = options.get("schema")
+    return Names(None if schema is None else str(schema), str(options.get("prefix", "postroom_")))
+
+
+def _exists(alias: str, table: str) -> bool:
+    query = "select 1 from sqlite_master where name = %s"
+    if connections[alias].vendor == "postgresql":
+        query = "select 1 from pg_class where oid = to_regclass(%s)"
+    return bool(_run(alias, query, [_names(alias).quoted(table)]))
+
+
+def _run(alias: str, sql: str, values: Sequence[str] | None = None) -> Sequence[Sequence[Any]]:
+    with connections[alias].cursor() as cursor:
+        cursor.execute(sql, values)
+        return cursor.fetchall() if cursor.description else []

@@ -1,0 +1,76 @@
+"""Read the outbox and run handlers in Django's test cases, on the test's own connection."""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import fields
+from typing import Any, TypeVar
+
+from django.db import DEFAULT_DB_ALIAS, connections
+
+from postroom.codecs import decode
+from postroom.consumer import Consumer, Result
+from postroom.consumer.options import ConsumerOptions
+from postroom.events import DeadLettered, Event, HandlerFailed
+from postroom.integrations.django.consumer import DjangoConsumer
+from postroom.integrations.django.outbox import get_postroom
+from postroom.integrations.django.tables import outbox_entries
+from postroom.message import Message, message_type
+from postroom.testing import delivering
+
+T = TypeVar("T")
+
+
+def outbox_messages(*, using: str | None = None) -> list[Message]:
+    """Return the messages in the outbox, in the order of their puts, without rolled-back ones."""
+    # A message has one row for each consumer of its route.
+    entries = outbox_entries(using or DEFAULT_DB_ALIAS)
+    return list({entry.message.id: entry.message for entry in entries}.values())
+
+
+def outbox_events(kind: type[T], *, using: str | None = None) -> list[T]:
+    """Return the events of one `@message` class in the outbox, decoded."""
+    declared = message_type(kind)
+    if declared is None:
+        raise TypeError(f"{kind.__name__} is not an event class; decorate it with @message")
+    return [decode(one, kind) for one in outbox_messages(using=using) if one.type in declared.names]
+
+
+def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
+    """Have the consumer handle each event or `Message` in the test's transaction.
+
+    Returns the results; passing a `Message` twice makes a duplicate. If a handler fails, its writes
+    are rolled back and its exception is raised.
+    """
+    shared = connections.all()
+    errors: list[BaseException] = []
+
+    @contextmanager
+    def begin() -> Iterator[Any]:
+        # Handlers run in threads, which would otherwise connect anew and see no test data.
+        for connection in shared:
+            connections[connection.alias] = connection
+        block: Any = consumer.begin()
+        with block as connection:
+            yield connection
+
+    def observe(event: Event) -> None:
+        if isinstance(event, HandlerFailed | DeadLettered) and event.exception is not None:
+            errors.append(event.exception)
+
+    postroom = get_postroom(consumer.using)
+    options = {one.name: getattr(consumer, one.name) for one in fields(ConsumerOptions)}
+    local = Consumer(**options | {"begin": begin})
+    local = local.within(postroom.routes, [observe], postroom.settings.limits)
+    results: list[Result] = []
+    for connection in shared:
+        connection.inc_thread_sharing()
+    try:
+        for event in events:
+            results += asyncio.run(delivering.deliver(local, event))
+            if errors:
+                raise errors[0]
+    finally:
+        for connection in shared:
+            connection.dec_thread_sharing()
+    return results

@@ -1,0 +1,299 @@
+"""Django projects, each in its own process, because Django's settings are global."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from importlib import import_module
+from pathlib import Path
+from types import SimpleNamespace
+from urllib.parse import urlsplit
+from uuid import uuid4
+
+import psycopg
+import pytest
+
+from postroom.drivers import open_store
+from postroom.integrations.django.store_url import IN_MEMORY, store_url
+from postroom.stores.ddl import LATEST
+from tests.postgresql import AWKWARD, database
+from tests.programs.test_docs import ROOT, blocks, environment, run_console
+from tests.servers import needed, postgresql_servers
+
+SITE = Path(__file__).parent / "django_site"
+SQLITE = {"ENGINE": "django.db.backends.sqlite3", "OPTIONS": {"transaction_mode": "IMMEDIATE"}}
+PUT = (
+    "from django.db import transaction; from shop.billing import *; "
+    "transaction.atomic(lambda: put(Placed('1')))()"
+)
+soak = pytest.mark.soak
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(params=needed(postgresql_servers(), "PostgreSQL"))
+def postgresql(request):
+    with database(request.param.url) as url:
+        yield url
+
+
+def on_server(url, **options):
+    parts = urlsplit(url)
+    return {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": parts.path[1:],
+        "USER": parts.username,
+        "PASSWORD": parts.password or "",
+        "HOST": parts.hostname,
+        "PORT": parts.port,
+        "OPTIONS": options,
+    }
+
+
+class Site:
+    """The project in `django_site`, with the given settings."""
+
+    def __init__(self, folder, default=None, **settings):
+        self.folder = folder
+        databases = {
+            "default": {**(default or {**SQLITE, "NAME": "site.db"}), "ATOMIC_REQUESTS": True},
+            "other": {**SQLITE, "NAME": "other.db"},
+        }
+        self.settings = {"DATABASES": databases, "SECRET_KEY": "test", **settings}
+
+    def manage(self, *words, code=0):
+        """Run a management command; return all that it prints."""
+        done = subprocess.run(
+            [os.environ.get("DJANGO_PYTHON", sys.executable), "-m", "django", *words],
+            cwd=self.folder,
+            env={
+                **environment(),
+                "PYTHONPATH": os.pathsep.join([str(SITE), str(ROOT / "src")]),
+                "DJANGO_SETTINGS_MODULE": "site_settings",
+                "SITE_SETTINGS": json.dumps(self.settings),
+            },
+            capture_output=True,
+            text=True,
+            timeout=150,
+            check=False,
+        )
+        assert done.returncode == code, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def run_cases(self, pattern, *options):
+        self.settings.setdefault("POSTROOM", {"databases": ["default", "other"]})
+        printed = self.manage("test", "shop", "--noinput", "--pattern", pattern, *options)
+        assert int(re.search(r"Ran (\d+) tests", printed)[1]) > 10
+
+
+def test_cases_on_sqlite_files(tmp_path):
+    site = Site(tmp_path)
+    for alias, one in site.settings["DATABASES"].items():
+        one |= {"TEST": {"NAME": f"test {alias}?.db"}, "OPTIONS": {}, "CONN_MAX_AGE": 60}
+
+    site.run_cases("cases_*.py")
+
+
+@soak
+@pytest.mark.parametrize("migrate", [True, False])
+def test_cases_in_memory_and_in_parallel(tmp_path, migrate):
+    site = Site(tmp_path)
+    site.settings["DATABASES"]["default"]["TEST"] = {"MIGRATE": migrate}
+
+    site.run_cases("cases_in_transaction.py", "--parallel", "2")
+
+
+@pytest.mark.parametrize(
+    "client",
+    [
+        "psycopg",
+        *(
+            pytest.param(name, marks=soak)
+            for name in ("psycopg2", "pool", "server-side binding", "persistent", "schema")
+        ),
+    ],
+)
+def test_cases_on_postgresql(tmp_path, postgresql, client):
+    options = {"pool": {"pool": True}, "server-side binding": {"server_side_binding": True}}
+    default = on_server(postgresql, **options.get(client, {}))
+    default["CONN_MAX_AGE"] = 60 if client in {"persistent", "psycopg2"} else 0
+    site = Site(tmp_path, default, psycopg2=client == "psycopg2")
+    if client == "schema":
+        names = {"schema": AWKWARD, "prefix": "mail_"}
+        site.settings["POSTROOM"] = {"databases": {"default": names, "other": {"prefix": "x_"}}}
+
+    site.run_cases("cases_*.py")
+
+
+def test_guide_from_an_empty_folder(tmp_path):
+    for block in blocks("docs/guides/django.md"):
+        if block.language == "console":
+            run_console(block.text, tmp_path)
+        elif block.title is None:
+            compile(block.text, "django.md", "exec")
+        else:
+            with (tmp_path / block.title).open("a" if "settings" in block.title else "w") as file:
+                file.write(block.text)
+
+    run_console("$ python manage.py makemigrations --check\nNo changes detected\n", tmp_path)
+    assert not (tmp_path / "postroom.toml").exists()
+
+
+def test_example(tmp_path):
+    shop = shutil.copytree(ROOT / "examples/django_shop", tmp_path / "shop")
+
+    run_console(next(blocks("examples/django_shop/README.md")).text, shop)
+
+
+def test_last_migration_has_the_latest_tables():
+    package = "postroom.integrations.django.migrations"
+    last = max(Path(import_module(package).__file__).parent.glob("0*.py"))
+
+    migration = import_module(f"{package}.{last.stem}").Migration
+
+    assert (migration.operations[-1].version, migration.atomic) == (LATEST, False)
+
+
+@soak
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
+def test_migrating_backwards_keeps_unsent_messages(tmp_path, postgresql, kind):
+    site = Site(tmp_path, on_server(postgresql) if kind == "postgresql" else None)
+    assert "migrate` creates them" in site.manage("shell", "-c", PUT, code=1)
+    assert "postroom_outbox" in site.manage("sqlmigrate", "postroom", "0001")
+    assert "drop table" in site.manage("sqlmigrate", "postroom", "0001", "--backwards")
+    site.manage("migrate")
+    site.manage("shell", "-c", PUT)
+
+    assert "deliver or discard" in site.manage("migrate", "postroom", "zero", code=1)
+    site.manage("postroom", "relay", "--until-empty")
+    site.manage("migrate", "postroom", "zero")
+
+    assert "no Postroom tables" in site.manage("postroom", "status", code=3)
+    site.manage("migrate")
+    site.manage("postroom", "status")
+
+
+@soak
+def test_migrate_upgrades_the_tables_of_an_older_release(tmp_path, postgresql):
+    site = Site(tmp_path, on_server(postgresql))
+    script = open_store(postgresql).schema()
+    with psycopg.connect(postgresql, autocommit=True) as connection:
+        connection.execute("commit;".join(script.split("commit;")[:2]) + "commit;")
+        site.manage("shell", "-c", PUT)
+
+        site.manage("migrate")
+
+        assert connection.execute("select count(*) from postroom_schema").fetchone() == (LATEST,)
+        assert connection.execute("select count(*) from postroom_outbox").fetchone() == (1,)
+        valid = "select indisvalid from pg_index where indexrelid = %s::regclass"
+        assert connection.execute(valid, ["postroom_outbox_sent_key"]).fetchone() == (True,)
+
+
+@soak
+def test_database_gets_its_outbox_after_it_was_migrated(tmp_path):
+    site = Site(tmp_path)
+    site.manage("migrate", "--database", "other")
+    assert b"postroom_outbox" not in (tmp_path / "other.db").read_bytes()
+    site.settings["POSTROOM"] = {"databases": ["default", "other"]}
+
+    site.manage("migrate", "--database", "other")
+
+    assert b"postroom_outbox" in (tmp_path / "other.db").read_bytes()
+
+
+@soak
+def test_store_connects_as_django_does(tmp_path, postgresql):
+    user, owner = f"a:b@{uuid4().hex[:8]}", f"owner_{uuid4().hex[:8]}"
+    default = on_server(
+        postgresql, options="-c search_path=app", assume_role=owner, sslmode="prefer"
+    ) | {"USER": user, "PASSWORD": "p@ss/w:o?r#d %41 é"}
+    site = Site(tmp_path, default)
+    with psycopg.connect(postgresql, autocommit=True) as admin:
+        admin.execute(f"create role {owner}; create schema app authorization {owner}")
+        login = f"login noinherit password '{default['PASSWORD']}'"
+        admin.execute(f'create role "{user}" {login} in role {owner}')
+        try:
+            site.manage("migrate")
+            site.manage("shell", "-c", PUT)
+
+            printed = site.manage("postroom", "doctor", code=1)  # no relay is running
+            site.manage("postroom", "relay", "--until-empty")
+
+            assert admin.execute("select state from app.postroom_outbox").fetchall() == [("sent",)]
+            assert "ss%2Fw" not in printed
+        finally:
+            admin.execute(f'drop owned by {owner}; drop role "{user}", {owner}')
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        pytest.param({"POSTROOM": {"brokr": "memory:"}}, "E001.*did you mean.*broker", marks=soak),
+        pytest.param({"POSTROOM": {"broker": "nope://"}}, "E001.*unknown scheme", marks=soak),
+        pytest.param({"POSTROOM": {"store": "memory:"}}, "E001.*from DATABASES", marks=soak),
+        pytest.param({"POSTROOM": {"databases": "other"}}, "E001.*list of aliases", marks=soak),
+        pytest.param({"POSTROOM": {"databases": ["othr"]}}, "E001.*'other'", marks=soak),
+        pytest.param({"POSTROOM": "postroom.toml"}, "E001.*must be a dict", marks=soak),
+        ({"DATABASES": {}}, "E002.*SQLite or PostgreSQL"),
+        pytest.param(
+            {"DATABASES": {"default": {**SQLITE, "NAME": "a.db", "OPTIONS": {}}}},
+            "W001",
+            marks=soak,
+        ),
+    ],
+)
+def test_system_check(tmp_path, settings, expected):
+    site = Site(tmp_path, ROOT_URLCONF=None, **settings)
+
+    printed = site.manage("check", "--fail-level", "WARNING", code=1)
+
+    assert re.search(expected, printed), printed
+
+
+@soak
+def test_command_has_its_own_help_options_and_exit_codes(tmp_path):
+    site = Site(tmp_path)
+
+    assert "python -m django postroom" in site.manage("help", "postroom")
+    assert "--until-empty" in site.manage("postroom", "relay", "--help")
+    assert site.manage("postroom", "--version").startswith("postroom ")
+    assert "No such option" in site.manage("postroom", "status", "--nope", code=2)
+    site.manage("postroom", "init", "--settings", "site_settings")
+    assert not (tmp_path / "postroom.toml").exists()
+    assert "--settings" in site.manage("postroom", "show", "--", "--settings", code=4)
+    site.manage("migrate")
+    site.settings["POSTROOM"] = {"relay": {"batch": "many"}}
+    assert "POSTROOM" in site.manage("postroom", "status", code=2)
+
+
+@pytest.mark.parametrize(
+    ("vendor", "settings", "expected"),
+    [
+        ("sqlite", {"NAME": Path("/srv/my shop.db")}, "sqlite:////srv/my%20shop.db"),
+        ("sqlite", {"NAME": "file:/srv/a%20b.db?mode=rw"}, "sqlite:////srv/a%20b.db"),
+        ("sqlite", {"NAME": "file:memorydb_default?mode=memory&cache=shared"}, IN_MEMORY),
+        (
+            "postgresql",
+            {"NAME": "a/b", "USER": "u", "PASSWORD": "@:/", "HOST": "db", "PORT": 5433},
+            "postgresql://u:%40%3A%2F@db:5433/a%2Fb",
+        ),
+        (
+            "postgresql",
+            {"NAME": "shop", "HOST": "/run/postgresql", "PORT": "5433"},
+            "postgresql:///shop?host=%2Frun%2Fpostgresql&port=5433",
+        ),
+        ("postgresql", {"NAME": "shop", "HOST": "::1"}, "postgresql:///shop?host=%3A%3A1"),
+        (
+            "postgresql",
+            {"NAME": "", "OPTIONS": {"service": "shop", "pool": True, "isolation_level": 3}},
+            "postgresql:///?service=shop",
+        ),
+    ],
+)
+def test_store_url(vendor, settings, expected):
+    empty = {"USER": "", "PASSWORD": "", "HOST": "", "PORT": "", "OPTIONS": {}}
+    connection = SimpleNamespace(vendor=vendor, settings_dict=empty | settings)
+
+    assert store_url(connection, {}) == expected
+    assert open_store(expected).name == vendor
