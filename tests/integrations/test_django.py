@@ -87,6 +87,7 @@ class Site:
         assert int(re.search(r"Ran (\d+) tests", printed)[1]) > 10
 
 
+@soak
 def test_cases_on_sqlite_files(tmp_path):
     site = Site(tmp_path)
     for alias, one in site.settings["DATABASES"].items():
