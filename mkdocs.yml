@@ -44,6 +44,7 @@ nav:
       - guides/servers.md
       - guides/connections.md
       - guides/sqlalchemy.md
+      - guides/django.md
       - guides/consumers.md
       - guides/slow-handlers.md
       - guides/failures.md

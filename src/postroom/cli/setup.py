@@ -43,11 +43,14 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
     Exchanges, queues and streams are created by `postroom topology --apply`, before or after this.
     """
     config = global_options(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
-    written = _write_config(config)
+    chosen = global_options(context)
+    has_file = chosen.given is None or chosen.config is not None
+    written = has_file and _write_config(config)
 
     # Report each step as it finishes, so that a broker failure still shows that the store is ready.
     report = (lambda _: None) if as_json else echo
-    report(f"{config}: {'written' if written else 'exists, not changed'}")
+    if has_file:
+        report(f"{config}: {'written' if written else 'exists, not changed'}")
 
     async def work() -> dict[str, object]:
         async with opened(context) as postroom:
@@ -66,7 +69,9 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
     if written and SECRETS_OMITTED in config.read_text(encoding="utf-8"):
         report(f"{config} has no passwords: keep the full URLs in {PREFIX}STORE and {PREFIX}BROKER")
     if as_json:
-        print_json({"config": {"path": str(config), "written": written}, **done})
+        print_json(
+            {"config": {"path": str(config) if has_file else None, "written": written}, **done}
+        )
 
 
 @app.command(epilog=examples("postroom schema > schema.sql", "postroom schema --json"))
