@@ -50,6 +50,7 @@ nav:
       - guides/failures.md
       - guides/one-database.md
       - guides/domain-events.md
+      - guides/outboxes.md
       - guides/use-cases.md
       - guides/foreign-messages.md
       - guides/own-loop.md

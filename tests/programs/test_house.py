@@ -90,7 +90,8 @@ def test_every_event_is_on_the_events_page_with_its_fields() -> None:
     page = (DOCS / "reference" / "events.md").read_text()
     for _, cls in inspect.getmembers(events, inspect.isclass):
         if issubclass(cls, events.Event) and cls is not events.Event:
-            fields = ", ".join(f"`{field.name}`" for field in dataclasses.fields(cls))
+            own = (field for field in dataclasses.fields(cls) if field.name != "outbox")
+            fields = ", ".join(f"`{field.name}`" for field in own)
 
             assert f"| `{cls.__name__}` | {fields} |" in page
 
