@@ -28,6 +28,9 @@ from postroom.message import State, made_at
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Retention, Settings
 from postroom.store import InboxStatus, Query, Store, Upgradable, inbox_route
+from postroom.stores.ddl import LATEST
+from postroom.stores.sql.migrations import ALEMBIC_GUIDE
+from postroom.stores.sql.store import SqlStore
 
 SETTLED = timedelta(seconds=30)
 """The time in which a process's consumers start and the ones that it replaces exit."""
@@ -220,12 +223,30 @@ async def unmigrated(about: str, store: Store) -> Finding | None:
     """Report optional migrations that were not applied."""
     if not isinstance(store, Upgradable) or not (pending := await store.pending_migrations()):
         return None
+    revision = f"add an Alembic revision that calls upgrade_tables(version={LATEST})"
     return Finding(
         about=about,
         problem=f"it lacks migrations ({', '.join(pending)}), so failed attempts may not be "
         "recorded, and a search by key reads all sent rows",
-        fix="run `postroom init` on it",
+        fix=revision if await _uses_alembic(store) else "run `postroom init` on it",
     )
+
+
+async def alembic(about: str, store: Store) -> Finding | None:
+    """Point to the Alembic integration if the database has Alembic's version table."""
+    if not await _uses_alembic(store):
+        return None
+    return Finding(
+        about=about,
+        problem="it uses Alembic, whose autogenerate drops Postroom's tables unless env.py "
+        "passes include_name=ignore_tables()",
+        fix=f"a revision can manage them with upgrade_tables(version={LATEST}); "
+        f"see {ALEMBIC_GUIDE}",
+    )
+
+
+async def _uses_alembic(store: Store) -> bool:
+    return isinstance(store, SqlStore) and await store.uses_alembic()
 
 
 def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding | None:

@@ -36,6 +36,8 @@ class CheckReport:
     """Empty if the system is healthy."""
     warnings: Sequence[Finding] = ()
     """Worth fixing, but delivery does not depend on them."""
+    notes: Sequence[Finding] = ()
+    """Advice that may have been followed already."""
 
 
 async def run_checks(
@@ -94,12 +96,16 @@ class _Checker:
         self._checked: list[str] = []
         self._findings: list[Finding] = []
         self._warnings: list[Finding] = []
+        self._notes: list[Finding] = []
 
     def report(self) -> CheckReport:
         # A consumer's store may be the configured one opened again, so drop duplicate findings.
         findings = tuple(dict.fromkeys(self._findings))
         return CheckReport(
-            checked=tuple(self._checked), findings=findings, warnings=tuple(self._warnings)
+            checked=tuple(self._checked),
+            findings=findings,
+            warnings=tuple(self._warnings),
+            notes=tuple(self._notes),
         )
 
     def unavailable(self, name: str, error: StoreUnavailable) -> None:
@@ -175,6 +181,8 @@ class _Checker:
             yield one
         if found := await doctor.unmigrated(name, store):
             self._warnings.append(found)
+        if found := await doctor.alembic(name, store):
+            self._notes.append(found)
         now, inboxes = await store.now(), await store.inboxes(window=doctor.SETTLED)
         self._postroom.know(each.consumer for each in inboxes)
         for one in doctor.successors(inboxes, now):

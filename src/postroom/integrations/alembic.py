@@ -1,0 +1,136 @@
+"""Create and upgrade Postroom's tables in Alembic revisions, and hide them from autogenerate."""
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import nullcontext
+from itertools import groupby
+from typing import Any
+
+from alembic import context, op
+from alembic.runtime.migration import MigrationContext
+
+from postroom.errors import SettingsError
+from postroom.stores.ddl import Fetch, Step, Tables, table_names, tables_for
+
+__all__ = ["drop_tables", "ignore_tables", "upgrade_tables"]
+
+_log = logging.getLogger(__name__)
+
+NameFilter = Callable[[Any, Any, Any], bool]
+"""Alembic's `include_name` hook: it gets a name, its type, and the names of its parents."""
+
+
+def upgrade_tables(
+    version: int, *, schema: str | None = None, prefix: str = "postroom_", concurrently: bool = True
+) -> None:
+    """Create the tables or upgrade them to `version`; call it in a revision's `upgrade`.
+
+    Does nothing if they have this version or a later one. On PostgreSQL, an index on an existing
+    table is built concurrently, which commits Alembic's transaction first; `concurrently=False`
+    stays in the transaction and blocks writers instead. Raises SettingsError for an unknown
+    version.
+    """
+    migration = _migration("upgrade_tables")
+    tables, fetch = _tables(migration, schema, prefix), _fetch(migration)
+    if migration.as_sql and not migration.get_current_heads():
+        concurrently = False  # the script is for an empty database
+    steps = tables.upgrade(version, fetch, concurrently=concurrently)
+    if not all(step.transactional for step in steps) and _in_outer_transaction(migration):
+        _log.warning(
+            "writers wait while Postroom builds an index, because env.py began the transaction: "
+            "commit before context.configure() to let it build concurrently"
+        )
+        steps = tables.upgrade(version, fetch, concurrently=False)
+    _run(migration, steps)
+
+
+def drop_tables(
+    *, schema: str | None = None, prefix: str = "postroom_", force: bool = False
+) -> None:
+    """Drop the tables; call it in the `downgrade` of the revision that created them.
+
+    Raises OperationError if any message is unsent, unhandled or dead, unless `force` is set.
+    """
+    migration = _migration("drop_tables")
+    _run(migration, _tables(migration, schema, prefix).drop(_fetch(migration), force=force))
+
+
+def ignore_tables(
+    include_name: NameFilter | None = None, *, schema: str | None = None, prefix: str = "postroom_"
+) -> NameFilter:
+    """Return an `include_name` hook that hides Postroom's tables, in `schema` or in all schemas.
+
+    Your own `include_name` decides about every other name.
+    """
+    if include_name is not None and not callable(include_name):
+        raise SettingsError(
+            "ignore_tables() takes your own include_name function; pass schema and prefix by name"
+        )
+    try:
+        names = table_names(prefix)
+    except ValueError as error:
+        raise SettingsError(str(error)) from error
+
+    def include(name: Any, type_: Any, parent_names: Any) -> bool:
+        if (
+            type_ == "table"
+            and name in names
+            and (schema is None or schema == (parent_names["schema_name"] or _default_schema()))
+        ):
+            return False
+        return include_name is None or include_name(name, type_, parent_names)
+
+    return include
+
+
+def _default_schema() -> str | None:
+    try:
+        return context.get_context().dialect.default_schema_name
+    except (NameError, AttributeError):  # `compare_metadata` was called without an env.py
+        return "public"
+
+
+def _migration(function: str) -> MigrationContext:
+    try:
+        return op.get_context()
+    except (NameError, AttributeError):
+        raise SettingsError(
+            f"{function}() runs only inside upgrade() or downgrade() of an Alembic revision"
+        ) from None
+
+
+def _tables(migration: MigrationContext, schema: str | None, prefix: str) -> Tables:
+    if not migration.as_sql and migration.connection is not None:
+        # SQLAlchemy applies this map only to statements that it compiles itself.
+        translated = migration.connection.get_execution_options().get("schema_translate_map") or {}
+        schema = translated.get(schema, schema)
+    return tables_for(migration.dialect.name, schema=schema, prefix=prefix)
+
+
+def _fetch(migration: MigrationContext) -> Fetch | None:
+    """Return the function that runs a statement, or None in offline mode."""
+    if migration.as_sql or (connection := migration.connection) is None:
+        return None
+
+    def fetch(sql: str) -> Sequence[Sequence[Any]]:
+        result = connection.exec_driver_sql(sql, execution_options={"no_parameters": True})
+        return result.fetchall() if result.returns_rows else []
+
+    return fetch
+
+
+def _in_outer_transaction(migration: MigrationContext) -> bool:
+    """Return whether Alembic runs in a transaction that it cannot commit."""
+    return bool(getattr(migration, "_in_external_transaction", False))
+
+
+def _run(migration: MigrationContext, steps: Iterable[Step]) -> None:
+    # Not `op.execute`, which would treat `:name` and `%` as placeholders.
+    for transactional, group in groupby(steps, lambda step: step.transactional):
+        with nullcontext() if transactional else migration.autocommit_block():
+            fetch = _fetch(migration)
+            for step in group:
+                if fetch is None:
+                    migration.impl.static_output(f"{step.sql};")
+                else:
+                    fetch(step.sql)
