@@ -1,0 +1,67 @@
+"""`Lifespan`: what an application passes to FastAPI, Starlette or Litestar."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Any
+
+from postroom.app import Postroom, require_unique_names
+from postroom.consumer import Consumer
+from postroom.errors import SettingsError
+from postroom.integrations.asgi.routes import respond
+from postroom.integrations.asgi.service import Service
+from postroom.operations import Monitor
+
+
+class Lifespan:
+    """Runs a relay and consumers while the application serves requests.
+
+    lifespan = Lifespan(Postroom.from_settings(), billing)
+    app = FastAPI(lifespan=lifespan)
+    app.mount("/postroom", lifespan.routes)
+    """
+
+    def __init__(
+        self,
+        postroom: Postroom,
+        *consumers: Consumer,
+        relay: bool = True,
+        monitor: Monitor | None = None,
+    ) -> None:
+        """Take a `postroom` and a `monitor` that are not entered yet; opens nothing.
+
+        With `relay=False`, another process publishes. The default monitor covers `consumers`.
+        """
+        self._monitor = monitor or Monitor(postroom, *consumers)
+        require_unique_names(consumers)
+        self._postroom = postroom
+        self._consumers = consumers
+        self._relay = relay
+        self._service: Service | None = None
+
+    @asynccontextmanager
+    async def __call__(self, app: object = None) -> AsyncIterator[None]:  # noqa: ARG002
+        """Start everything, and stop it gracefully after the block.
+
+        A database that is down does not delay the block: it is retried in the background. Any other
+        error at startup is raised. A later failure is logged and reported by `routes`.
+        """
+        if self._service is not None:  # a second test client, inside the first one's block
+            yield
+            return
+        service = Service(self._postroom, self._consumers, self._monitor, relay=self._relay)
+        self._service = service
+        try:
+            async with service.running():
+                yield
+        finally:
+            self._service = None
+
+    async def routes(self, scope: Any, receive: Any, send: Any) -> None:  # noqa: ARG002
+        """Serve `/health`, `/ready`, `/live` and `/metrics`; this is an ASGI application."""
+        match scope["type"]:
+            case "http":
+                await respond(self._service, scope, send)
+            case "websocket":
+                await send({"type": "websocket.close"})
+            case _:
+                raise SettingsError("mount Lifespan.routes in an application that has the lifespan")

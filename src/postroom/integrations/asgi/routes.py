@@ -1,0 +1,71 @@
+"""Answer HTTP requests for health and metrics."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+from postroom.errors import SettingsError
+from postroom.integrations.asgi.service import Service
+from postroom.observe.probe_server import Response, json_response
+
+_PATHS = ("/health", "/ready", "/live", "/metrics")
+_TEXT = "text/plain; version=0.0.4; charset=utf-8"
+_NOT_RUNNING = (
+    "the lifespan is not running: pass it to the outermost application, and use a test client "
+    "in a `with` block"
+)
+_log = logging.getLogger(__name__)
+
+
+async def respond(
+    service: Service | None,
+    scope: Mapping[str, Any],
+    send: Callable[[dict[str, Any]], Awaitable[None]],
+) -> None:
+    """Send the response to one request; `service` is None outside the lifespan."""
+    headers = {"cache-control": "no-store"}
+    if (path := _path(scope)) is None:
+        response = json_response(404, {"pages": _PATHS})
+    elif scope["method"] not in {"GET", "HEAD"}:
+        headers["allow"] = "GET, HEAD"
+        response = json_response(405, {"error": "use GET or HEAD"})
+    elif service is None:
+        response = json_response(503, {"error": _NOT_RUNNING})
+    else:
+        # Some test clients run the lifespan and the requests on different event loops.
+        answer = asyncio.run_coroutine_threadsafe(_answer(service, path), service.loop)
+        response = await asyncio.wrap_future(answer)
+    headers |= {"content-type": response.content_type, "content-length": str(len(response.body))}
+    encoded = [(name.encode(), value.encode()) for name, value in headers.items()]
+    await send({"type": "http.response.start", "status": response.status, "headers": encoded})
+    body = b"" if scope["method"] == "HEAD" else response.body
+    await send({"type": "http.response.body", "body": body})
+
+
+def _path(scope: Mapping[str, Any]) -> str | None:
+    """Return the path below the mount point, if it is one of ours.
+
+    Starlette keeps the whole path, with or without a proxy's prefix, and adds the mount point to
+    `root_path`. Litestar removes the mount point and appends a slash.
+    """
+    path, root = scope["path"].removesuffix("/"), scope.get("root_path", "")
+    mounts = ("", root, root.removeprefix(scope.get("app_root_path", "")))
+    return next((one for one in map(path.removeprefix, mounts) if one in _PATHS), None)
+
+
+async def _answer(service: Service, path: str) -> Response:
+    try:
+        if path == "/metrics":
+            return Response(200, _TEXT, await service.monitor.metrics())
+        if path == "/health":
+            health = await service.health()
+            return json_response(health.http_status, health.document())
+    except SettingsError as error:  # prometheus-client is missing
+        return json_response(501, {"error": error.reason})
+    except Exception:  # noqa: BLE001 - the application's own collectors run in /metrics
+        _log.exception("%s failed", path)
+        return json_response(500, {"error": "see the log"})
+    report = service.report()
+    passed = report.ready if path == "/ready" else report.live
+    return json_response(200 if passed else 503, report.document())
