@@ -44,6 +44,8 @@ nav:
       - guides/servers.md
       - guides/connections.md
       - guides/sqlalchemy.md
+      - guides/alembic.md
+      - guides/fastapi.md
       - guides/consumers.md
       - guides/slow-handlers.md
       - guides/failures.md

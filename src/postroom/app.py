@@ -140,6 +140,7 @@ class Postroom:
     ) -> None:
         """Close the stores and the brokers."""
         self._stores = [self.store]
+        self._opening = asyncio.Lock()  # the next block may run on another event loop
         try:
             await self._failures.close()
         finally:

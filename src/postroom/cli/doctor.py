@@ -36,11 +36,13 @@ def doctor(
     """
     report = run(_check(context, load_consumers(paths)))
     if as_json:
-        findings, warnings = (
+        findings, warnings, notes = (
             [{"about": one.about, "problem": one.problem, "cure": one.fix} for one in some]
-            for some in (report.findings, report.warnings)
+            for some in (report.findings, report.warnings, report.notes)
         )
-        print_json({"asked": report.checked, "findings": findings, "warnings": warnings})
+        print_json(
+            {"asked": report.checked, "findings": findings, "warnings": warnings, "notes": notes}
+        )
     else:
         for name in report.checked:
             echo(f"checked {name}")
@@ -49,6 +51,9 @@ def doctor(
             echo(f"  -> {redacted(one.fix)}")
         for one in report.warnings:
             echo(f"warning: {one.about}: {one.problem}")
+            echo(f"  -> {one.fix}")
+        for one in report.notes:
+            echo(f"note: {one.about}: {one.problem}")
             echo(f"  -> {one.fix}")
         if not report.findings:
             echo("no problems found", "green")

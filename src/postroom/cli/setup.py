@@ -13,6 +13,7 @@ from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import echo, eprint, print_json
 from postroom.cli.runtime import Json, examples, global_options, opened, run
 from postroom.cli.template import SECRETS_OMITTED, template
+from postroom.doctor import alembic
 from postroom.drivers import broker_of, store_of
 from postroom.errors import TopologyMissing
 from postroom.operations.checks import fix_for
@@ -124,6 +125,8 @@ async def _prepare(postroom: Postroom, report: Callable[[str], None]) -> dict[st
     ):
         outcome = f"usable, but this role may not apply {', '.join(skipped)}"
     report(f"{store}: {outcome}")
+    if note := await alembic(store, postroom.store):
+        eprint(f"note: {note.about}: {note.problem}; {note.fix}")
     urls = {name: redacted(url) for name, url in postroom.settings.by_broker.items()}
     missing = []
     for name, broker in postroom.brokers.items():
