@@ -45,6 +45,8 @@ nav:
       - guides/connections.md
       - guides/sqlalchemy.md
       - guides/django.md
+      - guides/alembic.md
+      - guides/fastapi.md
       - guides/consumers.md
       - guides/slow-handlers.md
       - guides/failures.md
