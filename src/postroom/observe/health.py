@@ -229,7 +229,11 @@ class Health:
         match event:
             case events.RelayStarted(relay=name, routes=routes):
                 # A new relay has a new name, and replaces the one that failed.
-                self._parts = {key: one for key, one in self._parts.items() if not one.failed}
+                self._parts = {
+                    key: one
+                    for key, one in self._parts.items()
+                    if not (one.failed and key.startswith("relay "))
+                }
                 self._parts[f"relay {name}"] = _Component({"lease": "has no lease yet"}, routes)
                 for route in routes:
                     self._parts[f"route {route}"] = _Component(

@@ -10,6 +10,8 @@ from postroom.errors import SettingsError
 from postroom.integrations.asgi.routes import respond
 from postroom.integrations.asgi.service import Service
 from postroom.operations import Monitor
+from postroom.outboxes import Outboxes, TenantConsumer
+from postroom.outboxes.outboxes import sample_of
 
 
 class Lifespan:
@@ -22,8 +24,8 @@ class Lifespan:
 
     def __init__(
         self,
-        postroom: Postroom,
-        *consumers: Consumer,
+        postroom: Postroom | Outboxes,
+        *consumers: Consumer | TenantConsumer,
         relay: bool = True,
         monitor: Monitor | None = None,
     ) -> None:
@@ -32,7 +34,7 @@ class Lifespan:
         With `relay=False`, another process publishes. The default monitor covers `consumers`.
         """
         self._monitor = monitor or Monitor(postroom, *consumers)
-        require_unique_names(consumers)
+        require_unique_names(map(sample_of, consumers))
         self._postroom = postroom
         self._consumers = consumers
         self._relay = relay

@@ -19,6 +19,7 @@ from postroom.events import ConsumerStopped, Event, Warned
 from postroom.observe.health import Report
 from postroom.operations import HealthReport, Monitor
 from postroom.operations.snapshot import reason_of
+from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.retry import Backoff
 from postroom.store import Query, Store
 
@@ -79,7 +80,12 @@ class Service:
     """The monitor, the relay and the consumers, on the event loop that creates this object."""
 
     def __init__(
-        self, postroom: Postroom, consumers: Sequence[Consumer], monitor: Monitor, *, relay: bool
+        self,
+        postroom: Postroom | Outboxes,
+        consumers: Sequence[Consumer | TenantConsumer],
+        monitor: Monitor,
+        *,
+        relay: bool,
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.monitor = monitor
@@ -147,16 +153,25 @@ class Service:
         task.started()
         await self._postroom.run_relay(task.stop)
 
-    async def _consume(self, consumer: Consumer, task: _Task) -> None:
-        async with self._postroom.running_consumer(consumer):
+    async def _consume(self, consumer: Consumer | TenantConsumer, task: _Task) -> None:
+        if isinstance(postroom := self._postroom, Outboxes):
+            running = postroom.running_consumer(consumer)
+        elif isinstance(consumer, TenantConsumer):
+            running = postroom.running_consumer(consumer.for_outbox(postroom))
+        else:
+            running = postroom.running_consumer(consumer)
+        async with running:
             task.started()
             await task.stop.wait()
 
     def _observe(self, event: Event) -> None:
         match event:
-            case ConsumerStopped(consumer=name, error=str(error)):
+            case ConsumerStopped(consumer=name, error=str(error)) if isinstance(
+                self._postroom,
+                Postroom,  # Outboxes logs the error, and restarts the consumer
+            ):
                 tasks = [task for task in self._tasks if task.name == f"consumer {name}"]
-                if len(tasks) == 1 and isinstance(self._postroom, Postroom):
+                if len(tasks) == 1:
                     tasks[0].stop.set()  # `running_consumer` raises the error when its block ends
                 else:  # others with this name keep running
                     _log.error("consumer %s has failed: %s", name, redacted(error))
