@@ -16,6 +16,7 @@ import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
 
+from tests.repeats import SLOW_REPEAT
 from tests.servers import MISSING
 
 _CALM = [HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much]
@@ -56,6 +57,8 @@ def pytest_asyncio_loop_factories(item):
 
 
 def pytest_itemcollected(item):
+    if SLOW_REPEAT.search(item.nodeid):
+        item.add_marker(pytest.mark.soak)
     params = item.callspec.params.values() if hasattr(item, "callspec") else ()
     if (
         any(param is uvloop.new_event_loop for param in params)

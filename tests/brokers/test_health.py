@@ -120,6 +120,7 @@ async def test_a_broker_that_is_cut_off_is_told_until_it_is_back(
         await cut_and_restore(near, topic, proxy, cut)
 
 
+@pytest.mark.soak
 @pytest.mark.crash
 async def test_a_kafka_that_is_cut_off_is_told_until_it_is_back(own_kafka: OwnKafka) -> None:
     topic = make_topic(own_kafka.servers, f"health-{uuid4().hex[:8]}")

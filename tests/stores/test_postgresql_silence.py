@@ -5,6 +5,8 @@ from datetime import timedelta
 from typing import NoReturn
 from urllib.parse import urlsplit
 
+import pytest
+
 from postroom.errors import StoreUnavailable
 from postroom.lab.servers.proxy import Proxy
 from postroom.stores.postgresql import PostgresqlStore
@@ -51,6 +53,7 @@ async def cut(ground: Ground, packets: int) -> BaseException | None:
         return said
 
 
+@pytest.mark.soak
 async def test_a_wire_that_dies_after_any_packet_is_told(ground: Ground) -> None:
     await ground.store()
     await ground.put(*(message(f"m{number}") for number in range(20)))
