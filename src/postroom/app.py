@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from itertools import count
@@ -292,6 +293,7 @@ class Postroom:
         if isinstance(consumer.store, Store):
             await self.open_store(consumer.store)
         self._failures.add_consumer(consumer.name, consumer.store)
+        consumer = replace(consumer, idle_poll=consumer.idle_poll or self.settings.relay.idle_poll)
         return consumer.within(self.routes, self.observers, self.settings.limits)
 
     async def open_store(self, store: Store, *, wait: bool = True) -> None:

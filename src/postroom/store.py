@@ -1,6 +1,6 @@
 """The store contract: what a database driver implements for the outbox and the inbox."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, MutableMapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from types import MappingProxyType
@@ -611,8 +611,11 @@ class Upgradable(Protocol):
 class Sharing(Protocol):
     """Optional: a store that can share connections with other outboxes in its database."""
 
-    def share(self, pools: dict[object, Any]) -> None:
-        """Use the pool in `pools` for this database, or add one; call it before `open`."""
+    def share(self, pools: MutableMapping[object, Any]) -> None:
+        """Use the pool in `pools` for this database, or add one; call it before `open`.
+
+        `pools` holds its values weakly.
+        """
         ...
 
     @property

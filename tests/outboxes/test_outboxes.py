@@ -2,6 +2,7 @@
 
 import asyncio
 import sqlite3
+import threading
 from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, replace
 from datetime import timedelta
@@ -23,6 +24,7 @@ from postroom import (
 from postroom.connections import sqlite3_transactions
 from postroom.drivers import open_store
 from postroom.errors import SettingsError, StoreError
+from postroom.outboxes import discovery
 from postroom.settings import Discovery
 from tests.matrix import brokers
 from tests.matrix.site import pairs
@@ -262,6 +264,62 @@ async def test_tenants_come_and_go_without_a_restart(tenants):
         assert list(outboxes) == []
         assert not acme.health.report().parts
         assert tenants.seen(events.OutboxRemoved) == ["acme"]
+
+
+@pytest.mark.parametrize("database", ["acme", "reports"])
+async def test_a_consumer_that_stops_leaves_its_store_open_for_others(tenants, database):
+    async with tenants.outboxes(discover=tenants.urls("acme").copy) as outboxes:
+        own = database == "acme"
+        store = outboxes["acme"].store if own else open_store(tenants.urls(database)[database])
+        first, second = (
+            tenants.recording(Consumer(name, begin=tenants.begin(database), store=store))
+            for name in ("first", "second")
+        )
+        await store.open()
+        await store.migrate()
+
+        async with outboxes.running_consumer(first):
+            async with outboxes.running_consumer(second):
+                pass
+
+            assert await store.migrate() == []
+
+
+async def test_a_store_that_never_opens_delays_no_stop(tenants, monkeypatch):
+    outboxes = tenants.outboxes("acme", "hung")
+    monkeypatch.setattr(outboxes["hung"].store, "open", asyncio.Event().wait)
+
+    async with asyncio.timeout(60), outboxes:
+        await (await outboxes.open("acme")).store.migrate()
+        async with outboxes.running_relay():
+            tenants.put(outboxes, "acme", "1")
+            await tenants.wait_for(events.Sent, "acme")
+
+    assert tenants.seen(events.RelayStarted) == ["acme"]
+
+
+async def test_a_hung_callback_is_not_called_again(tenants, monkeypatch):
+    monkeypatch.setattr(discovery, "_TIMEOUT", 0.01)
+    release, calls = threading.Event(), []
+
+    def discover():
+        calls.append(threading.current_thread())
+        release.wait()
+        return {}
+
+    async with tenants.outboxes(discover=discover, patient=True) as outboxes:
+        await until(lambda: calls)
+        with pytest.raises(SettingsError, match="timed out"):
+            await outboxes.refresh()
+    release.set()
+
+    assert [thread.daemon for thread in calls] == [True]
+
+
+def test_databases_are_told_apart_although_their_redacted_urls_are_equal():
+    urls = {name: f"postgresql://db:5432/{name}?user=me@example.com" for name in ("a", "b")}
+
+    assert list(Outboxes(Settings(outboxes=urls, broker="memory:"))) == ["a", "b"]
 
 
 async def test_a_new_url_replaces_the_outbox(tenants):

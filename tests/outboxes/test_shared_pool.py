@@ -11,6 +11,8 @@ import psycopg
 import pytest
 
 from postroom import Backoff, Message, Outboxes, RelayOptions, Settings, events
+from postroom.brokers.memory import MemoryBroker
+from postroom.errors import BrokerUnavailable
 from postroom.stores.postgresql.shared_pool import POOL_SIZE
 from tests.postgresql import database
 from tests.servers import needed, postgresql_servers
@@ -152,6 +154,47 @@ async def test_a_dropped_schema_is_reported_and_served_again_once_recreated(serv
         await server.sent("globex", "acme")
 
     assert set(server.seen(events.StoreLost)) == {"acme"}
+
+
+async def test_a_schema_that_replaces_another_is_watched(server):
+    async with server.relaying("acme"):
+        schema = server.outboxes["acme"].store.schema()
+        await asyncio.to_thread(server.execute, "alter schema acme rename to old")
+        await asyncio.to_thread(server.execute, schema)
+        server.put("acme")
+        await server.sent("acme")
+
+    assert server.execute("select state::text from acme.postroom_outbox") == [("sent",)]
+
+
+async def test_slow_statements_leave_the_relay_a_connection(server):
+    async with server.relaying("acme"):
+        release = asyncio.Event()
+        read = server.outboxes["acme"].store._database.read
+        slow = asyncio.gather(*(read(lambda _: release.wait(), slow=True) for _ in range(2)))
+        server.put("acme")
+        await server.sent("acme")
+        release.set()
+
+        assert await slow == [True, True]
+
+
+async def test_a_slow_publish_that_fails_is_retried_after_its_backoff(server, monkeypatch):
+    publish = MemoryBroker.publish
+
+    async def fail_once(broker, messages, **options):
+        if server.seen(events.Paused):
+            return await publish(broker, messages, **options)
+        # Meanwhile the relay's other loop sweeps, and then waits for the idle poll.
+        await asyncio.sleep(0.4)
+        return [BrokerUnavailable("down")] * len(messages)
+
+    monkeypatch.setattr(MemoryBroker, "publish", fail_once)
+    async with server.relaying("acme"):
+        server.put("acme")
+        await server.sent("acme")
+
+    assert server.seen(events.Paused) == ["acme"]
 
 
 async def test_it_recovers_when_the_server_ends_every_connection(server):

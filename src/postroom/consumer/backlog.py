@@ -397,6 +397,7 @@ def _relay_options(options: ConsumerOptions) -> RelayOptions:
         publish_timeout=third,
         poll=options.poll,
         sweep=options.poll,
+        idle_poll=options.idle_poll or RelayOptions().idle_poll,
         probe=options.probe,
         batch=max(50, options.concurrency * 4),
         keep_sent=options.keep_handled,

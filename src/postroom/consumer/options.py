@@ -87,6 +87,8 @@ class ConsumerOptions:
     """The time without a heartbeat after which other processes take over the stored messages."""
     poll: timedelta = timedelta(seconds=1)
     """The longest interval between polls for stored messages; a wake-up triggers one earlier."""
+    idle_poll: timedelta | None = None
+    """Replaces `poll` on a shared pool; by default `relay.idle_poll` of the settings."""
     observers: Sequence[Observer] = ()
     """Functions that receive the consumer's events."""
     clock: Clock = field(default_factory=SystemClock)
@@ -123,6 +125,8 @@ class ConsumerOptions:
         self._check_routes()
         check_span("lease", self.lease, least=timedelta(milliseconds=100))
         check_span("poll", self.poll, least=timedelta(milliseconds=1))
+        if self.idle_poll is not None:
+            check_span("idle_poll", self.idle_poll, least=timedelta(milliseconds=1))
         if self.timeout is not None:
             check_span("timeout", self.timeout, least=SHORTEST_TIMEOUT)
 

@@ -3,7 +3,10 @@
 import asyncio
 import inspect
 import pkgutil
+import threading
 from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import Future
+from contextlib import suppress
 
 from postroom._redact import redacted
 from postroom.errors import PostroomError, SettingsError, printable
@@ -19,6 +22,7 @@ class Discoverer:
 
     def __init__(self, callback: Discover | str) -> None:
         self._callback = callback
+        self._call: Future[object] | None = None
 
     async def urls(self) -> Mapping[str, str]:
         """Return the callback's result; raise SettingsError if it fails or returns no dict."""
@@ -26,9 +30,11 @@ class Discoverer:
         found: object
         try:
             async with asyncio.timeout(_TIMEOUT):
-                found = await asyncio.to_thread(callback)
+                found = await self._in_thread(callback)
                 if inspect.isawaitable(found):
                     found = await found
+        except TimeoutError as error:
+            raise SettingsError("the discovery callback timed out") from error
         except Exception as error:
             raise SettingsError(f"the discovery callback failed: {reason_of(error)}") from error
         if not isinstance(found, Mapping):
@@ -37,6 +43,25 @@ class Discoverer:
                 'URLs by name, such as {"acme": "postgresql://db/shop?schema=acme"}'
             )
         return dict(found)
+
+    async def _in_thread(self, callback: Discover) -> object:
+        """Call it in a daemon thread, one call at a time: a hung call must not block anything."""
+        if inspect.iscoroutinefunction(callback):
+            return callback()
+        if self._call is not None and not self._call.done():
+            with suppress(Exception):  # its result is outdated
+                await asyncio.wrap_future(self._call)
+        call = self._call = Future[object]()
+        call.set_running_or_notify_cancel()
+
+        def run() -> None:
+            try:
+                call.set_result(callback())
+            except Exception as error:  # noqa: BLE001 - the caller gets it
+                call.set_exception(error)
+
+        threading.Thread(target=run, name="postroom discovery", daemon=True).start()
+        return await asyncio.wrap_future(call)
 
     def _resolve(self) -> Discover:
         # Not in the constructor: the callback's module may be the one that creates `Outboxes`.

@@ -10,6 +10,7 @@ from typing import Self
 from postroom import events
 from postroom.app import Postroom
 from postroom.broker import Broker
+from postroom.errors import StoreError
 from postroom.observe.health import Report
 from postroom.observers import Observers
 from postroom.outboxes.discovery import reason_of
@@ -50,17 +51,33 @@ class Member(Postroom):
         self.failures: dict[str, str] = {}
         """Why the relay or a consumer is waiting to be restarted."""
         self._is_open = False
-        self._lock = asyncio.Lock()
+        self._opening_store: asyncio.Task[None] | None = None
         self._running = 0
         self._retired = False
 
     async def __aenter__(self) -> Self:
         """Open the store, unless it is open."""
-        async with self._lock:
-            if not self._is_open:
-                await super().__aenter__()
-                self._is_open = True
+        if not self._is_open:
+            attempt = self._start_opening()
+            await asyncio.wait((attempt,))
+            if attempt.cancelled():
+                raise StoreError(f"outbox {self.name!r} was closed or removed while it was opening")
+            attempt.result()
         return self
+
+    def _start_opening(self) -> asyncio.Task[None]:
+        """Return the current attempt to open the store; all who wait for it share one."""
+        if self._retired and not self._running:
+            raise StoreError(f"outbox {self.name!r} was removed; get the current one from Outboxes")
+        if self._opening_store is None or self._opening_store.done():
+            self._opening_store = asyncio.create_task(self._open_own_store())
+            # Everybody may have stopped waiting for it.
+            self._opening_store.add_done_callback(lambda done: done.cancelled() or done.exception())
+        return self._opening_store
+
+    async def _open_own_store(self) -> None:
+        await super().__aenter__()
+        self._is_open = True
 
     async def __aexit__(
         self,
@@ -72,10 +89,12 @@ class Member(Postroom):
 
     async def close(self) -> None:
         """Close the store, if it is open."""
+        attempt, self._opening_store = self._opening_store, None
+        if attempt is not None and attempt.cancel():
+            await asyncio.wait((attempt,))
         if self._is_open:
             self._is_open = False
             await super().__aexit__(None, None, None)
-        self._lock = asyncio.Lock()  # the next use may be on another event loop
 
     async def retire(self) -> None:
         """Close the store as soon as nothing runs on it."""
@@ -117,7 +136,16 @@ class Member(Postroom):
                 await stop.wait()
 
     async def _attempt(self, part: str, work: Work, stop: asyncio.Event) -> None:
-        await self.__aenter__()
+        if not self._is_open:
+            # A database that does not answer must not delay a stop.
+            opening, stopping = self._start_opening(), asyncio.create_task(stop.wait())
+            try:
+                await asyncio.wait((opening, stopping), return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                stopping.cancel()
+            if stop.is_set():
+                return
+            opening.result()
         # A wrong schema or `begin` fails at once, so what keeps running has recovered.
         recovered = asyncio.get_running_loop().call_later(_RECOVERY, self.failures.pop, part, None)
         try:

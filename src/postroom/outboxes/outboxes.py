@@ -16,6 +16,7 @@ from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
+from weakref import WeakValueDictionary
 
 from postroom import events
 from postroom._arguments import check_arguments
@@ -93,10 +94,11 @@ class Outboxes:
         self.problems: Mapping[str, str] = {}
         """Why discovered outboxes are left out, or why the last discovery failed."""
         self._members: dict[str, Member] = {}
-        self._unnamed: list[Member] = []
-        """These run the consumers whose database is none of the outboxes."""
+        self._unnamed: dict[int, Member] = {}
+        """For consumers whose database is none of the outboxes, by the identity of the store."""
         self.health = CombinedHealth(
-            lambda: [*self._members.values(), *self._unnamed], lambda: [*self.problems.values()]
+            lambda: [*self._members.values(), *self._unnamed.values()],
+            lambda: [*self.problems.values()],
         )
         """The process is ready while any outbox works; the others' problems are warnings."""
         self._subscribers = Subscribers()
@@ -109,7 +111,7 @@ class Outboxes:
         self._warn_of_broker = DEFAULT_BROKER not in given
         self._actor = actor
         self._patient = patient
-        self._pools: dict[object, Any] = {}
+        self._pools = WeakValueDictionary[object, Any]()
         self._changed = asyncio.Event()
         self._refreshing = asyncio.Lock()
         self._opened: AsyncExitStack | None = None
@@ -147,9 +149,11 @@ class Outboxes:
 
     def name_of(self, store: Writer) -> str | None:
         """Return the name of the outbox that has the same tables as this store, if any."""
+        return next((one.name for one in self._members_at(store)), None)
+
+    def _members_at(self, store: Writer) -> Collection[Member]:
         location = _location(store)
-        members = self._members.items()
-        return next((name for name, one in members if _location(one.store) == location), None)
+        return [one for one in self._members.values() if _location(one.store) == location]
 
     async def open(self, name: str) -> Postroom:
         """Return an outbox's `Postroom` with its store open, until this object closes."""
@@ -277,7 +281,8 @@ class Outboxes:
             await opened.aclose()
 
     async def _close_stores(self) -> None:
-        await asyncio.gather(*(member.close() for member in self._members.values()))
+        unnamed, self._unnamed = self._unnamed, {}
+        await asyncio.gather(*(one.close() for one in (*self._members.values(), *unnamed.values())))
 
     def _require_open(self) -> None:
         if self._opened is None:
@@ -321,18 +326,20 @@ class Outboxes:
 
         if isinstance(consumer, TenantConsumer):
             await self._run_each(part, self._members_now, consume, stop)
-        elif (name := self.name_of(consumer.store)) and name in self.settings.by_outbox:
-            await self._run_each(part, lambda: [self._members[name]], consume, stop)
+        elif self.name_of(consumer.store) is not None:
+            await self._run_each(part, partial(self._members_at, consumer.store), consume, stop)
         else:
+            member = self._unnamed_member(consumer.store)
+            await self._run_each(part, lambda: [member], consume, stop)
+
+    def _unnamed_member(self, store: Writer) -> Member:
+        """Return the member that opens this store for its consumers, until this object closes."""
+        if id(store) not in self._unnamed:
             settings = replace(self.settings, outbox_name=None, outboxes={})
-            store = open_store("memory:")
-            member = Member(settings, store, self.brokers, self._observers, self._actor)
-            self._unnamed.append(member)
-            try:
-                await self._run_each(part, lambda: [member], consume, stop)
-            finally:
-                self._unnamed.remove(member)
-                await member.close()
+            self._unnamed[id(store)] = Member(
+                settings, open_store("memory:"), self.brokers, self._observers, self._actor
+            )
+        return self._unnamed[id(store)]
 
     async def serve(self, *consumers: Consumer | TenantConsumer) -> None:
         """Run the relays and these consumers until SIGTERM or Ctrl-C; see `Postroom.serve`."""
@@ -355,7 +362,8 @@ class Outboxes:
     async def running_consumer(self, consumer: Consumer | TenantConsumer) -> AsyncIterator[None]:
         """Run a consumer in the background during the block.
 
-        The block starts once the consumer has subscribed, paused or failed, for every outbox.
+        The block starts once the consumer has subscribed, paused or failed, for every outbox that
+        is not failing already.
         """
         self._require_open()
         self._check(consumer)
@@ -371,12 +379,15 @@ class Outboxes:
                     pass
                 case _:
                     return
-            if seen >= self._members.keys() if isinstance(consumer, TenantConsumer) else seen:
+            if seen >= working() if isinstance(consumer, TenantConsumer) else seen:
                 started.set()
+
+        def working() -> set[str]:
+            return {name for name, member in self._members.items() if not member.failures}
 
         async with in_background(partial(self.run_consumer, consumer)) as running:
             running.add_done_callback(lambda _: started.set())
-            if isinstance(consumer, Consumer) or self._members:
+            if isinstance(consumer, Consumer) or working():
                 with self.observing(observe):
                     await started.wait()
             yield
@@ -440,4 +451,6 @@ def _check_entry(name: str, url: object, fixed: Mapping[str, str]) -> None:
 
 def _location(store: Writer) -> object:
     """Return a value that is equal for stores of the same tables, as far as their URLs tell."""
-    return getattr(store, "url", None) or id(store)
+    url = getattr(store, "url", None)
+    # `url` hides passwords, and sometimes more.
+    return id(store) if url is None else (url, getattr(store, "dsn", None))

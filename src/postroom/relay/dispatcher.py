@@ -88,6 +88,7 @@ class Dispatcher:
         )
         self._starting = asyncio.Lock()
         self._waiting = asyncio.Lock()
+        self._timer: asyncio.Timeout | None = None
         self._in_flight = InFlight(max_rounds=options.overlap, by_row=route.pipelined_keys)
         self._unsettled: list[_Unsettled] = []
 
@@ -151,11 +152,21 @@ class Dispatcher:
 
     async def wait_for_work(self, longest: timedelta) -> None:
         """Wait for a wake-up or until something is due; only one waiter wakes at a time."""
-        async with self._waiting:
+
+        def deadline() -> float:
             seconds = min(longest.total_seconds(), max(self.next_in, 0.001))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(seconds):
-                    await self.wakeup.wait()
+            return asyncio.get_running_loop().time() + seconds
+
+        # This loop's round may have scheduled a retry or a probe after another began to wait.
+        if (timer := self._timer) is not None and not timer.expired():
+            timer.reschedule(min(timer.when() or math.inf, deadline()))
+        async with self._waiting:
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(deadline()) as self._timer:
+                        await self.wakeup.wait()
+            finally:
+                self._timer = None
 
     async def check_broker(self) -> None:
         """Probe the broker, so that an outage is detected before a message arrives.

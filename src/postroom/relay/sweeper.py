@@ -45,6 +45,7 @@ class Sweeper:
 
     def within(self, delay: timedelta) -> None:
         """Schedule the next sweep no later than `delay` from now."""
+        self._changed = True  # a running sweep overwrites `_next_at` when it ends
         self._next_at = min(self._next_at, self._clock.elapsed() + delay.total_seconds())
 
     def immediately(self) -> None:
@@ -55,7 +56,6 @@ class Sweeper:
     def soon(self) -> None:
         """Sweep within the normal interval, not the idle one, because rows have changed."""
         if self._intervals.watched:
-            self._changed = True
             self.within(self._options.sweep)
 
     def restart(self) -> None:

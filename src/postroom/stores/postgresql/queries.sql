@@ -919,19 +919,22 @@ where asleep.last_value < until.moment - cast(:length as bigint) / 2;
 -- name: watch-objects
 -- Reads the sequence too, so that it fails if the watcher's query would.
 select cast(cast('postroom_place' as regclass) as bigint),
-    cast(cast('postroom_outbox' as regclass) as bigint), pg_sequence_last_value('postroom_place');
+    cast(cast('postroom_outbox' as regclass) as bigint),
+    cast(cast('postroom_place' as regclass) as text), pg_sequence_last_value('postroom_place');
 
 -- name: watch-positions
--- Gives -1 for a sequence that was dropped or may no longer be read.
+-- Gives -1 for a sequence that was dropped or renamed, or may no longer be read.
 select array_agg(
     case
         when has_sequence_privilege(cast(id as oid), 'usage, select')
+            and cast(cast(id as regclass) as text) = name
             then coalesce(pg_sequence_last_value(cast(id as regclass)), 0)
         else -1
     end
     order by number
 )
-from unnest(cast(:sequences as bigint[])) with ordinality as watched (id, number);
+from unnest(cast(:sequences as bigint[]), cast(:names as text[]))
+    with ordinality as watched (id, name, number);
 
 -- name: watch-writers
 select cast(relation as bigint), array_agg(virtualtransaction)

@@ -2,11 +2,15 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
-from typing import Any
+from contextlib import asynccontextmanager, nullcontext
+from typing import Any, TypeVar
 
+from postroom.errors import StoreUnavailable
 from postroom.stores.postgresql.connector import Connector, Password
-from postroom.stores.postgresql.database import Database, Patience
+from postroom.stores.postgresql.database import Database, Patience, Procedure
+from postroom.stores.postgresql.watcher import Watcher
+
+T = TypeVar("T")
 
 POOL_SIZE = 16
 """The connections of a shared pool."""
@@ -21,12 +25,16 @@ class SharedPool(Database):
         self, dsn: str, *, size: int, timeouts: Patience, password: Password | None
     ) -> None:
         super().__init__(dsn, {}, size=size, timeouts=timeouts, now=lambda: None, password=password)
+        self.watcher = Watcher(dsn, password)
         self.on_lost = self._tell_users
+        self._free = asyncio.Semaphore(size)
         self._users: set[Database] = set()
         self._opening: asyncio.Task[None] | None = None
 
     async def join(self, user: Database) -> tuple[Any, Connector]:
         """Open the pool for this user; those who join together share one attempt to connect."""
+        if not self._users:
+            self._free = asyncio.Semaphore(self._size)  # the event loop may be a new one
         self._users.add(user)
         try:
             if self._opening is None or self._opening.done():
@@ -47,6 +55,23 @@ class SharedPool(Database):
             if not self._users:
                 await self.close()
 
+    @asynccontextmanager
+    async def turn(self) -> AsyncIterator[None]:
+        """Wait for a free connection in arrival order, which asyncpg's own queue does not keep."""
+        free = self._free
+        try:
+            async with asyncio.timeout(2 * self.timeouts.statement.total_seconds()):
+                await free.acquire()
+        except TimeoutError as error:
+            raise StoreUnavailable(
+                f"{self.location}: all {self._size} shared connections stay busy; check the "
+                "server's load, and look for locks on the tables of several outboxes"
+            ) from error
+        try:
+            yield
+        finally:
+            free.release()
+
     def _tell_users(self) -> None:
         for user in self._users:
             user.on_lost()
@@ -66,13 +91,14 @@ class PoolShare(Database):
     ) -> None:
         super().__init__(dsn, sql, size=size, timeouts=shared.timeouts, now=now)
         self._shared = shared
-        self._slots = asyncio.Semaphore(size)
+        self._slots, self._slow = asyncio.Semaphore(size), asyncio.Lock()
 
     async def open(self) -> None:
         """Join the pool; idempotent."""
         if self._pool is None:
             self._checked = False
-            self._slots = asyncio.Semaphore(self._size)  # the event loop may be a new one
+            # The event loop may be a new one.
+            self._slots, self._slow = asyncio.Semaphore(self._size), asyncio.Lock()
             self._pool, self._connector = await self._shared.join(self)
 
     async def close(self) -> None:
@@ -81,7 +107,12 @@ class PoolShare(Database):
             self._pool = None
             await self._shared.leave(self)
 
+    async def _run(self, begin: str, procedure: Procedure[T], *, slow: bool) -> T:
+        # Slow statements take turns, so that one connection remains for the relay.
+        async with self._slow if slow else nullcontext():
+            return await super()._run(begin, procedure, slow=slow)
+
     @asynccontextmanager
     async def _acquire(self, pool: Any) -> AsyncIterator[Any]:
-        async with self._slots, super()._acquire(pool) as connection:
+        async with self._slots, self._shared.turn(), super()._acquire(pool) as connection:
             yield connection

@@ -1,7 +1,7 @@
 """Implement the store contract on PostgreSQL."""
 
 import logging
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, MutableMapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -32,7 +32,7 @@ from postroom.stores.postgresql.schema import create_schema, require_utf8
 from postroom.stores.postgresql.search_budget import Progress
 from postroom.stores.postgresql.shared_pool import POOL_SIZE, SHARE_SIZE, PoolShare, SharedPool
 from postroom.stores.postgresql.transaction import Transaction
-from postroom.stores.postgresql.watcher import Watch, Watcher
+from postroom.stores.postgresql.watcher import Watch
 from postroom.stores.rows import used_lanes
 from postroom.stores.sql.dialect import Procedure
 from postroom.stores.sql.migrations import check, script
@@ -104,17 +104,15 @@ class PostgresqlStore(SqlStore):
         self._database.check = self._check
         self._database.on_lost = self._forget
 
-    def share(self, pools: dict[object, Any]) -> None:
+    def share(self, pools: MutableMapping[object, Any]) -> None:
         """Share connections with the other stores of this URL, if it has a schema or a prefix."""
         if self._names == Names(None, "postroom_"):
             return
-        if (key := (self.dsn, self._password)) not in pools:
-            timeouts = self._database.timeouts
-            pool = SharedPool(self.dsn, size=POOL_SIZE, timeouts=timeouts, password=self._password)
-            pools[key] = pool, Watcher(self.dsn, self._password)
-        pool, watcher = pools[key]
+        timeouts = self._database.timeouts
+        new = SharedPool(self.dsn, size=POOL_SIZE, timeouts=timeouts, password=self._password)
+        pool = pools.setdefault((self.dsn, self._password), new)
         self._use(PoolShare(pool, self.dsn, self._sql, size=SHARE_SIZE, now=self._now))
-        self._watch = Watch(watcher, self._database)
+        self._watch = Watch(pool.watcher, self._database)
 
     @property
     def watched(self) -> bool:

@@ -75,7 +75,11 @@ class Watcher:
 
     async def _check(self, tx: Transaction) -> None:
         watches = list(self._watches)
-        positions = await tx.value("watch-positions", sequences=[one.sequence for one in watches])
+        positions = await tx.value(
+            "watch-positions",
+            sequences=[one.sequence for one in watches],
+            names=[one.name for one in watches],
+        )
         active = []
         for watch, position in zip(watches, positions or (), strict=True):
             if position == _GONE:
@@ -108,6 +112,8 @@ class Watch:
         self._database = database
         self.sequence = self.table = 0
         """Their OIDs."""
+        self.name = ""
+        """Of the sequence."""
         self.position: int | None = None
         self.writers = frozenset[str]()
         """The transactions that were writing to the table when the position last moved."""
@@ -148,7 +154,7 @@ class Watch:
         self.signal()
 
     async def _register(self) -> None:
-        ((self.sequence, self.table, _),) = await self._database.read(
+        ((self.sequence, self.table, self.name, _),) = await self._database.read(
             lambda tx: tx.rows("watch-objects")
         )
         self.position = None
