@@ -1,7 +1,8 @@
 # Prometheus alert rules for Postroom. `runbook` names a section of the manual.
 #
 # Every process reports the same gauges, so they are combined with max; counters are summed.
-# If one Prometheus watches several outboxes, give each one's targets a label `outbox`.
+# Alerts fire per `outbox`. Named outboxes have that label; give it to the targets of the others.
+# With many outboxes, add `--outbox NAME` to an alert's command.
 groups:
   - name: postroom
     rules:

@@ -106,9 +106,9 @@ class LogObserver:
 
     Lifecycle events are INFO, problems WARNING, and dead letters ERROR. Per-message events (sent,
     committed, held, duplicate) are DEBUG, with one INFO line per window that gives their count.
-    Other events are limited to `burst` lines of a kind per window, followed by a line with the
-    number suppressed. Payloads, headers, passwords and the row data in database errors are never
-    logged, except for the trace id.
+    Other events are limited to `burst` lines of a kind per window and outbox, followed by a line
+    with the number suppressed. Payloads, headers, passwords and the row data in database errors are
+    never logged, except for the trace id.
 
         postroom = Postroom(settings, observers=[LogObserver()])
     """
@@ -127,7 +127,7 @@ class LogObserver:
         self._burst = burst
         self._elapsed = elapsed
         self._lock = Lock()
-        self._windows: dict[type[events.Event], _Window] = {}
+        self._windows: dict[tuple[type[events.Event], str | None], _Window] = {}
         self._sums: dict[type[events.Event], _Sums] = {}
         self._due_at = math.inf
         """When the earliest window ends; cached, because it is checked for every message."""
@@ -140,7 +140,7 @@ class LogObserver:
             if kind in _SUMMED:
                 self._add(event)
             level = _LEVELS.get(kind, _DEBUG)
-            if self._logger.isEnabledFor(level) and self._allowed(kind, level):
+            if self._logger.isEnabledFor(level) and self._allowed(kind, event.outbox, level):
                 raised = getattr(event, "exception", None)
                 shown = redact_error(raised) if isinstance(raised, BaseException) else None
                 self._logger.log(level, Line(name_of(kind), fields_of(event)), exc_info=shown)
@@ -166,12 +166,12 @@ class LogObserver:
             sums = self._sums[type(event)] = _Sums(self._begin())
         sums.by_group[group] = sums.by_group.get(group, 0) + count
 
-    def _allowed(self, kind: type[events.Event], level: int) -> bool:
+    def _allowed(self, kind: type[events.Event], outbox: str | None, level: int) -> bool:
         if level == _DEBUG:
             return True
-        window = self._windows.get(kind)
+        window = self._windows.get((kind, outbox))
         if window is None:
-            window = self._windows[kind] = _Window(self._begin(), level=level)
+            window = self._windows[kind, outbox] = _Window(self._begin(), level=level)
         if window.logged < self._burst:
             window.logged += 1
             return True
@@ -192,12 +192,13 @@ class LogObserver:
             if everything or now - sums.began >= self._window:
                 del self._sums[kind]
                 self._log_sums(_SUMMED[kind], sums, now - sums.began)
-        for kind, window in list(self._windows.items()):
+        for (kind, outbox), window in list(self._windows.items()):
             if everything or now - window.began >= self._window:
-                del self._windows[kind]
+                del self._windows[kind, outbox]
                 if window.suppressed:
                     more = {"more": window.suppressed, "seconds": round(now - window.began, 1)}
-                    self._logger.log(window.level, Line(name_of(kind), more))
+                    named = {} if outbox is None else {"outbox": outbox}
+                    self._logger.log(window.level, Line(name_of(kind), {**named, **more}))
         began = [one.began for one in self._sums.values()]
         began += [one.began for one in self._windows.values()]
         self._due_at = min(began, default=math.inf) + self._window

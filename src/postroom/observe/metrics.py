@@ -9,7 +9,8 @@ from typing import Any, Literal, Protocol
 from postroom import events
 
 Labels = tuple[str, ...]
-"""Label values, in the order of `Metric.labels`."""
+"""Label values, in the order of `Metric.labels`, and then the outbox if it has a name."""
+OUTBOX = "outbox"
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -30,7 +31,8 @@ class Metric:
 
     def labelled(self, values: Labels) -> dict[str, str]:
         """Return the labels by name, without those that do not apply and so are empty."""
-        return {name: value for name, value in zip(self.labels, values, strict=True) if value}
+        names = (*self.labels, OUTBOX)
+        return {name: value for name, value in zip(names, values, strict=False) if value}
 
 
 Gauges = Mapping[Metric, Mapping[Labels, float]]
@@ -109,6 +111,11 @@ _OF_CONSUMERS = {
 }
 
 
+def of_outbox(labels: Labels, outbox: str | None) -> Labels:
+    """Add the outbox to the label values, if it has a name."""
+    return labels if outbox is None else (*labels, outbox)
+
+
 class Exporter(Protocol):
     """A metrics library."""
 
@@ -125,9 +132,13 @@ class EventMetrics:
 
     def __init__(self, exporter: Exporter) -> None:
         """Record through this exporter."""
-        self._recorder = cache(exporter.recorder)
+        self._recorder = cache(
+            lambda metric, outbox, *labels: exporter.recorder(metric, of_outbox(labels, outbox))
+        )
         self._of_sent = cache(
-            lambda route: [self._recorder(one, (route,)) for one in (SENT, COMMIT_TO_SENT)]
+            lambda route, outbox: [
+                self._recorder(one, outbox, route) for one in (SENT, COMMIT_TO_SENT)
+            ]
         )
         self._running: dict[tuple[str, int], tuple[float, str]] = {}
         """By consumer and message object: when its handler began, and the handler's name."""
@@ -138,8 +149,12 @@ class EventMetrics:
             events.Handling: self._handler_began,
             events.Handled: self._handler_ended,
             events.RolledBack: self._handler_ended,
-            events.RelayStarted: lambda event: self.announce(routes=event.routes),
-            events.ConsumerStarted: lambda event: self.announce(consumers=[event.consumer]),
+            events.RelayStarted: lambda event: self.announce(
+                routes=event.routes, outbox=event.outbox
+            ),
+            events.ConsumerStarted: lambda event: self.announce(
+                consumers=[event.consumer], outbox=event.outbox
+            ),
         }
 
     def __call__(self, event: events.Event) -> None:
@@ -148,19 +163,25 @@ class EventMetrics:
         if note is not None:
             note(event)
 
-    def announce(self, *, routes: Sequence[str] = (), consumers: Sequence[str] = ()) -> None:
+    def announce(
+        self,
+        *,
+        routes: Sequence[str] = (),
+        consumers: Sequence[str] = (),
+        outbox: str | None = None,
+    ) -> None:
         """Export zeros, or `increase()` would miss the first event of each counter."""
         for route in routes:
-            self._recorder(COMMIT_TO_SENT, (route,))
+            self._recorder(COMMIT_TO_SENT, outbox, route)
             for metric in (SENT, *_OF_ROUTES.values()):
-                self._recorder(metric, (route,))(0)
+                self._recorder(metric, outbox, route)(0)
         for consumer in consumers:
             for metric in _OF_CONSUMERS.values():
-                self._recorder(metric, (consumer,))(0)
+                self._recorder(metric, outbox, consumer)(0)
 
     def _sent(self, event: events.Sent) -> None:
         entry = event.entry
-        count, record = self._of_sent(entry.route)
+        count, record = self._of_sent(entry.route, event.outbox)
         count(1)
         if (due := entry.created_at) is not None:
             if (deliver_at := entry.message.deliver_at) is not None:
@@ -169,10 +190,10 @@ class EventMetrics:
             record(max(time.time() - due.timestamp(), 0.0))
 
     def _count_for_route(self, event: Any) -> None:
-        self._recorder(_OF_ROUTES[type(event)], (event.entry.route,))(1)
+        self._recorder(_OF_ROUTES[type(event)], event.outbox, event.entry.route)(1)
 
     def _count_for_consumer(self, event: Any) -> None:
-        self._recorder(_OF_CONSUMERS[type(event)], (event.consumer,))(1)
+        self._recorder(_OF_CONSUMERS[type(event)], event.outbox, event.consumer)(1)
 
     def _handler_began(self, event: events.Handling) -> None:
         self._running[event.consumer, id(event.message)] = time.monotonic(), event.handler
@@ -181,4 +202,5 @@ class EventMetrics:
         running = self._running.pop((event.consumer, id(event.message)), None)
         if running is not None:
             began, handler = running
-            self._recorder(HANDLER_DURATION, (event.consumer, handler))(time.monotonic() - began)
+            record = self._recorder(HANDLER_DURATION, event.outbox, event.consumer, handler)
+            record(time.monotonic() - began)

@@ -6,11 +6,12 @@ from contextlib import ExitStack, contextmanager
 
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Histogram, generate_latest
 from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.core import Metric as Family
 from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.registry import Collector
 
 from postroom.errors import SettingsError
-from postroom.observe.metrics import BUCKETS, METRICS, Gauges, Labels, Metric
+from postroom.observe.metrics import BUCKETS, METRICS, OUTBOX, Gauges, Labels, Metric
 
 
 class PrometheusExporter:
@@ -22,30 +23,17 @@ class PrometheusExporter:
         """Export to `registry`, or else to a `private` one or the library's default."""
         self._registry = registry or (CollectorRegistry() if private else REGISTRY)
         self._gauges = _GaugeCollector(gauges)
-        self._counters = {
-            one: Counter(one.prometheus_name, one.description, one.labels, registry=None)
-            for one in METRICS
-            if one.kind == "counter"
-        }
-        self._histograms = {
-            one: Histogram(
-                one.prometheus_name, one.description, one.labels, registry=None, buckets=BUCKETS
-            )
-            for one in METRICS
-            if one.kind == "histogram"
-        }
+        self._instruments = {one: _Instrument(one) for one in METRICS if one.kind != "gauge"}
 
     def recorder(self, metric: Metric, labels: Labels) -> Callable[[float], None]:
         """Return the function that adds to this counter, or records a value in this histogram."""
-        if metric.kind == "counter":
-            return self._counters[metric].labels(*labels).inc
-        return self._histograms[metric].labels(*labels).observe
+        return self._instruments[metric].recorder(labels)
 
     @contextmanager
     def exporting(self) -> Iterator[None]:
         """Keep the metrics in the registry during the block."""
         with ExitStack() as registered:
-            for one in (*self._counters.values(), *self._histograms.values(), self._gauges):
+            for one in (*self._instruments.values(), self._gauges):
                 try:
                     self._registry.register(one)
                 except ValueError as error:
@@ -65,6 +53,35 @@ class PrometheusExporter:
         workers(registry)
         registry.register(self._gauges)
         return generate_latest(registry)
+
+
+class _Instrument(Collector):
+    """A counter or histogram whose series have the label `outbox` only if the outbox has a name."""
+
+    def __init__(self, metric: Metric) -> None:
+        self._metric = metric
+        self._unnamed = self._create(metric.labels)
+        self._named = self._create((*metric.labels, OUTBOX))
+
+    def recorder(self, labels: Labels) -> Callable[[float], None]:
+        parent = self._named if len(labels) > len(self._metric.labels) else self._unnamed
+        if isinstance(parent, Counter):
+            return parent.labels(*labels).inc
+        return parent.labels(*labels).observe
+
+    def describe(self) -> Iterable[Family]:
+        return self._unnamed.describe()
+
+    def collect(self) -> Iterable[Family]:
+        for family, named in zip(self._unnamed.collect(), self._named.collect(), strict=True):
+            family.samples += named.samples
+            yield family
+
+    def _create(self, labels: Labels) -> Counter | Histogram:
+        name, description = self._metric.prometheus_name, self._metric.description
+        if self._metric.kind == "counter":
+            return Counter(name, description, labels, registry=None)
+        return Histogram(name, description, labels, registry=None, buckets=BUCKETS)
 
 
 class _GaugeCollector(Collector):

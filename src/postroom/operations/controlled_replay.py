@@ -249,11 +249,11 @@ class ControlledReplay:
 async def _letter_watcher(
     postroom: Postroom, consumers: Sequence[Consumer], source: BrokerSource
 ) -> LetterWatcher:
-    inbox = (await find_inboxes(postroom, consumers)).get(source.group)
+    inbox = (await find_inboxes(postroom, consumers)).get(source.consumer)
     if inbox is None:
         raise InboxUnknown(
-            f"the inbox of {source.group} was not found or cannot be read, so a controlled replay "
-            "cannot tell whether its dead letters succeed",
+            f"the inbox of {source.consumer} was not found or cannot be read, so a controlled "
+            "replay cannot tell whether its dead letters succeed",
             fix="pass the consumer in `consumers`, or replay without `control`",
         )
     letters = await source.find(Selection(), limit=ALL)

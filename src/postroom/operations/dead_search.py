@@ -24,6 +24,7 @@ from postroom.operations.dead_sources import (
     DeadMessage,
     StoreSource,
 )
+from postroom.operations.groups import introduce, own_queues
 from postroom.operations.notices import Notice, broker_unreachable
 from postroom.operations.selection import (
     ALL,
@@ -152,7 +153,7 @@ async def search_for(postroom: Postroom, scope: Scope, *, all_groups: bool = Fal
     spelled = with_spellings(selection)
     if consumer is None:
         named = None if all_groups or scope.causes else [one.name for one in scope.consumers]
-        postroom.know(one.name for one in scope.consumers)
+        introduce(postroom, (one.name for one in scope.consumers))
         search = await _search_all(postroom, spelled, stores, named)
     else:
         search = await _search_consumer(postroom, spelled, consumer, broker, stores.get(consumer))
@@ -190,10 +191,10 @@ async def _search_all(
     ]
     if selection.route is not None or (groups is not None and not groups):
         return Search(selection, rows)
-    postroom.know(known_consumers(await quick_stats(postroom.store)))
+    introduce(postroom, known_consumers(await quick_stats(postroom.store)))
     unaudited: list[Notice] = []
-    found, warnings = await _groups(postroom.brokers, unaudited, with_dead=True)
-    letters = [one for one in found if groups is None or one.group in groups]
+    found, warnings = await _groups(postroom, postroom.brokers, unaudited, with_dead=True)
+    letters = [one for one in found if groups is None or one.consumer in groups]
     return Search(selection, [*rows, *letters], warnings, unaudited, _unsearched(postroom))
 
 
@@ -201,16 +202,16 @@ async def _search_consumer(
     postroom: Postroom, selection: Selection, consumer: str, broker: str | None, store: Store | None
 ) -> Search:
     """Find a consumer's dead rows and dead letters, or only its dead letters in one broker."""
-    postroom.know([consumer])
+    introduce(postroom, [consumer])
     brokers = postroom.brokers if broker is None else {broker: postroom.brokers[broker]}
     unaudited: list[Notice] = []
-    groups, warnings = await _groups(brokers, unaudited)
-    own = [one for one in groups if one.group == consumer]
+    groups, warnings = await _groups(postroom, brokers, unaudited)
+    own = [one for one in groups if consumer in {one.group, one.consumer}]
     if store is None and (broker is None or not own):
         # An unreachable broker may have this group.
         possible = [consumer] if _any_unreachable(warnings) else []
         try:
-            names = [*possible, *(one.group for one in groups)]
+            names = [*possible, *(name for one in groups for name in (one.group, one.consumer))]
             warnings += await require_consumer(postroom, consumer, names)
         except ConsumerNotFound as error:
             if any(one.name == "kafka" for one in brokers.values()):
@@ -226,7 +227,11 @@ async def _search_consumer(
 
 
 async def _groups(
-    brokers: Mapping[str, Broker], unaudited: list[Notice], *, with_dead: bool = False
+    postroom: Postroom,
+    brokers: Mapping[str, Broker],
+    unaudited: list[Notice],
+    *,
+    with_dead: bool = False,
 ) -> tuple[list[BrokerSource], list[Notice]]:
     """Return a source for each group in each broker, and a notice for each skipped broker."""
     sources: list[BrokerSource] = []
@@ -237,12 +242,15 @@ async def _groups(
             warnings.append(Notice(code="broker_not_listed", message=message, level="note"))
             continue
         try:
-            queues = await broker.queues()
+            queues = own_queues(postroom, await broker.queues())
         except BrokerError as error:
             warnings.append(broker_unreachable(name, error.reason))
         else:
             groups = {one.group for one in queues if one.group and (one.dead or not with_dead)}
-            sources += [BrokerSource(broker, name, group, unaudited) for group in sorted(groups)]
+            sources += [
+                BrokerSource(broker, name, group, unaudited, postroom.name)
+                for group in sorted(groups)
+            ]
     return sources, warnings
 
 

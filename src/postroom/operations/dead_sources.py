@@ -12,6 +12,7 @@ from postroom.desk import Desk
 from postroom.errors import StoreError
 from postroom.message import Entry, Message, State, made_at
 from postroom.operations.changes import OperatorDesk
+from postroom.operations.groups import consumer_of_group
 from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import ALL, Selection, count_rows, query_of, scan_rows
 from postroom.store import Query, Store, consumer_of, inbox_route
@@ -180,8 +181,15 @@ class BrokerSource:
     group: str
     unaudited: list[Notice] = field(default_factory=list)
     """Gets a warning for each change that the audit log could not record."""
+    outbox: str | None = None
+    """The name of the outbox, whose groups are called `NAME@OUTBOX`."""
     _letters: Sequence[DeadLetter] | None = field(default=None, init=False)
     """Read once: it is costly, and a change should apply to what was previewed."""
+
+    @property
+    def consumer(self) -> str:
+        """The name of the group's consumer in its inbox."""
+        return consumer_of_group(self.outbox, self.group)
 
     async def find(self, selection: Selection, *, limit: int) -> Sequence[DeadMessage]:
         """Return the dead letters."""
@@ -191,7 +199,7 @@ class BrokerSource:
                 error=letter.reason,
                 attempts=letter.attempts,
                 dead_at=letter.died_at,
-                consumer=letter.group,
+                consumer=self.consumer,
                 broker=self.name,
                 position=letter.position,
             )
@@ -207,7 +215,7 @@ class BrokerSource:
         """Change the dead letters, with one audit record."""
         method = self.broker.replay_dead if action == "replay" else self.broker.discard_dead
         count = await method(self.group, [one.position for one in refs], limit=len(refs))
-        changed = Selection(consumer=self.group, ids=[one.id for one in refs])
+        changed = Selection(consumer=self.consumer, ids=[one.id for one in refs])
         await self._audit(desk, action, changed, count)
         return count
 

@@ -83,6 +83,7 @@ def queues_empty(postroom: Postroom, consumers: Sequence[Consumer]) -> Empty:
         if not isinstance(broker, Keeper):
             raise InvalidOperation(f"{broker.name} cannot report whether a queue is empty")
         keepers[consumer.broker] = broker
+    postroom.know(consumer.group for consumer in consumers)
 
     async def empty() -> bool:
         for name, keeper in keepers.items():
@@ -125,8 +126,8 @@ async def count_stored(consumers: Sequence[Consumer]) -> int:
 
 
 async def _broker_empty(consumers: Sequence[Consumer], broker: Keeper) -> bool:
-    wanted = {(consumer.name, topic) for consumer in consumers for topic in consumer.topics}
-    whole = {(consumer.name, ALL_TOPICS) for consumer in consumers}
+    wanted = {(consumer.group, topic) for consumer in consumers for topic in consumer.topics}
+    whole = {(consumer.group, ALL_TOPICS) for consumer in consumers}
     try:
         queues = await broker.queues()
     except BrokerUnavailable:

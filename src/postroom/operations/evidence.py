@@ -1,7 +1,7 @@
 """Collect what the databases and brokers know about one message."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from postroom.app import Postroom
@@ -11,6 +11,13 @@ from postroom.consumer import Consumer
 from postroom.errors import BrokerError, printable
 from postroom.message import Entry, Message, made_at
 from postroom.operations.databases import Database, Databases, open_databases
+from postroom.operations.groups import (
+    by_consumer,
+    consumer_of_group,
+    introduce,
+    own_queues,
+    published_topic,
+)
 from postroom.operations.notices import Notice, broker_unreachable
 from postroom.operations.search import CLOCK_SKEW, newest, row_identity
 from postroom.operations.selection import ALL, known_consumers, quick_stats, spellings
@@ -40,7 +47,8 @@ class Evidence:
     databases: Databases
     stats: Mapping[Database, Stats]
     queues: Mapping[str, Sequence[QueueStatus]]
-    """By the name of each broker that could list them."""
+    """By the name of each broker that could list them; here and in `letters`, `group` is the
+    consumer's name."""
     rows: list[tuple[Database, Entry]] = field(default_factory=list)
     """Those of an outbox first."""
     handled: dict[str, datetime] = field(default_factory=dict)
@@ -51,6 +59,8 @@ class Evidence:
     failures: list[Failure] = field(default_factory=list)
     audit: list[AuditRecord] = field(default_factory=list)
     """Oldest first; they may be about any message."""
+    topic: str | None = None
+    """The message's topic in the broker."""
     cause: list[Entry] = field(default_factory=list)
     caused: list[Entry] = field(default_factory=list)
 
@@ -100,10 +110,11 @@ async def collect(postroom: Postroom, message_id: str, consumers: Sequence[Consu
     await _rows(databases, message_id)
     stats = dict(await databases.optional("the relays and consumers", _stats))
     await databases.check_migrations()
-    postroom.know(one.name for one in consumers)
-    postroom.know(name for one in stats.values() for name in known_consumers(one))
+    introduce(postroom, (one.name for one in consumers))
+    introduce(postroom, (name for one in stats.values() for name in known_consumers(one)))
     queues = await _queues(postroom, databases.warnings)
-    evidence = Evidence(id=message_id, databases=databases, stats=stats, queues=queues)
+    named = {broker: by_consumer(postroom, listed) for broker, listed in queues.items()}
+    evidence = Evidence(id=message_id, databases=databases, stats=stats, queues=named)
     ids = spellings(message_id)
     letters = await _letters(postroom, queues, ids, databases.warnings)
     for spelling in ids:
@@ -117,7 +128,16 @@ async def collect(postroom: Postroom, message_id: str, consumers: Sequence[Consu
     evidence.audit = sorted(records, key=lambda one: one.at)
     if evidence.found:
         await _read_chain(evidence)
+    evidence.topic = _topic(postroom, evidence)
     return evidence
+
+
+def _topic(postroom: Postroom, evidence: Evidence) -> str | None:
+    if (row := evidence.outbox_row) is not None:
+        topic = row.message.topic or row.message.type
+        return published_topic(postroom, postroom.routes.named(row.route), topic)
+    message = evidence.message
+    return None if message is None else message.topic or message.type
 
 
 async def _stats(store: Store) -> Sequence[Stats]:
@@ -176,7 +196,7 @@ async def _queues(postroom: Postroom, warnings: list[Notice]) -> dict[str, Seque
             warnings.append(Notice(code="broker_not_listed", message=text, level="note"))
             continue
         try:
-            found[name] = [one for one in await broker.queues() if one.group]
+            found[name] = [one for one in own_queues(postroom, await broker.queues()) if one.group]
         except BrokerError as error:
             warnings.append(broker_unreachable(name, error.reason))
     return found
@@ -198,7 +218,10 @@ async def _letters(
             except BrokerError as error:
                 warnings.append(broker_unreachable(name, error.reason))
                 break
-            found += [(name, one) for one in letters if one.message.id in ids]
+            consumer = consumer_of_group(postroom.name, group)
+            found += [
+                (name, replace(one, group=consumer)) for one in letters if one.message.id in ids
+            ]
             if len(letters) == _MAX_LETTERS:
                 text = f"only the oldest {_MAX_LETTERS} dead letters of {group} were searched"
                 warnings.append(Notice(code="truncated", message=text))

@@ -12,6 +12,7 @@ from postroom.broker import ALL_TOPICS, Keeper
 from postroom.consumer import Consumer
 from postroom.errors import BrokerError
 from postroom.message import Message
+from postroom.operations.groups import by_consumer, introduce, published_topic
 from postroom.operations.inboxes import find_inboxes
 from postroom.operations.selection import known_consumers, quick_stats
 from postroom.store import InboxLookup, consumer_of
@@ -123,7 +124,7 @@ class _Forecaster:
         broker = "" if route is None else route.broker
         if broker not in self._brokers:
             self._brokers[broker] = await self._subscriptions(broker)
-        topic = one.message.topic
+        topic = published_topic(self._postroom, route, one.message.topic)
         found: dict[str, bool | None] = {
             group: True if topic in topics else None
             for group, topics in self._brokers[broker].items()
@@ -140,12 +141,12 @@ class _Forecaster:
         unknown = dict.fromkeys(self._known, (ALL_TOPICS,))
         if not isinstance(broker, Keeper):
             return unknown
-        self._postroom.know([*self._known, *self._named])
+        introduce(self._postroom, [*self._known, *self._named])
         try:
-            queues = await broker.queues()
+            queues = by_consumer(self._postroom, await broker.queues())
         except BrokerError:
             return unknown
-        groups = {one.group for one in queues if one.group}
+        groups = {one.group for one in queues}
         topics = {g: {one.topic for one in queues if one.group == g} for g in groups}
         # A broker that lists topics may add a row for all of them, to count the dead letters.
         return {group: (own - {ALL_TOPICS}) or own for group, own in topics.items()}

@@ -16,10 +16,13 @@ from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, SettingsError
 from postroom.observe.metrics import EventMetrics, Gauges
 from postroom.observe.probe_server import Response, json_response, served
-from postroom.operations.gauges import DATABASE_DOWN, gauges_of
+from postroom.operations.gauges import database_down, gauges_of, gauges_of_all
+from postroom.operations.members import AnyConsumer, for_reading, members_of
+from postroom.operations.overview import Overview, Overviews, of_outbox
 from postroom.operations.readings import STALE, SharedReading
 from postroom.operations.snapshot import Snapshots, reason_of
 from postroom.operations.status import HealthStatus, Status
+from postroom.outboxes import Outboxes, TenantConsumer
 
 if TYPE_CHECKING:
     from opentelemetry.metrics import MeterProvider
@@ -32,6 +35,8 @@ _REUSE = 1.0
 """Seconds for which a reading answers further requests."""
 _TIMEOUT = 5.0
 """Seconds that a request waits for a reading; half of Prometheus's default scrape timeout."""
+_OUTBOX_TIMEOUT = 3.0
+"""Seconds that a reading of many outboxes waits for their databases."""
 _INTERVAL = 15.0
 """Seconds between readings for exporters that cannot await one."""
 _TEXT = "text/plain; version=0.0.4; charset=utf-8"
@@ -60,7 +65,7 @@ class HealthReport:
 class _Reading:
     """The status and its gauges, or why the database could not be read."""
 
-    status: Status | str
+    status: Status | Overview | str
     gauges: Gauges
     at: float = field(default_factory=time.monotonic)
 
@@ -70,7 +75,7 @@ class _Reading:
 
 
 class Monitor:
-    """Health and metrics of a `Postroom`, with or without a relay or consumer in this process.
+    """Health and metrics of a `Postroom` or of `Outboxes`, with or without a relay or consumer.
 
     async with postroom, Monitor(postroom, billing).running("127.0.0.1:8080"):
         await postroom.serve(billing)
@@ -78,12 +83,12 @@ class Monitor:
 
     def __init__(
         self,
-        postroom: Postroom,
-        *consumers: Consumer,
+        postroom: Postroom | Outboxes,
+        *consumers: Consumer | TenantConsumer,
         registry: "CollectorRegistry | None" = None,
         meter_provider: "MeterProvider | None" = None,
     ) -> None:
-        """Watch the store and brokers of `postroom`, and the databases and queues of `consumers`.
+        """Watch the stores and brokers of `postroom`, and the databases and queues of `consumers`.
 
         Metrics go to the `meter_provider`, by default the global one if one is configured, and to
         the Prometheus `registry`. Without either, they go to the default Prometheus registry.
@@ -96,7 +101,8 @@ class Monitor:
         self._prometheus: PrometheusExporter | None = None
         self._running = False
         self._last: _Reading | None = None
-        self._snapshots = Snapshots(postroom, consumers)
+        self._outbox = postroom.name if isinstance(postroom, Postroom) else None
+        self._snapshots = _snapshots(postroom, consumers)
         self._reading = SharedReading(self._take_reading)
 
     @asynccontextmanager
@@ -136,10 +142,16 @@ class Monitor:
         process = self._postroom.health.report()
         # A process that only puts messages has no parts, and is not unhealthy for that.
         own = process.reasons if process.parts or process.stopping else ()
-        if isinstance(status, str):
-            return HealthReport(status="unhealthy", reasons=(*own, status))
-        reasons = (*own, *map(redacted, status.problems))
-        return HealthReport(status="unhealthy" if own else status.health, reasons=reasons)
+        health: HealthStatus = "unhealthy" if own or isinstance(status, str) else status.health
+        problems = [status] if isinstance(status, str) else status.problems
+        reasons = (*own, *problems)
+        if isinstance(self._postroom, Outboxes):
+            others = (one for one in own if not one.startswith("outbox "))
+            reasons = (*others, *_process_problems(self._postroom), *problems)
+            health = "degraded" if health == "healthy" and reasons else health
+        elif self._outbox is not None:
+            reasons = tuple(of_outbox(self._outbox, one) for one in reasons)
+        return HealthReport(status=health, reasons=tuple(map(redacted, reasons)))
 
     async def metrics(self) -> bytes:
         """Return the metrics with current gauges, in Prometheus's text format, while `running`."""
@@ -187,9 +199,11 @@ class Monitor:
 
     async def _read(self) -> _Reading:
         """Return a current reading, and keep it for the exporters."""
-        reading = await self._reading.get(_TIMEOUT, reuse=_REUSE)
+        # A reading of many outboxes has its own timeouts, for the databases and then the brokers.
+        timeout = _TIMEOUT + (_OUTBOX_TIMEOUT if isinstance(self._postroom, Outboxes) else 0)
+        reading = await self._reading.get(timeout, reuse=_REUSE)
         self._last = reading or _Reading(
-            f"the database did not answer in {_TIMEOUT:g} s", DATABASE_DOWN
+            f"the database did not answer in {timeout:g} s", database_down(self._outbox)
         )
         return self._last
 
@@ -197,10 +211,15 @@ class Monitor:
         try:
             status = await self._snapshots.take()
         except Exception as error:  # noqa: BLE001 - a driver may raise anything
-            return _Reading(f"cannot read the database: {reason_of(error)}", DATABASE_DOWN)
+            return _Reading(
+                f"cannot read the database: {reason_of(error)}", database_down(self._outbox)
+            )
         routes = [route.name for route in self._postroom.routes if route.uses_broker]
         consumers = [one.name for one in self._consumers]
-        return _Reading(status, gauges_of(status, routes=routes, consumers=consumers))
+        if isinstance(status, Overview):
+            return _Reading(status, gauges_of_all(status, routes=routes, consumers=consumers))
+        gauges = gauges_of(status, routes=routes, consumers=consumers, outbox=self._outbox)
+        return _Reading(status, gauges)
 
     async def _read_periodically(self) -> None:
         while True:
@@ -221,10 +240,27 @@ def configured_meter_provider() -> "MeterProvider | None":
     return None if type(provider).__module__.startswith(api.__name__) else provider
 
 
+def _snapshots(
+    postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]
+) -> Snapshots | Overviews:
+    if isinstance(postroom, Outboxes):
+        return Overviews(postroom, consumers, timeout=_OUTBOX_TIMEOUT, monitoring=True)
+    own = [one if isinstance(one, Consumer) else for_reading(postroom, one) for one in consumers]
+    return Snapshots(postroom, own)
+
+
+def _process_problems(outboxes: Outboxes) -> list[str]:
+    """Return why relays and consumers of outboxes are not ready, which `/ready` may tolerate."""
+    reports = {name: member.report() for name, member in members_of(outboxes).items()}
+    return [
+        of_outbox(name, why) for name, one in reports.items() if one.parts for why in one.reasons
+    ]
+
+
 async def _cancel(task: asyncio.Task[object]) -> None:
     task.cancel()
     await asyncio.wait((task,))
 
 
-def _arguments(postroom: Postroom, consumers: Sequence[Consumer]) -> None:
+def _arguments(postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
     """The arguments of `Monitor` whose types need no extra."""

@@ -1,10 +1,16 @@
 """Warnings that accompany a result, and the phrases that all operations share."""
 
+import re
 from dataclasses import dataclass
 from typing import Literal
 
 from postroom._redact import redacted
 from postroom.route import DEFAULT_BROKER
+
+_COMMAND = re.compile(
+    r"(?:(?<=[`(])|(?<=: ))postroom (?=(?:init(?!` in an empty|` writes)|relay|consume|status"
+    r"|doctor|topology|find|show|dead|held|replay|retry|discard|prune|audit)\b)"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,6 +32,11 @@ def counted(number: int, noun: str) -> str:
 def first_line(text: str | None) -> str:
     """Return the first line of an error, without its traceback and without passwords."""
     return redacted((text or "").partition("\n")[0])
+
+
+def with_outbox_option(text: str, outbox: str | None) -> str:
+    """Add `--outbox` to the commands that a sentence suggests."""
+    return text if outbox is None else _COMMAND.sub(lambda _: f"postroom --outbox {outbox} ", text)
 
 
 def broker_title(name: str) -> str:

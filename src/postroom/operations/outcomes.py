@@ -70,7 +70,7 @@ def _subscribers(postroom: Postroom, evidence: Evidence) -> set[str]:
     route = postroom.routes.of(message) if row is None else postroom.routes.named(row.route)
     if route is not None and not route.uses_broker:
         return set()  # no broker is involved
-    topic = message.topic or message.type
+    topic = evidence.topic
     brokers = postroom.brokers.keys() if route is None else {route.broker}
     named = evidence.databases.consumers
     queues = (one for broker in brokers for one in evidence.queues.get(broker, ()))
@@ -143,12 +143,12 @@ def _why_unknown(postroom: Postroom, evidence: Evidence, name: str) -> str | Non
 
 
 def _queues(evidence: Evidence, name: str) -> list[QueueStatus]:
-    message = evidence.message
+    topic = evidence.topic
     return [
         one
         for queues in evidence.queues.values()
         for one in queues
-        if one.group == name and (message is None or one.topic in {message.topic, ALL_TOPICS})
+        if one.group == name and (topic is None or one.topic in {topic, ALL_TOPICS})
     ]
 
 

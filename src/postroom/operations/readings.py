@@ -20,6 +20,11 @@ class SharedReading(Generic[T]):
         self._task: asyncio.Task[None] | None = None
         self._last: tuple[float, T] | None = None
 
+    @property
+    def running(self) -> bool:
+        """Whether a reading has begun and not ended."""
+        return self._task is not None and not self._task.done()
+
     async def get(self, timeout: float, *, reuse: float = 0) -> T | None:
         """Return the newest result after at most `timeout` seconds; None if none is recent.
 

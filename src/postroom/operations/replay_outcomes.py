@@ -101,7 +101,7 @@ class LetterWatcher:
     async def not_running(self) -> str | None:
         """Check the group's consumers while messages wait: Redis may not count an idle one."""
         waiting = {one.consumers for one in await self._queues() if one.ready}
-        return f"consumer {self._source.group} is not running" if waiting == {0} else None
+        return f"consumer {self._source.consumer} is not running" if waiting == {0} else None
 
     async def outcomes(self, refs: Sequence[DeadRef]) -> Mapping[DeadRef, Outcome]:
         """Look in the dead letters, the queue and the inbox, where a success overrides the rest."""
@@ -119,7 +119,7 @@ class LetterWatcher:
             dead = {one.message.id: one for one in letters if one.position not in self._untouched}
             found |= {r: Outcome("failed", dead[r.id].reason) for r in refs if r.id in dead}
         for ref in refs:
-            if self._source.group in await self._inbox.handled(ref.id):
+            if self._source.consumer in await self._inbox.handled(ref.id):
                 found[ref] = _SUCCEEDED
         return found
 

@@ -10,6 +10,7 @@ from postroom.app import Postroom
 from postroom.broker import Keeper, LagReader
 from postroom.consumer import Consumer
 from postroom.errors import BrokerError, PostroomError, printable
+from postroom.operations.groups import introduce
 from postroom.operations.readings import SharedReading
 from postroom.operations.selection import known_consumers, quick_stats
 from postroom.operations.status import (
@@ -48,9 +49,11 @@ class Snapshots:
         postroom = self._postroom
         stats = await quick_stats(postroom.store)
         routed = [one.within(postroom.routes) for one in self._consumers]
-        postroom.know([*known_consumers(stats), *(one.name for one in routed)])
+        introduce(postroom, [*known_consumers(stats), *(one.name for one in routed)])
         brokers, results = await asyncio.gather(
-            asyncio.gather(*(_broker(postroom, name, routed) for name in postroom.brokers)),
+            asyncio.gather(
+                *(monitored_broker(postroom, name, routed) for name in postroom.brokers)
+            ),
             asyncio.gather(*(one.get(_DATABASE_TIMEOUT) for one in self._inboxes.values())),
         )
         inboxes = [one or f"it did not answer in {_DATABASE_TIMEOUT:g} s" for one in results]
@@ -86,7 +89,9 @@ async def _inbox(postroom: Postroom, store: Store, name: str) -> ConsumerStatus 
         return reason_of(error)
 
 
-async def _broker(postroom: Postroom, name: str, consumers: Sequence[Consumer]) -> BrokerStatus:
+async def monitored_broker(
+    postroom: Postroom, name: str, consumers: Sequence[Consumer]
+) -> BrokerStatus:
     """Return the status of a broker, with the lag and the ages that only metrics report."""
     broker = postroom.brokers[name]
     try:
@@ -100,7 +105,7 @@ async def _broker(postroom: Postroom, name: str, consumers: Sequence[Consumer]) 
                 }
                 return replace(status, dead_since=dead_since)
             if isinstance(broker, LagReader) and status.error is None:
-                groups = {one.name: one.topics for one in consumers if one.broker == name}
+                groups = {one.group: one.topics for one in consumers if one.broker == name}
                 return replace(status, lag=await broker.lag(groups))
             return status
     except TimeoutError:

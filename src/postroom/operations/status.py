@@ -15,6 +15,7 @@ from postroom.consumer import Consumer
 from postroom.doctor import Finding, file_of, missing_queues
 from postroom.errors import BrokerError, StoreUnavailable, TopologyMissing
 from postroom.message import Entry, State
+from postroom.operations.groups import consumer_of_group, introduce, own_queues
 from postroom.operations.notices import Notice, broker_title, counted, first_line
 from postroom.operations.selection import known_consumers
 from postroom.store import Query, RelayStatus, Stats, Store, consumer_of, inbox_route
@@ -145,7 +146,7 @@ async def collect_status(
     `down` has the errors of the consumers whose store could not be opened, by name.
     """
     stats = await postroom.store.stats()
-    postroom.know([*known_consumers(stats), *(one.name for one in consumers)])
+    introduce(postroom, [*known_consumers(stats), *(one.name for one in consumers)])
     brokers = await asyncio.gather(
         *(broker_status(postroom, name, probe=probe) for name in postroom.brokers)
     )
@@ -200,7 +201,10 @@ async def build_status(
         ),
         consumers=tuple(by_name[name] for name in sorted(by_name)),
         brokers=tuple(brokers),
-        warnings=tuple(_warnings(postroom, brokers)),
+        warnings=(
+            *default_broker_warning(postroom.implicit_broker()),
+            *broker_warnings(postroom, brokers),
+        ),
         consumer_databases=consumer_databases,
     )
     limits = postroom.settings.health
@@ -222,10 +226,23 @@ async def build_status(
     if stats.blocked_keys and any(State.DEAD in each for each in stats.counts.values()):
         problems.append(f"{counted(stats.blocked_keys, 'blocked key')} (postroom held list)")
     for broker in brokers:
-        groups = [one.name for one in consumers if one.broker == broker.name]
-        driver = postroom.brokers[broker.name]
-        problems += _broker_problems(broker, driver, groups, status.at, queued_age)
+        problems += [f"{broker_title(broker.name)}: {broker.error}"] if broker.error else []
+        problems += queue_problems(postroom, [broker], consumers, status.at, max_age)
     return replace(status, problems=tuple(problems))
+
+
+def queue_problems(
+    postroom: Postroom,
+    brokers: Sequence[BrokerStatus],
+    consumers: Sequence[Consumer],
+    now: datetime,
+    max_age: timedelta | None,
+) -> Iterator[str]:
+    """Yield the problems of the brokers' queues, and the consumers that lack a queue."""
+    limit = postroom.settings.health.max_queue_age if max_age is None else max_age
+    for broker in brokers:
+        groups = [one.group for one in consumers if one.broker == broker.name]
+        yield from _queue_problems(postroom, broker, groups, now, limit)
 
 
 def unserved(stats: Stats, served: Collection[str]) -> Mapping[str, int]:
@@ -316,17 +333,20 @@ async def broker_status(postroom: Postroom, name: str, *, probe: bool) -> Broker
     try:
         await ping(broker, probe=probe)
         if isinstance(broker, Keeper):
-            queues = await broker.queues()
+            queues = own_queues(postroom, await broker.queues())
     except BrokerError as failure:
         error, reachable = failure.reason, isinstance(failure, TopologyMissing)
     url = redacted(postroom.settings.by_broker.get(name, ""))
     return BrokerStatus(name=name, url=url, reachable=reachable, error=error, queues=queues)
 
 
-def _warnings(postroom: Postroom, brokers: Sequence[BrokerStatus]) -> Iterator[Notice]:
-    """Warn of an unconfigured broker, and say why a usable broker shows no queues."""
-    if found := postroom.implicit_broker():
-        yield Notice(code="default_broker", message=_sentence(found))
+def default_broker_warning(found: Finding | None) -> Sequence[Notice]:
+    """Return the result of `implicit_broker` as warnings."""
+    return [Notice(code="default_broker", message=_sentence(found))] if found else []
+
+
+def broker_warnings(postroom: Postroom, brokers: Sequence[BrokerStatus]) -> Iterator[Notice]:
+    """Say why a usable broker shows no queues."""
     for one in brokers:
         driver = postroom.brokers[one.name]
         if one.error or one.queues:
@@ -401,19 +421,22 @@ def _consumer_problems(
         yield f"consumer {name}: paused, because a dependency is unavailable (see its log)"
 
 
-def _broker_problems(
-    broker: BrokerStatus, driver: Broker, groups: Sequence[str], now: datetime, max_age: timedelta
+def _queue_problems(
+    postroom: Postroom,
+    broker: BrokerStatus,
+    groups: Sequence[str],
+    now: datetime,
+    max_age: timedelta,
 ) -> Iterator[str]:
-    if broker.error:
-        yield f"{broker_title(broker.name)}: {broker.error}"
     if broker.queues is None:
         return
     dead: Counter[str] = Counter()
     for queue in broker.queues:
         dead[queue.group] += queue.dead
     for group, count in sorted((+dead).items()):
-        yield f"group {group}: {counted(count, 'dead letter')} (postroom dead list --from {group})"
-    yield from map(_sentence, missing_queues(driver, broker.queues, groups))
+        name = consumer_of_group(postroom.name, group)
+        yield f"group {group}: {counted(count, 'dead letter')} (postroom dead list --from {name})"
+    yield from map(_sentence, missing_queues(postroom.brokers[broker.name], broker.queues, groups))
     for queue in broker.queues:
         unconsumed = " and no consumer is alive" if queue.consumers == 0 else ""
         if not queue.group:
