@@ -24,11 +24,14 @@ def command_line(
     command: Iterable[str],
     arguments: Iterable[str] = (),
     options: Iterable[tuple[str, str | None]] = (),
+    *,
+    same_outbox: bool = True,
 ) -> str:
-    """Return the command with this run's settings file; options without a value are left out."""
+    """Return the command with this run's settings file and outbox, and the options with a value."""
     chosen, arguments = global_options(context), list(arguments)
     config = None if chosen.config is None else str(chosen.config)
-    words = [*shlex.split(chosen.program), *_option("--config", config), *command]
+    words = [*shlex.split(chosen.program), *_option("--config", config)]
+    words += [*_option("--outbox", chosen.outbox if same_outbox else None), *command]
     words += [word for name, value in options for word in _option(name, value)]
     words += ["--"] if any(one.startswith("-") for one in arguments) else []
     return " ".join(map(_quoted, [*words, *arguments]))
@@ -46,7 +49,7 @@ def repair_line(context: typer.Context, repair: Repair, paths: Mapping[str, str]
     if repair.action == "replay_dead" and (path := paths.get(repair.database_of or "")):
         # Unlike a URL, this needs no password.
         return command_line(context, command, ids, [*options, ("--consumer", path)])
-    line = command_line(context, command, ids, options)
+    line = command_line(context, command, ids, options, same_outbox=repair.database_of is None)
     if repair.database_of is None:
         return line
     return f"POSTROOM_STORE={_quoted(repair.store or 'URL')} {line}"

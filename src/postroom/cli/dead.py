@@ -60,6 +60,7 @@ from postroom.operations import (
     ReplayControl,
     Selection,
 )
+from postroom.operations.members import for_outbox
 from postroom.operations.notices import broker_title, first_line
 from postroom.operations.selection import ALL
 
@@ -157,7 +158,7 @@ def list_groups(  # noqa: PLR0913 - one parameter per option
         async with opened(context) as postroom:
             with _from_option(context, selection) as (selected, broker):
                 return await Operations(postroom).dead_groups(
-                    selected, broker=broker, limit=limit, consumers=consumers
+                    selected, broker=broker, limit=limit, consumers=for_outbox(postroom, consumers)
                 )
 
     found = run(work())
@@ -292,11 +293,10 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         limit=limit,
         allow_duplicates=force or dry_run,
         causes=causes or None,
-        consumers=load_consumers(paths),
         control=control,
     )
     try:
-        _change(context, selection, dialog, change)
+        _change(context, selection, dialog, change, paths)
     except (StoreError, BrokerError) as error:
         if printer.last is None:
             raise
@@ -350,10 +350,8 @@ def discard(  # noqa: PLR0913 - its parameters are its options
         yes=yes,
         as_json=as_json,
     )
-    change = partial(
-        Operations.discard_dead, limit=limit, causes=causes or None, consumers=load_consumers(paths)
-    )
-    _change(context, selection, dialog, change)
+    change = partial(Operations.discard_dead, limit=limit, causes=causes or None)
+    _change(context, selection, dialog, change, paths)
 
 
 def _find(
@@ -369,7 +367,11 @@ def _find(
         async with opened(context) as postroom:
             with _from_option(context, selection) as (selected, broker):
                 return await Operations(postroom).dead_letters(
-                    selected, broker=broker, limit=limit, causes=causes or None, consumers=consumers
+                    selected,
+                    broker=broker,
+                    limit=limit,
+                    causes=causes or None,
+                    consumers=for_outbox(postroom, consumers),
                 )
 
     dead = run(work())
@@ -378,12 +380,19 @@ def _find(
 
 
 def _change(
-    context: typer.Context, selection: Selection, dialog: Dialog, change: Callable[..., Change]
+    context: typer.Context,
+    selection: Selection,
+    dialog: Dialog,
+    change: Callable[..., Change],
+    paths: Sequence[str] | None,
 ) -> None:
+    consumers = load_consumers(paths)
+
     async def work() -> None:
         async with opened(context) as postroom:
             with _from_option(context, selection) as (selected, broker):
-                await dialog.run(change(Operations(postroom), selected, broker=broker))
+                operations, own = Operations(postroom), for_outbox(postroom, consumers)
+                await dialog.run(change(operations, selected, broker=broker, consumers=own))
 
     run(work())
 

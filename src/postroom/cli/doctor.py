@@ -1,17 +1,30 @@
 """The `doctor` command: check the stores and brokers for latent problems."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 import typer
 
 from postroom._redact import redacted
+from postroom.cli.doctor_all import check_all
 from postroom.cli.loader import Consumers, load_consumers
 from postroom.cli.output import echo, print_json
-from postroom.cli.runtime import Json, examples, fail_if, global_options, opened, run
+from postroom.cli.runtime import (
+    Json,
+    chosen_settings,
+    covers_all,
+    examples,
+    fail_if,
+    global_options,
+    opened,
+    run,
+)
 from postroom.consumer import Consumer
 from postroom.errors import StoreUnavailable
 from postroom.operations import CheckReport, Operations
 from postroom.operations.checks import run_checks_without_store
+from postroom.operations.members import AnyConsumer, for_outbox
+from postroom.operations.notices import with_outbox_option
 
 app = typer.Typer()
 
@@ -34,7 +47,11 @@ def doctor(
     Prints a fix for each problem, and exits with 1 if there is one. Changes no data; each named
     consumer begins one transaction, to verify its database.
     """
-    report = run(_check(context, load_consumers(paths)))
+    consumers = load_consumers(paths)
+    if covers_all(context):
+        run(check_all(context, consumers, as_json=as_json))
+        return
+    report = run(_check(context, consumers))
     if as_json:
         findings, warnings = (
             [{"about": one.about, "problem": one.problem, "cure": one.fix} for one in some]
@@ -55,10 +72,21 @@ def doctor(
     fail_if(report.findings)
 
 
-async def _check(context: typer.Context, consumers: Sequence[Consumer]) -> CheckReport:
+async def _check(context: typer.Context, consumers: Sequence[AnyConsumer]) -> CheckReport:
     try:
         async with opened(context) as postroom:
-            return await Operations(postroom).checks(*consumers, probe=True)
+            report = await Operations(postroom).checks(*for_outbox(postroom, consumers), probe=True)
     except StoreUnavailable as error:  # only opening the store raises this
-        settings = global_options(context).settings()
-        return await run_checks_without_store(settings, error, consumers, probe=True)
+        settings = await chosen_settings(context)
+        plain = [one for one in consumers if isinstance(one, Consumer)]
+        report = await run_checks_without_store(settings, error, plain, probe=True)
+    name = global_options(context).outbox
+    findings = [
+        replace(
+            one,
+            problem=with_outbox_option(one.problem, name),
+            fix=with_outbox_option(one.fix, name),
+        )
+        for one in report.findings
+    ]
+    return replace(report, findings=findings)

@@ -1,14 +1,17 @@
 """The `find` command: list messages by key, type, state, time or correlation id."""
 
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Annotated
 
 import typer
 
+from postroom.app import Postroom
 from postroom.cli.commands import command_line
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.filters import Key, Limit, Type, parse_selection
 from postroom.cli.loader import Consumers, load_consumers
+from postroom.cli.outboxes import about, on_each, outboxes_by_item
 from postroom.cli.output import (
     echo,
     entry_document,
@@ -19,14 +22,17 @@ from postroom.cli.output import (
     print_notices,
     print_table,
 )
-from postroom.cli.runtime import Json, examples, opened, run
+from postroom.cli.runtime import Json, covers_all, examples, opened, opened_all, run
 from postroom.message import Entry, State
 from postroom.operations import Operations, Search, SearchResult
+from postroom.operations.dead_sources import NEVER
+from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.notices import first_line
 
 app = typer.Typer()
 
 _PAGE = 50
+_COLUMNS = ("id", "created", "type", "key", "where", "state", "attempts", "reason")
 _NOT_FOUND = (
     "sent messages are deleted by prune, or immediately without keep_sent; MODULE:CONSUMER adds a "
     "consumer's own database, and `postroom dead list --from GROUP` lists dead letters in a broker"
@@ -86,10 +92,15 @@ def find(  # noqa: PLR0913 - its parameters are its options
         fix = f"to search for a key: {command_line(context, ['find'], (), [('--key', word)])}"
         raise CommandFailed(Exit.USAGE, f"{word!r} is not MODULE:CONSUMER", fix=fix)
     consumers = load_consumers(paths)
+    if cursor is None and covers_all(context):
+        run(_find_in_all(context, search, consumers, limit=limit, as_json=as_json))
+        return
 
     async def work() -> SearchResult:
         async with opened(context) as postroom:
-            return await Operations(postroom).find(search, *consumers, limit=limit, cursor=cursor)
+            return await Operations(postroom).find(
+                search, *for_outbox(postroom, consumers), limit=limit, cursor=cursor
+            )
 
     found = run(work())
     print_notices(found.warnings)
@@ -107,13 +118,52 @@ def find(  # noqa: PLR0913 - its parameters are its options
         echo("no messages found")
         eprint(_NOT_FOUND)
     else:
-        columns = ("id", "created", "type", "key", "where", "state", "attempts", "reason")
-        print_table(columns, map(_row, found.entries))
+        print_table(_COLUMNS, map(_row, found.entries))
         stuck = min(found.entries, key=lambda one: one.state is State.SENT)
         first = [stuck.message.id, *(paths or ())]
         eprint(f"timeline: {command_line(context, ['show'], first)}", wrap=False)
         if following is not None:
             eprint(f"next page: {following}", wrap=False)
+
+
+async def _find_in_all(
+    context: typer.Context,
+    search: Search,
+    consumers: Sequence[AnyConsumer],
+    *,
+    limit: int,
+    as_json: bool,
+) -> None:
+    """Print the newest matches of all outboxes; only one outbox has further pages."""
+    async with opened_all(context) as outboxes:
+        if loose := belonging_to(outboxes, None, consumers):
+            reason = f"the database of consumer {loose[0].name!r} is none of the outboxes"
+            raise CommandFailed(Exit.USAGE, reason, fix="pass --outbox NAME to search it too")
+
+        async def search_one(postroom: Postroom) -> SearchResult:
+            return await Operations(postroom).find(search, limit=limit)
+
+        results = await on_each(outboxes, search_one)
+    notices = outboxes_by_item({name: one.warnings for name, one in results.done.items()})
+    warnings = [about(names, one.message) for one, names in notices.items()]
+    found = [(name, entry) for name, one in results.done.items() for entry in one.entries]
+    found.sort(key=lambda one: one[1].created_at or NEVER, reverse=True)
+    if len(found) > limit or any(one.next_cursor for one in results.done.values()):
+        warnings.append(f"only the newest {limit}; raise --limit, or page with --outbox NAME")
+    for text in warnings:
+        eprint(f"warning: {text}")
+    if as_json:
+        messages = [
+            {"outbox": name, "where": place_of(one.route), **entry_document(one)}
+            for name, one in found[:limit]
+        ]
+        page = {"next_cursor": None, "next_command": None}
+        print_json({"count": len(messages), "messages": messages, **page, "warnings": warnings})
+    elif found:
+        print_table(("outbox", *_COLUMNS), ((name, *_row(one)) for name, one in found[:limit]))
+    else:
+        echo("no messages found")
+    results.exit_if_failed()
 
 
 def _options(search: Search, limit: int) -> list[tuple[str, str | None]]:

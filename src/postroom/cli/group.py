@@ -11,15 +11,15 @@ from postroom._redact import redacted
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.output import eprint
 from postroom.cli.runtime import GlobalOptions
-from postroom.errors import OperationError, PostroomError
+from postroom.errors import OperationError, PostroomError, StoreUnavailable
 from postroom.operations.checks import fix_for
 
-_WITH_VALUE = ("--config",)
+_WITH_VALUE = ("--config", "--outbox")
 _FLAGS = ("--debug",)
 
 
 class RootGroup(TyperGroup):
-    """Takes `--config` and `--debug` before and after the command, and prints errors."""
+    """Takes the global options before and after the command, and prints errors."""
 
     def __init__(self, **options: Any) -> None:
         """Build the group, and hide the value placeholder of flags in the help."""
@@ -45,6 +45,8 @@ class RootGroup(TyperGroup):
             code, reason, fix = _describe(error)
             if isinstance(ctx.obj, GlobalOptions) and ctx.obj.debug:
                 eprint(redacted("".join(traceback.format_exception(error))))
+            if isinstance(error, StoreUnavailable) and getattr(ctx.obj, "outbox", None):
+                fix = f"nothing was changed; check the URL of outbox {ctx.obj.outbox}"
             if isinstance(error, CommandFailed):
                 for note in getattr(error, "__notes__", ()):
                     eprint(f"warning: {redacted(note)}")

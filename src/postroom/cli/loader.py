@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.consumer import Consumer
+from postroom.operations.members import AnyConsumer
 from postroom.settings import suggestion
 
 Consumers = Annotated[
@@ -19,12 +19,12 @@ Consumers = Annotated[
 ]
 
 
-def load_consumers(paths: Iterable[str] | None) -> Sequence[Consumer]:
+def load_consumers(paths: Iterable[str] | None) -> Sequence[AnyConsumer]:
     """Return the consumers that these paths name, each once."""
     return [load_consumer(path) for path in dict.fromkeys(paths or ())]
 
 
-def load_consumer(path: str) -> Consumer:
+def load_consumer(path: str) -> AnyConsumer:
     """Import the module, also searching the working directory, and return its consumer."""
     module_name, colon, names = path.partition(":")
     named = all(part.isidentifier() for part in module_name.split("."))
@@ -38,15 +38,21 @@ def load_consumer(path: str) -> Consumer:
         if not hasattr(found, name):
             raise _usage_error(f"module {module_name!r} has no {names!r}", module, names)
         found = getattr(found, name)
-    if not isinstance(found, Consumer):
+    if not isinstance(found, AnyConsumer):
         raise _usage_error(f"{path} is a {type(found).__name__}, not a Consumer", module)
     return found
 
 
-def _import(name: str) -> ModuleType:
+def add_working_directory() -> str:
+    """Make the modules in the working directory importable, and return its path."""
     here = str(Path.cwd())
     if here not in sys.path:
         sys.path.insert(0, here)
+    return here
+
+
+def _import(name: str) -> ModuleType:
+    here = add_working_directory()
     try:
         return import_module(name)
     except ModuleNotFoundError as error:
@@ -71,7 +77,7 @@ def _usage_error(reason: str, module: ModuleType | None = None, wanted: str = ""
     if module is None:
         fix = "give MODULE:CONSUMER as in an import: shop.shipping:consumer for shop/shipping.py"
     else:
-        consumers = [name for name, value in vars(module).items() if isinstance(value, Consumer)]
+        consumers = [name for name, value in vars(module).items() if isinstance(value, AnyConsumer)]
         fix = "the module has no consumer; define one: consumer = Consumer(...)"
         if consumers:
             names = [f"{module.__name__}:{name}" for name in consumers]

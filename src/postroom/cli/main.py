@@ -26,6 +26,7 @@ from postroom.cli import (
 )
 from postroom.cli.exit_codes import MEANINGS
 from postroom.cli.group import RootGroup
+from postroom.cli.output import suggesting_outbox
 from postroom.cli.runtime import EPILOG_BREAK, examples, global_options
 
 _EPILOG = EPILOG_BREAK.join(
@@ -34,6 +35,7 @@ _EPILOG = EPILOG_BREAK.join(
             "postroom init && postroom relay",
             "postroom status --json",
             "postroom --config shop.toml dead list --since 2h",
+            "postroom --outbox acme held list",
         ),
         "",
         "Exit codes:",
@@ -77,6 +79,10 @@ def options(
             help="Settings file; default: POSTROOM_CONFIG or ./postroom.toml.",
         ),
     ] = None,
+    outbox: Annotated[
+        str | None,
+        typer.Option("--outbox", metavar="NAME", help="Work on only this one of many outboxes."),
+    ] = None,
     debug: Annotated[bool, typer.Option("--debug", help="Show the traceback of an error.")] = False,
     show_version: Annotated[  # noqa: ARG001 - its callback acts
         bool,
@@ -84,4 +90,5 @@ def options(
     ] = False,
 ) -> None:
     """Take the options of all commands, before or after the command's name."""
-    context.obj = replace(global_options(context), config=config, debug=debug)
+    context.obj = replace(global_options(context), config=config, outbox=outbox, debug=debug)
+    context.with_resource(suggesting_outbox(outbox))

@@ -2,6 +2,7 @@
 
 import asyncio
 from enum import StrEnum
+from functools import partial
 from importlib.resources import files
 from typing import Annotated
 
@@ -10,10 +11,12 @@ import typer
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.loader import Consumers, load_consumers
 from postroom.cli.runtime import (
+    covers_all,
     examples,
     global_options,
     logging_to_stderr,
     opened,
+    opened_all,
     run,
     stopped_by_signals,
     warn_of_new_broker,
@@ -72,9 +75,8 @@ def monitor(
 
     async def work() -> None:
         with logging_to_stderr(settings) as logs:
-            async with opened(
-                context, [logs], patient=True, health=address, consumers=consumers
-            ) as postroom:
+            opening = opened_all if covers_all(context) else partial(opened, patient=True)
+            async with opening(context, [logs], health=address, consumers=consumers) as postroom:
                 warn_of_new_broker(postroom, {DEFAULT_BROKER})
                 stop = asyncio.Event()
                 with postroom.health.part("monitor"), stopped_by_signals(stop, postroom):

@@ -2,8 +2,9 @@
 
 import json
 import sys
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -15,6 +16,7 @@ from postroom._clock import span
 from postroom.cli.payloads import MAX_INDENTED, Payload
 from postroom.message import Entry, Message
 from postroom.operations import Notice
+from postroom.operations.notices import with_outbox_option
 from postroom.operations.steps import place_of as place_of  # noqa: PLC0414 - re-exported
 
 _UNLIMITED_WIDTH = 100_000
@@ -23,6 +25,17 @@ _UNWRAPPED = ("id", "head")
 """Columns that never wrap, because users copy their values into the next command."""
 _MAX_CELL = 5_000
 """The maximum length of a cell. Rows are padded to the widest, and a Kafka key can be huge."""
+_OUTBOX: ContextVar[str | None] = ContextVar("outbox", default=None)
+
+
+@contextmanager
+def suggesting_outbox(name: str | None) -> Iterator[None]:
+    """During the block, add `--outbox` to the commands that hints and errors suggest."""
+    token = _OUTBOX.set(name)
+    try:
+        yield
+    finally:
+        _OUTBOX.reset(token)
 
 
 def out() -> Console:
@@ -80,6 +93,8 @@ def eprint(text: str, style: str = "", *, wrap: bool = True) -> None:
 
     A command to copy must not `wrap`.
     """
+    if wrap:
+        text = with_outbox_option(text, _OUTBOX.get())
     with suppress(OSError):
         err().print(Text(printable(text), style=style), soft_wrap=not wrap)
 
@@ -106,7 +121,7 @@ def build_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Tab
     lines = [tuple(row) for row in rows]
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold")
     for number, name in enumerate(columns):
-        right = bool(lines) and all(isinstance(row[number], int) for row in lines)
+        right = _are_numbers([row[number] for row in lines])
         table.add_column(
             name,
             justify="right" if right else "left",
@@ -116,6 +131,11 @@ def build_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> Tab
     for row in lines:
         table.add_row(*(Text(_cell(cell)) for cell in row))
     return table
+
+
+def _are_numbers(cells: Sequence[object]) -> bool:
+    filled = [one for one in cells if one is not None]
+    return bool(filled) and all(isinstance(one, int) for one in filled)
 
 
 def _cell(value: object) -> str:

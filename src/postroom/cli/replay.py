@@ -20,6 +20,7 @@ from postroom.cli.loader import load_consumers
 from postroom.cli.runtime import DryRun, Json, Yes, examples, opened, run
 from postroom.errors import DuplicateRisk, MessageNotFound
 from postroom.operations import Operations
+from postroom.operations.members import for_outbox
 from postroom.operations.replay import KEEP_HANDLED
 
 app = typer.Typer()
@@ -96,7 +97,9 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         async with opened(context) as postroom:
             operations = Operations(postroom)
             if consumer is None:
-                change = operations.replay_sent(selection, limit=limit, consumers=consumers)
+                change = operations.replay_sent(
+                    selection, limit=limit, consumers=for_outbox(postroom, consumers)
+                )
             else:
                 change = operations.reprocess(selection, limit=limit)
             recent = f"--since {span(postroom.settings.retention.inbox)} leaves them out"

@@ -22,14 +22,17 @@ from postroom import _signals
 from postroom.app import Postroom
 from postroom.cli.confirmation import confirm
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
+from postroom.cli.loader import add_working_directory
+from postroom.cli.outbox_choice import settings_of_one
 from postroom.cli.output import eprint
-from postroom.consumer import Consumer
 from postroom.doctor import file_of
 from postroom.drivers import MEMORY, scheme_of
 from postroom.errors import SchemaMismatch, SettingsError
 from postroom.events import Observer
 from postroom.observe.logs import LogObserver, handler
+from postroom.operations.members import AnyConsumer
 from postroom.operations.monitor import Monitor, configured_meter_provider
+from postroom.outboxes import Outboxes
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
 
@@ -58,6 +61,7 @@ class GlobalOptions:
     """The global options."""
 
     config: Path | None = None
+    outbox: str | None = None
     debug: bool = False
     given: Settings | None = None
     """The settings of a framework that runs the command line, in place of a file."""
@@ -87,6 +91,18 @@ def global_options(context: typer.Context) -> GlobalOptions:
     return found or GlobalOptions()
 
 
+def covers_all(context: typer.Context) -> bool:
+    """Return whether the settings have many outboxes, and `--outbox` chooses none of them."""
+    options = global_options(context)
+    return options.outbox is None and options.settings().has_many_outboxes
+
+
+async def chosen_settings(context: typer.Context) -> Settings:
+    """Return the settings of the one outbox that the command works on."""
+    options = global_options(context)
+    return await settings_of_one(options.settings(), options.outbox)
+
+
 @asynccontextmanager
 async def opened(
     context: typer.Context,
@@ -94,22 +110,17 @@ async def opened(
     *,
     patient: bool = False,
     health: str | None = None,
-    consumers: Sequence[Consumer] = (),
+    consumers: Sequence[AnyConsumer] = (),
 ) -> AsyncIterator[Postroom]:
-    """Open the configured store and brokers.
+    """Open the store of one outbox, and the brokers.
 
     If `health` is an address, health and metrics are served from the start, even while waiting for
     the database. They also cover the databases and queues of `consumers`.
     """
     if service := context.command.name in _SERVICES:
         _Interruption.uninstall()
-    settings = global_options(context).settings()
-    brokers = {"broker": settings.broker, **settings.brokers}
-    for what, url in {"store": settings.store, **brokers}.items():
-        if scheme_of(url) == MEMORY:
-            eprint(
-                f"warning: the {what} is {MEMORY}:, which is empty at the start of every command"
-            )
+    settings = await chosen_settings(context)
+    _warn_of_memory(settings)
     try:
         application = Postroom(settings, observers=observers, patient=patient)
         monitoring = _monitoring(application, health, consumers) if service else nullcontext()
@@ -122,13 +133,41 @@ async def opened(
         raise CommandFailed(exit_code_for(error), error.reason, fix=hint) from error
 
 
-def warn_of_new_broker(postroom: Postroom, used: Container[str | None]) -> None:
+@asynccontextmanager
+async def opened_all(
+    context: typer.Context,
+    observers: Iterable[Observer] = (),
+    *,
+    health: str | None = None,
+    consumers: Sequence[AnyConsumer] = (),
+) -> AsyncIterator[Outboxes]:
+    """Like `opened`, for all outboxes; a failed discovery is among their `problems`."""
+    if service := context.command.name in _SERVICES:
+        _Interruption.uninstall()
+    settings = global_options(context).settings()
+    _warn_of_memory(settings)
+    add_working_directory()
+    outboxes = Outboxes(settings, observers=observers, patient=True)
+    async with outboxes, _monitoring(outboxes, health, consumers) if service else nullcontext():
+        yield outboxes
+
+
+def _warn_of_memory(settings: Settings) -> None:
+    brokers = {"broker": settings.broker, **settings.brokers}
+    for what, url in {"store": settings.store, **brokers}.items():
+        if scheme_of(url) == MEMORY:
+            eprint(
+                f"warning: the {what} is {MEMORY}:, which is empty at the start of every command"
+            )
+
+
+def warn_of_new_broker(postroom: Postroom | Outboxes, used: Container[str | None]) -> None:
     """Warn if the default broker is used, is not configured, and its file does not exist yet.
 
     Messages would be published to or consumed from a new file, while other services use another
     broker.
     """
-    path = file_of(postroom.broker)
+    path = file_of(postroom.brokers[DEFAULT_BROKER])
     named = DEFAULT_BROKER not in used or "broker" in postroom.settings.origins
     if not named and path is not None and not path.exists():
         eprint(_NEW_BROKER.format(path))
@@ -154,7 +193,9 @@ def logging_to_stderr(settings: Settings) -> Iterator[LogObserver]:
 
 
 @contextmanager
-def stopped_by_signals(stop: asyncio.Event, postroom: Postroom | None = None) -> Iterator[None]:
+def stopped_by_signals(
+    stop: asyncio.Event, postroom: Postroom | Outboxes | None = None
+) -> Iterator[None]:
     """Set `stop` on SIGTERM or Ctrl-C and report it; a later second signal kills the process.
 
     The observers and the health status of `postroom` are notified before `stop` is set.
@@ -171,7 +212,7 @@ def stopped_by_signals(stop: asyncio.Event, postroom: Postroom | None = None) ->
 
 @asynccontextmanager
 async def _monitoring(
-    postroom: Postroom, address: str | None, consumers: Sequence[Consumer]
+    postroom: Postroom | Outboxes, address: str | None, consumers: Sequence[AnyConsumer]
 ) -> AsyncIterator[None]:
     """Run a monitor if there is an address to serve at, or a meter provider to export to."""
     if address is None and configured_meter_provider() is None:

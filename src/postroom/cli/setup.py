@@ -9,19 +9,31 @@ import typer
 
 from postroom._redact import redacted
 from postroom.app import Postroom
-from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
+from postroom.cli.outboxes import on_each
 from postroom.cli.output import echo, eprint, print_json
-from postroom.cli.runtime import Json, examples, global_options, opened, run
+from postroom.cli.runtime import (
+    Json,
+    chosen_settings,
+    covers_all,
+    examples,
+    global_options,
+    opened,
+    opened_all,
+    run,
+)
 from postroom.cli.template import SECRETS_OMITTED, template
 from postroom.drivers import broker_of, store_of
-from postroom.errors import TopologyMissing
+from postroom.errors import BrokerError, TopologyMissing
 from postroom.operations.checks import fix_for
+from postroom.outboxes import Outboxes
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
 from postroom.store import Upgradable
 
 app = typer.Typer()
 
+_OUTBOX_VARIABLES = (f"{PREFIX}OUTBOXES__", f"{PREFIX}DISCOVERY__CALLBACK")
 _STORE_NOT_NAMED = (
     "The store has to be the database of your application, and none was named: if that is not "
     "{store}, set its URL as `store` in {config}, and run this again."
@@ -42,6 +54,9 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
     or in postroom.toml. It is idempotent, so it can run before every start of a program.
     Exchanges, queues and streams are created by `postroom topology --apply`, before or after this.
     """
+    if _has_many_outboxes(context):
+        run(_init_many(context, as_json=as_json))
+        return
     config = global_options(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
     written = _write_config(config)
 
@@ -72,11 +87,46 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
 @app.command(epilog=examples("postroom schema > schema.sql", "postroom schema --json"))
 def schema(context: typer.Context, *, as_json: Json = False) -> None:
     """Print the SQL that `init` would run on an empty database; changes nothing."""
-    store = store_of(global_options(context).settings())
+    store = store_of(run(chosen_settings(context)))
     if as_json:
         print_json({"store": store.name, "sql": store.schema()})
     else:
         typer.echo(store.schema(), nl=False)
+
+
+def _has_many_outboxes(context: typer.Context) -> bool:
+    """Return whether there are named outboxes, so that no file with a `store` may be written."""
+    chosen = global_options(context)
+    file = chosen.config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
+    in_environment = any(name.startswith(_OUTBOX_VARIABLES) for name in os.environ)
+    if chosen.outbox is not None:
+        return True
+    return bool(chosen.given or file.exists() or in_environment) and covers_all(context)
+
+
+async def _init_many(context: typer.Context, *, as_json: bool) -> None:
+    """Prepare the outbox that `--outbox` names, or all of them."""
+    report = (lambda _: None) if as_json else echo
+    if not covers_all(context):
+        async with opened(context) as postroom:
+            done = await _prepare(postroom, report)
+        if as_json:
+            print_json(done)
+        return
+
+    async def migrate(postroom: Postroom) -> dict[str, object]:
+        return await _migrate(postroom, lambda line: report(f"outbox {postroom.name}: {line}"))
+
+    async with opened_all(context) as outboxes:
+        results = await on_each(outboxes, migrate)
+        try:
+            brokers = await _ping(outboxes, report)
+        except BrokerError as error:
+            brokers = {}
+            results.others.append(CommandFailed(exit_code_for(error), redacted(error.reason)))
+    if as_json:
+        print_json({"outboxes": results.document(dict), **brokers})
+    results.exit_if_failed()
 
 
 def _write_config(path: Path) -> bool:
@@ -116,6 +166,10 @@ def _urls(file: Path) -> tuple[str, str]:
 
 
 async def _prepare(postroom: Postroom, report: Callable[[str], None]) -> dict[str, object]:
+    return {**await _migrate(postroom, report), **await _ping(postroom, report)}
+
+
+async def _migrate(postroom: Postroom, report: Callable[[str], None]) -> dict[str, object]:
     store = redacted(postroom.settings.store)
     migrations = list(await postroom.store.migrate())
     outcome = f"applied {', '.join(migrations)}" if migrations else "up to date"
@@ -124,6 +178,10 @@ async def _prepare(postroom: Postroom, report: Callable[[str], None]) -> dict[st
     ):
         outcome = f"usable, but this role may not apply {', '.join(skipped)}"
     report(f"{store}: {outcome}")
+    return {"store": store, "migrations": migrations}
+
+
+async def _ping(postroom: Postroom | Outboxes, report: Callable[[str], None]) -> dict[str, object]:
     urls = {name: redacted(url) for name, url in postroom.settings.by_broker.items()}
     missing = []
     for name, broker in postroom.brokers.items():
@@ -136,8 +194,6 @@ async def _prepare(postroom: Postroom, report: Callable[[str], None]) -> dict[st
         else:
             report(f"{urls[name]}: ready")
     return {
-        "store": store,
-        "migrations": migrations,
         "broker": urls.pop(DEFAULT_BROKER),
         "brokers": urls,
         "topology_missing": missing,

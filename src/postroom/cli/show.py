@@ -2,14 +2,16 @@
 
 import re
 from collections.abc import Mapping
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Annotated, Any
 
 import typer
 
+from postroom.app import Postroom
 from postroom.cli.commands import repair_line
 from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
 from postroom.cli.loader import Consumers, load_consumer
+from postroom.cli.outboxes import on_each
 from postroom.cli.output import (
     echo,
     entry_document,
@@ -21,12 +23,17 @@ from postroom.cli.output import (
     print_json,
     print_notices,
     print_table,
+    suggesting_outbox,
 )
-from postroom.cli.runtime import Json, examples, opened, run
+from postroom.cli.runtime import Json, covers_all, examples, global_options, opened, opened_all, run
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message, State
 from postroom.operations import Operations, Repair, Timeline, TimelineStep
+from postroom.operations.members import for_outbox
 from postroom.operations.notices import first_line
+from postroom.operations.search import UNSTORABLE
+from postroom.operations.selection import spellings
+from postroom.store import InboxLookup, consumer_of
 
 app = typer.Typer()
 
@@ -62,9 +69,16 @@ def show(
     """Show one message, its timeline and, if it waits, why and the command that frees it."""
     consumers = {path: load_consumer(path) for path in paths or ()}
 
+    if covers_all(context):
+        outbox = run(_locate(context, message_id))
+        context.obj = replace(global_options(context), outbox=outbox)
+        context.with_resource(suggesting_outbox(outbox))
+
     async def work() -> Timeline:
         async with opened(context) as postroom:
-            return await Operations(postroom).timeline(message_id, *consumers.values())
+            return await Operations(postroom).timeline(
+                message_id, *for_outbox(postroom, consumers.values())
+            )
 
     with suggesting({MessageNotFound: _FULL_ID if _ID_PREFIX.fullmatch(message_id) else _DELETED}):
         timeline = run(work())
@@ -75,6 +89,8 @@ def show(
             Exit.NOT_FOUND, f"{timeline.id} has no row in the route {route}", fix="omit --route"
         )
     fields = entry_document(rows[0]) if rows else _without_row(timeline)
+    if (name := global_options(context).outbox) is not None:
+        fields = {"outbox": name} | fields
     named = {consumer.name: path for path, consumer in consumers.items()}
     if as_json:
         print_json(fields | _document(context, timeline, named))
@@ -85,6 +101,35 @@ def show(
             eprint(_NO_SUBSCRIBER.format(fields["topic"]) if paths else _NO_CONSUMER)
     for other in rows[1:]:
         eprint(f"also under the route {other.route}: --route {other.route} shows that")
+
+
+async def _locate(context: typer.Context, message_id: str) -> str:
+    """Return the outbox that sent the message, or else one whose inbox has it."""
+
+    async def rank(postroom: Postroom) -> int:
+        try:
+            rows = await Operations(postroom).message(message_id)
+        except MessageNotFound:
+            store = postroom.store
+            ids = spellings(message_id)
+            return isinstance(store, InboxLookup) and any([await store.handled(one) for one in ids])
+        return 2 if any(consumer_of(one.route) is None for one in rows) else 1
+
+    if UNSTORABLE.search(message_id):
+        raise CommandFailed(Exit.NOT_FOUND, f"no message can have the id {message_id!a:.80}")
+    async with opened_all(context) as outboxes:
+        results = await on_each(outboxes, rank)
+    ranks = results.done
+    found = sorted(filter(ranks.get, ranks), key=lambda name: -ranks[name])
+    if not found:
+        results.exit_if_failed()
+        fix = "--outbox NAME also searches the brokers, and the databases of named consumers"
+        raise CommandFailed(Exit.NOT_FOUND, f"no outbox has a message {message_id}", fix=fix)
+    for name, error in results.failed.items():
+        eprint(f"warning: outbox {name} was not searched: {error.reason}")
+    for name in found[1:]:
+        eprint(f"also in outbox {name}: --outbox {name} shows that")
+    return found[0]
 
 
 def _without_row(timeline: Timeline) -> dict[str, Any]:

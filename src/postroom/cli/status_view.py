@@ -1,6 +1,6 @@
 """Render a `Status` as JSON or text."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict
 from datetime import datetime
 from typing import Any
@@ -13,11 +13,13 @@ from postroom.cli.output import age, build_table, printable
 from postroom.lane import LANES
 from postroom.message import State
 from postroom.operations import BrokerStatus, Status
+from postroom.operations.notices import with_outbox_option
+from postroom.operations.status import UNSENT
 from postroom.route import DEFAULT_BROKER
 
 
-def status_document(status: Status) -> dict[str, Any]:
-    """Return the status as a JSON document."""
+def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]:
+    """Return the status as a JSON document; suggested commands name `outbox`."""
     return {
         "at": status.at,
         "health": status.health,
@@ -58,35 +60,60 @@ def status_document(status: Status) -> dict[str, Any]:
         },
         "broker": _broker_document(status.brokers[0]),
         "brokers": {broker.name: _broker_document(broker) for broker in status.brokers[1:]},
-        "problems": list(status.problems),
+        "problems": [with_outbox_option(one, outbox) for one in status.problems],
         "warnings": _notices(status, "warning"),
         "notes": _notices(status, "note"),
     }
 
 
-def status_screen(status: Status) -> RenderableType:
-    """Render the status for the terminal."""
-    parts: list[RenderableType] = [
+def status_screen(status: Status, outbox: str | None = None) -> RenderableType:
+    """Render the status for the terminal; suggested commands name `outbox`."""
+    return Group(
+        *([] if outbox is None else [Text(f"outbox  {outbox}")]),
         Text(f"store   {status.store}, schema version {status.schema_version}"),
-        *map(_broker_line, status.brokers),
+        *map(broker_line, status.brokers),
         Text(),
         _outbox_table(status) if status.routes else Text("the outbox is empty"),
         Text(),
-    ]
+        *tables(status),
+        *problem_lines(status, [with_outbox_option(one, outbox) for one in status.problems]),
+    )
+
+
+def tables(status: Status) -> list[RenderableType]:
+    """Render the relays, the consumers and the queues, if there are any."""
+    parts: list[RenderableType] = []
     if status.relays:
         parts += [_relay_table(status), Text()]
     if status.consumers:
         parts += [_consumer_table(status), Text()]
     if queues := [queue for broker in status.brokers for queue in broker.queues or ()]:
         parts += [_queue_table(queues), Text()]
-    problems = [*status.problems, *(f"warning: {each}" for each in _notices(status, "warning"))]
-    parts += [Text(printable(f"! {problem}", kept=""), style="yellow") for problem in problems]
+    return parts
+
+
+def problem_lines(status: Status, problems: Sequence[str]) -> list[Text]:
+    """Render these problems, and the warnings and notes of the status."""
+    problems = [*problems, *(f"warning: {each}" for each in _notices(status, "warning"))]
+    lines = [Text(printable(f"! {problem}", kept=""), style="yellow") for problem in problems]
     notes = _notices(status, "note")
     if not problems:
         scope = " in what can be inspected" if notes else ""
-        parts.append(Text(f"no problems found{scope}", style="green"))
-    parts += [Text(printable(f"note: {each}", kept="")) for each in notes]
-    return Group(*parts)
+        lines.append(Text(f"no problems found{scope}", style="green"))
+    return lines + [Text(printable(f"note: {each}", kept="")) for each in notes]
+
+
+def totals(status: Status) -> Mapping[str, int]:
+    """Return how many messages are unsent, queued in a broker, stored in an inbox, and dead."""
+    queues = [queue for broker in status.brokers for queue in broker.queues or ()]
+    return {
+        "unsent": status.unsent,
+        "queued": sum(one.ready + one.out + (one.delayed or 0) for one in queues),
+        "stored": sum(one.counts[state] for one in status.consumers for state in UNSENT),
+        "dead": status.dead
+        + sum(one.counts[State.DEAD] for one in status.consumers)
+        + sum(one.dead for one in queues),
+    }
 
 
 def _notices(status: Status, level: str) -> list[str]:
@@ -107,7 +134,8 @@ def _broker_document(broker: BrokerStatus) -> dict[str, Any]:
     }
 
 
-def _broker_line(broker: BrokerStatus) -> Text:
+def broker_line(broker: BrokerStatus) -> Text:
+    """Render a broker's URL and state."""
     name = "" if broker.name == DEFAULT_BROKER else f" ({broker.name})"
     state = "" if broker.error is None else ": not ready" if broker.reachable else ": unreachable"
     return Text(f"broker  {broker.url}{name}{state}")

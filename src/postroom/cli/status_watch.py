@@ -1,9 +1,10 @@
 """`status --watch`: refresh the status until the command is stopped."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Any
 
 import typer
@@ -14,15 +15,17 @@ from typer.core import TyperCommand
 
 from postroom._redact import redacted
 from postroom.cli.output import format_time, out, printable
-from postroom.cli.runtime import opened, stopped_by_signals
-from postroom.cli.status_view import status_screen
-from postroom.consumer import Consumer
+from postroom.cli.overview_view import overview_screen, overview_totals
+from postroom.cli.runtime import covers_all, global_options, opened, opened_all, stopped_by_signals
+from postroom.cli.status_view import status_screen, totals
 from postroom.errors import StoreUnavailable
-from postroom.message import State
 from postroom.operations import Operations, Status
-from postroom.operations.status import UNSENT
+from postroom.operations.members import AnyConsumer, for_outbox
+from postroom.operations.overview import Overview, Overviews
 
 _DEFAULT_SECONDS = "2"
+_TIMEOUT = 10.0
+"""Seconds that a refresh waits for the databases of many outboxes."""
 
 
 class WatchCommand(TyperCommand):
@@ -40,28 +43,32 @@ class WatchCommand(TyperCommand):
 
 async def watch_status(
     context: typer.Context,
-    consumers: Sequence[Consumer],
+    consumers: Sequence[AnyConsumer],
     *,
     max_age: timedelta | None,
     seconds: float,
 ) -> None:
     """Refresh the status until SIGTERM or Ctrl-C, also while a database is unavailable."""
     stop, console = asyncio.Event(), out()
-    operations, previous = None, None
+    read, previous, outbox = None, None, global_options(context).outbox
     async with AsyncExitStack() as stack:
         stack.enter_context(stopped_by_signals(stop))
         live = stack.enter_context(Live(console=console, auto_refresh=False))
         while not stop.is_set():
             screen: RenderableType
             try:
-                if operations is None:
-                    operations = Operations(await stack.enter_async_context(opened(context)))
-                status = await operations.status(*consumers, max_age=max_age, probe=True)
+                read = read or await _reader(context, stack, consumers, max_age)
+                status = await read()
             except StoreUnavailable as error:
                 problem = f"! the database is unavailable, retrying: {redacted(error.reason)}"
                 screen = Text(printable(f"{format_time(datetime.now(UTC))}\n{problem}"), "red")
             else:
-                screen = Group(Text(trend(status, previous)), status_screen(status))
+                body = (
+                    overview_screen(status)
+                    if isinstance(status, Overview)
+                    else status_screen(status, outbox)
+                )
+                screen = Group(Text(trend(status, previous)), body)
                 previous = status
             if console.is_terminal:
                 live.update(screen, refresh=True)
@@ -72,25 +79,38 @@ async def watch_status(
                     await stop.wait()
 
 
-def trend(status: Status, previous: Status | None) -> str:
+def trend(status: Status | Overview, previous: Status | Overview | None) -> str:
     """Return the time and the totals, each with its change per second since `previous`."""
-    before = _totals(previous or status)
-    seconds = (status.at - (previous or status).at).total_seconds()
-    parts = [format_time(status.at)]
-    for name, count in _totals(status).items():
+    (at, counts), (then, before) = _totals(status), _totals(previous or status)
+    seconds = (at - then).total_seconds()
+    parts = [format_time(at)]
+    for name, count in counts.items():
         changed = seconds > 0 and count != before[name]
         rate = f" ({(count - before[name]) / seconds:+.1f}/s)" if changed else ""
         parts.append(f"{name} {count}{rate}")
     return "  ".join(parts)
 
 
-def _totals(status: Status) -> Mapping[str, int]:
-    queues = [queue for broker in status.brokers for queue in broker.queues or ()]
-    return {
-        "unsent": status.unsent,
-        "queued": sum(one.ready + one.out + (one.delayed or 0) for one in queues),
-        "stored": sum(one.counts[state] for one in status.consumers for state in UNSENT),
-        "dead": status.dead
-        + sum(one.counts[State.DEAD] for one in status.consumers)
-        + sum(one.dead for one in queues),
-    }
+def _totals(status: Status | Overview) -> tuple[datetime, Mapping[str, int]]:
+    if isinstance(status, Overview):
+        return status.shared.at, overview_totals(status)
+    return status.at, totals(status)
+
+
+async def _reader(
+    context: typer.Context,
+    stack: AsyncExitStack,
+    consumers: Sequence[AnyConsumer],
+    max_age: timedelta | None,
+) -> Callable[[], Awaitable[Status | Overview]]:
+    """Open what the command covers, and return the function that reads its status."""
+    if covers_all(context):
+        outboxes = await stack.enter_async_context(opened_all(context))
+        overviews = Overviews(
+            outboxes, consumers, timeout=_TIMEOUT, monitoring=False, max_age=max_age
+        )
+        stack.push_async_callback(overviews.close)
+        return overviews.take
+    postroom = await stack.enter_async_context(opened(context))
+    own = for_outbox(postroom, consumers)
+    return partial(Operations(postroom).status, *own, max_age=max_age, probe=True)

@@ -52,6 +52,14 @@ _REST = """\
 # Additional brokers go in a table [brokers], each on a line such as audit = "kafka://host"; routes
 # and consumers refer to them by name.
 
+# The name of the outbox in `store`, which its messages, logs and metrics then carry:
+# for example, outbox_name = "shop".
+
+# For one outbox per module or tenant, remove `store` and add a table [outboxes], each on a line
+# such as acme = "postgresql://db/shop?schema=acme". If tenants come and go, add a table [discovery]
+# with callback = "shop.tenants:urls", a function that returns the URLs by name. It is called every
+# ten seconds, unless you set another, such as interval = "1m".
+
 # How long running handlers may continue after SIGTERM before they are cancelled and rolled back.
 # Keep it below your platform's limit (30s on Kubernetes). Without it, there is no limit.
 grace = "25s"
@@ -78,6 +86,8 @@ grace = "25s"
 # The longest time between two polls of the outbox, and between two sweeps for due messages.
 # poll = "1s"
 # sweep = "1s"
+# Replaces both for an idle outbox that shares a PostgreSQL database with others.
+# idle_poll = "10s"
 
 # After this many unknown outcomes in a row, a message is published alone.
 # suspect_after = 2
@@ -147,6 +157,8 @@ topic = "shop.orders"
 # consumers = ["billing"]
 # With `consumers`, publish to the broker as well:
 # publish = false
+# Publish to OUTBOX.TOPIC, so that each tenant has its own topics and queues:
+# per_outbox = false
 # Publish in the CloudEvents format too, with this source:
 # cloudevents = "https://example.com/shop"
 # [routes.retry]

@@ -1,6 +1,6 @@
 """The `topology` command: show or create what must exist in the brokers."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated
 
@@ -9,11 +9,15 @@ import typer
 from postroom._redact import redacted
 from postroom.broker import Broker, Builder, TopologyPart
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.cli.loader import load_consumer
+from postroom.cli.loader import add_working_directory, load_consumer
+from postroom.cli.outboxes import Results, discovery_failures
 from postroom.cli.output import echo, eprint, print_json, print_table
-from postroom.cli.runtime import Json, examples, global_options, run
+from postroom.cli.runtime import Json, chosen_settings, covers_all, examples, global_options, run
+from postroom.consumer import Consumer
 from postroom.drivers import broker_of
+from postroom.operations.members import AnyConsumer
 from postroom.operations.notices import broker_title
+from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, require_broker
 
@@ -75,10 +79,35 @@ def topology(
     """
     settings = global_options(context).settings()
     require_broker(broker, settings.by_broker, "--broker names")
-    topologies = _topologies(settings, _groups(settings, consumers or (), group or (), broker))
+    named = {path: load_consumer(path) for path in consumers or ()}
+    per_tenant = any(isinstance(one, TenantConsumer) for one in named.values())
+    chosen = global_options(context).outbox is not None
+    tenants = run(_tenants(context)) if per_tenant or chosen else Results[None]()
+    runs = [(path, one) for path, given in named.items() for one in _for_each(given, tenants.done)]
+    topologies = _topologies(settings, _groups(settings, runs, group or (), broker))
     if apply:
         run(_apply(topologies))
     _print_topologies(topologies, applied=apply, as_json=as_json)
+    tenants.exit_if_failed()
+
+
+async def _tenants(context: typer.Context) -> Results[None]:
+    """List the outboxes that the command covers, without connecting to anything."""
+    if not covers_all(context):
+        if (name := (await chosen_settings(context)).outbox_name) is None:
+            fix = "list the tenants under [outboxes], or set discovery.callback"
+            raise CommandFailed(Exit.USAGE, "a TenantConsumer needs named outboxes", fix=fix)
+        return Results({name: None})
+    add_working_directory()
+    outboxes = Outboxes(global_options(context).settings(), observers=())
+    await outboxes.refresh()
+    return Results(dict.fromkeys(sorted(outboxes)), others=discovery_failures(outboxes))
+
+
+def _for_each(consumer: AnyConsumer, tenants: Iterable[str]) -> list[Consumer]:
+    if isinstance(consumer, Consumer):
+        return [consumer]
+    return [consumer.template(tenant) for tenant in tenants]
 
 
 def _topologies(settings: Settings, wanted: Mapping[str, Groups]) -> Sequence[_BrokerTopology]:
@@ -107,7 +136,7 @@ async def _apply(topologies: Sequence[_BrokerTopology]) -> None:
 
 
 def _groups(
-    settings: Settings, paths: Sequence[str], given: Sequence[str], broker: str
+    settings: Settings, consumers: Sequence[tuple[str, Consumer]], given: Sequence[str], broker: str
 ) -> Mapping[str, Groups]:
     """Return the groups by broker, each with its topics."""
     found: dict[str, dict[str, tuple[str, ...]]] = {}
@@ -116,12 +145,12 @@ def _groups(
         groups = found.setdefault(broker_name, {})
         groups[name] = tuple(dict.fromkeys([*groups.get(name, ()), *topics]))
 
-    for path in paths:
-        consumer = load_consumer(path).within(Routes(settings.routes))
+    for path, named in consumers:
+        consumer = named.within(Routes(settings.routes))
         if consumer.broker is None:
             continue
         require_broker(consumer.broker, settings.by_broker, f"{path} consumes from")
-        add(consumer.broker, consumer.name, consumer.topics)
+        add(consumer.broker, consumer.group, consumer.topics)
     for text in given:
         name, _, topics = text.partition("=")
         wanted = tuple(filter(None, topics.split(",")))

@@ -1,8 +1,7 @@
 """The long-running commands `relay` and `consume`."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Sequence
 from functools import partial
 from typing import Annotated, Any
 
@@ -13,32 +12,35 @@ from postroom._tasks import task_group
 from postroom.app import Postroom, require_unique_names
 from postroom.cli.counters import EventCounter
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.cli.filters import parse_duration
 from postroom.cli.gc_tuning import raised_gc_threshold
 from postroom.cli.loader import load_consumers
+from postroom.cli.outboxes import Results, on_each, on_member
 from postroom.cli.output import eprint, print_json
+from postroom.cli.run_until import Runner, RunUntil
 from postroom.cli.runtime import (
     Json,
+    covers_all,
     examples,
     global_options,
     logging_summaries,
     logging_to_stderr,
     opened,
+    opened_all,
     run,
     stopped_by_signals,
     warn_of_new_broker,
 )
 from postroom.consumer import Consumer
-from postroom.errors import StoreError
 from postroom.operations.draining import (
-    POLL_INTERVAL,
-    Empty,
     count_stored,
     outbox_empty,
     queues_empty,
     remaining,
 )
+from postroom.operations.members import AnyConsumer, belonging_to, for_outbox, unnamed_member
 from postroom.operations.status import unserved_problems
+from postroom.outboxes import Outboxes
+from postroom.outboxes.outboxes import sample_of
 from postroom.relay import Relay
 
 app = typer.Typer()
@@ -61,7 +63,7 @@ HealthAddress = Annotated[
         "--health", metavar="HOST:PORT", help="Serve /ready, /live, /health and /metrics here."
     ),
 ]
-Runner = Callable[[asyncio.Event], Awaitable[None]]
+Summary = dict[str, Any]
 
 
 @app.command(
@@ -92,40 +94,40 @@ def relay(
     """
     if once and until_empty:
         raise CommandFailed(Exit.USAGE, "--once and --until-empty exclude each other")
+    until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
+    continuous = not (once or until_empty)
 
-    async def work() -> dict[str, Any]:
-        counter = EventCounter()
+    async def relay_one(postroom: Postroom) -> Summary:
+        return await _relay(postroom, until, name, once=once, until_empty=until_empty)
+
+    async def work() -> tuple[Summary, Results[Summary]]:
         with logging_to_stderr(global_options(context).settings()) as logs:
-            continuous = not (once or until_empty)
-            async with (
-                logging_summaries(logs),
-                opened(context, [logs, counter], patient=continuous, health=health) as postroom,
-            ):
-                instance = postroom.relay(name=name)
-                _check_routes(postroom)
-                if once:
-                    await _once(instance, counter)
-                else:
-                    empty = outbox_empty(postroom) if until_empty else None
-                    runner = partial(postroom.run_relay, relay=instance)
-                    await _run_until(postroom, runner, empty, timeout, counter)
-                left = {}
-                if until_empty:
-                    waiting, unserved = await remaining(postroom)
-                    left = {"waiting": waiting, "unserved": unserved}
-        done = {
-            "relay": instance.name,
-            "sent": counter.count(events.Sent),
-            "retried": counter.count(events.Retried),
-            "dead": counter.count(events.Dead),
-        }
-        return {**done, **left}
+            async with logging_summaries(logs):
+                if not covers_all(context):
+                    async with opened(
+                        context, [logs], patient=continuous, health=health
+                    ) as postroom:
+                        _check_routes(postroom)
+                        with stopped_by_signals(until.stop, postroom):
+                            return await relay_one(postroom), Results()
+                async with opened_all(context, [logs, counter], health=health) as outboxes:
+                    _check_routes(outboxes)
+                    with stopped_by_signals(until.stop, outboxes):
+                        if continuous:
+                            await outboxes.run_relay(until.stop, name=name)
+                            return _relay_counts(counter), Results()
+                        results = await on_each(outboxes, relay_one)
+        return _with_outboxes(_relay_counts(counter), results, "waiting"), results
 
     with raised_gc_threshold():
-        done = run(work())
+        done, results = run(work())
     _print_summary(done, as_json=as_json)
-    if left := unserved_problems(done.get("unserved", {})):
-        raise CommandFailed(Exit.PROBLEM, f"not empty: {'; '.join(left)}")
+    for outbox, one in results.done.items():
+        if failure := _unserved(one):
+            results.failed[outbox] = failure
+    results.exit_if_failed()
+    if failure := _unserved(done):
+        raise failure
 
 
 @app.command(
@@ -148,46 +150,144 @@ def consume(
 ) -> None:
     """Run consumers until SIGTERM or Ctrl-C; then exit with 0.
 
-    Each is a Consumer object in a module that can be imported, also from the working directory.
+    Each is a Consumer or TenantConsumer in an importable module, also in the working directory.
     Running handlers finish first, and other messages return to the broker.
     """
     settings = global_options(context).settings()
     consumers = load_consumers(paths)
-    require_unique_names(consumers)
+    require_unique_names(map(sample_of, consumers))
+    until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
+    _require_in_outbox(context, consumers)
 
-    async def work() -> dict[str, Any]:
-        counter = EventCounter()
+    async def work() -> tuple[Summary, Results[Summary]]:
+        many = covers_all(context)
+        opening = opened_all if many else partial(opened, patient=not until_empty)
         with logging_to_stderr(settings) as logs:
             async with (
                 logging_summaries(logs),
-                opened(
-                    context,
-                    [logs, counter],
-                    patient=not until_empty,
-                    health=health,
-                    consumers=consumers,
-                ) as postroom,
+                opening(context, [logs, counter], health=health, consumers=consumers) as host,
             ):
-                warn_of_new_broker(postroom, {consumer.broker for consumer in consumers})
-                prepared = [await postroom.prepare(consumer) for consumer in consumers]
-                empty = queues_empty(postroom, prepared) if until_empty else None
-                await _run_until(
-                    postroom, _consumers_runner(postroom, prepared), empty, timeout, counter
-                )
-                stored = {"stored": await count_stored(consumers)} if until_empty else {}
-        return {
-            "consumers": [consumer.name for consumer in consumers],
-            "handled": counter.count(events.Committed),
-            "duplicates": counter.count(events.Duplicate),
-            "failed": counter.count(events.HandlerFailed),
-            "dead": counter.count(events.DeadLettered),
-            **stored,
-        }
+                warn_of_new_broker(host, {consumer.broker for consumer in consumers})
+                with stopped_by_signals(until.stop, host):
+                    if isinstance(host, Postroom):
+                        return await _consume(
+                            host, consumers, until, until_empty=until_empty
+                        ), Results()
+                    if until_empty:
+                        return await _drain_all(host, consumers, until, logs, counter)
+                    async with task_group() as group:
+                        for consumer in consumers:
+                            group.create_task(host.run_consumer(consumer, until.stop))
+        return _consumer_counts(consumers, counter), Results()
 
-    _print_summary(run(work()), as_json=as_json)
+    done, results = run(work())
+    _print_summary(done, as_json=as_json)
+    results.exit_if_failed()
 
 
-def _check_routes(postroom: Postroom) -> None:
+async def _relay(
+    postroom: Postroom, until: RunUntil, name: str | None, *, once: bool, until_empty: bool
+) -> Summary:
+    counter, instance = EventCounter(), postroom.relay(name=name)
+    with postroom.observing(counter):
+        if once:
+            await _once(instance, counter)
+        else:
+            empty = outbox_empty(postroom) if until_empty else None
+            await until.run(partial(postroom.run_relay, relay=instance), empty, counter)
+    done = {"relay": instance.name, **_relay_counts(counter)}
+    if until_empty:
+        done["waiting"], done["unserved"] = await remaining(postroom)
+    return done
+
+
+def _relay_counts(counter: EventCounter) -> Summary:
+    return {
+        "sent": counter.count(events.Sent),
+        "retried": counter.count(events.Retried),
+        "dead": counter.count(events.Dead),
+    }
+
+
+def _unserved(done: Summary) -> CommandFailed | None:
+    left = unserved_problems(done.get("unserved", {}))
+    return CommandFailed(Exit.PROBLEM, f"not empty: {'; '.join(left)}") if left else None
+
+
+async def _consume(
+    postroom: Postroom, consumers: Sequence[AnyConsumer], until: RunUntil, *, until_empty: bool
+) -> Summary:
+    counter = EventCounter()
+    prepared = [await postroom.prepare(one) for one in for_outbox(postroom, consumers)]
+    empty = queues_empty(postroom, prepared) if until_empty else None
+    with postroom.observing(counter):
+        await until.run(_consumers_runner(postroom, prepared), empty, counter)
+    stored = {"stored": await count_stored(prepared)} if until_empty else {}
+    return {**_consumer_counts(consumers, counter), **stored}
+
+
+async def _drain_all(
+    outboxes: Outboxes,
+    consumers: Sequence[AnyConsumer],
+    until: RunUntil,
+    logs: events.Observer,
+    counter: EventCounter,
+) -> tuple[Summary, Results[Summary]]:
+    """Run each outbox's consumers until they are done, and also those of no outbox."""
+
+    def own(name: str | None) -> Sequence[AnyConsumer]:
+        return belonging_to(outboxes, name, consumers)
+
+    async def drain(postroom: Postroom) -> Summary:
+        given = own(postroom.name)
+        return await _consume(postroom, given, until, until_empty=True) if given else {}
+
+    results, rest = await asyncio.gather(
+        on_each(outboxes, drain, [name for name in outboxes if own(name)]),
+        on_member(unnamed_member(outboxes, [logs, counter]), drain),
+    )
+    done = _with_outboxes({**_consumer_counts(consumers, counter), "stored": 0}, results, "stored")
+    if isinstance(rest, CommandFailed):
+        results.others.append(rest)
+    else:
+        done["stored"] += rest.get("stored", 0)
+    return done, results
+
+
+def _consumer_counts(consumers: Sequence[AnyConsumer], counter: EventCounter) -> Summary:
+    return {
+        "consumers": [consumer.name for consumer in consumers],
+        "handled": counter.count(events.Committed),
+        "duplicates": counter.count(events.Duplicate),
+        "failed": counter.count(events.HandlerFailed),
+        "dead": counter.count(events.DeadLettered),
+    }
+
+
+def _with_outboxes(totals: Summary, results: Results[Summary], summed: str) -> Summary:
+    """Add each outbox's summary, and the sum of one of their keys."""
+    counts = [one[summed] for one in results.done.values() if summed in one]
+    return {
+        **totals,
+        **({summed: sum(counts)} if counts else {}),
+        "outboxes": results.document(dict),
+    }
+
+
+def _require_in_outbox(context: typer.Context, consumers: Sequence[AnyConsumer]) -> None:
+    """Refuse the consumer of another outbox, whose events would get the wrong name."""
+    chosen = global_options(context)
+    if chosen.outbox is None or not (settings := chosen.settings()).outboxes:
+        return
+    outboxes = Outboxes(settings, observers=())
+    for one in consumers:
+        home = outboxes.name_of(one.store) if isinstance(one, Consumer) else None
+        if home not in {None, chosen.outbox}:
+            reason = f"consumer {one.name!r} has its inbox in outbox {home}, not in {chosen.outbox}"
+            raise CommandFailed(Exit.USAGE, reason, fix="leave out --outbox")
+
+
+def _check_routes(postroom: Postroom | Outboxes) -> None:
     """Warn if no route uses a broker, or if the default broker is a new, unconfigured file."""
     used = {route.broker for route in postroom.routes if route.uses_broker}
     if not used:
@@ -205,54 +305,6 @@ async def _once(relay: Relay, counter: EventCounter) -> None:
         raise CommandFailed(Exit.UNREACHABLE, reason)
 
 
-async def _run_until(
-    postroom: Postroom,
-    runner: Runner,
-    empty: Empty | None,
-    timeout: str | None,
-    counter: EventCounter,
-) -> None:
-    """Run until a signal arrives or, if `empty` is given, until nothing is left."""
-    if timeout is not None and empty is None:
-        raise CommandFailed(Exit.USAGE, "--timeout needs --until-empty")
-    limit = None if timeout is None else parse_duration(timeout, "--timeout").total_seconds()
-    stop = asyncio.Event()
-    timed_out = False
-    with stopped_by_signals(stop, postroom):
-        async with task_group() as group:
-            running = group.create_task(_run_then_stop(runner, stop))
-            if empty is not None:
-                try:
-                    async with asyncio.timeout(limit):
-                        await _wait_until(empty, stop)
-                except TimeoutError:
-                    timed_out = True
-                stop.set()
-            await running
-    if timed_out and counter.paused:
-        raise CommandFailed(Exit.UNREACHABLE, f"gave up after {timeout}: {counter.paused}")
-    if timed_out:
-        raise CommandFailed(Exit.PROBLEM, f"gave up after {timeout}: messages are left")
-
-
-async def _run_then_stop(runner: Runner, stop: asyncio.Event) -> None:
-    """Run, and set `stop` afterwards so that an unexpected exit also ends the wait."""
-    try:
-        await runner(stop)
-    finally:
-        stop.set()
-
-
-async def _wait_until(empty: Empty, stop: asyncio.Event) -> None:
-    while not stop.is_set():
-        with suppress(StoreError):  # the relay or consumer reports it and retries
-            if await empty():
-                return
-        with suppress(TimeoutError):
-            async with asyncio.timeout(POLL_INTERVAL):
-                await stop.wait()
-
-
 def _consumers_runner(postroom: Postroom, consumers: Sequence[Consumer]) -> Runner:
     async def runner(stop: asyncio.Event) -> None:
         async with task_group() as group:
@@ -262,7 +314,7 @@ def _consumers_runner(postroom: Postroom, consumers: Sequence[Consumer]) -> Runn
     return runner
 
 
-def _print_summary(done: dict[str, Any], *, as_json: bool) -> None:
+def _print_summary(done: Summary, *, as_json: bool) -> None:
     if as_json:
         print_json(done)
     else:
