@@ -44,11 +44,15 @@ nav:
       - guides/servers.md
       - guides/connections.md
       - guides/sqlalchemy.md
+      - guides/django.md
+      - guides/alembic.md
+      - guides/fastapi.md
       - guides/consumers.md
       - guides/slow-handlers.md
       - guides/failures.md
       - guides/one-database.md
       - guides/domain-events.md
+      - guides/outboxes.md
       - guides/use-cases.md
       - guides/foreign-messages.md
       - guides/own-loop.md

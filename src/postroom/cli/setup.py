@@ -23,6 +23,7 @@ from postroom.cli.runtime import (
     run,
 )
 from postroom.cli.template import SECRETS_OMITTED, template
+from postroom.doctor import alembic
 from postroom.drivers import broker_of, store_of
 from postroom.errors import BrokerError, TopologyMissing
 from postroom.operations.checks import fix_for
@@ -58,11 +59,14 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
         run(_init_many(context, as_json=as_json))
         return
     config = global_options(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
-    written = _write_config(config)
+    chosen = global_options(context)
+    has_file = chosen.given is None or chosen.config is not None
+    written = has_file and _write_config(config)
 
     # Report each step as it finishes, so that a broker failure still shows that the store is ready.
     report = (lambda _: None) if as_json else echo
-    report(f"{config}: {'written' if written else 'exists, not changed'}")
+    if has_file:
+        report(f"{config}: {'written' if written else 'exists, not changed'}")
 
     async def work() -> dict[str, object]:
         async with opened(context) as postroom:
@@ -81,7 +85,9 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
     if written and SECRETS_OMITTED in config.read_text(encoding="utf-8"):
         report(f"{config} has no passwords: keep the full URLs in {PREFIX}STORE and {PREFIX}BROKER")
     if as_json:
-        print_json({"config": {"path": str(config), "written": written}, **done})
+        print_json(
+            {"config": {"path": str(config) if has_file else None, "written": written}, **done}
+        )
 
 
 @app.command(epilog=examples("postroom schema > schema.sql", "postroom schema --json"))
@@ -178,6 +184,8 @@ async def _migrate(postroom: Postroom, report: Callable[[str], None]) -> dict[st
     ):
         outcome = f"usable, but this role may not apply {', '.join(skipped)}"
     report(f"{store}: {outcome}")
+    if note := await alembic(store, postroom.store):
+        eprint(f"note: {note.about}: {note.problem}; {note.fix}")
     return {"store": store, "migrations": migrations}
 
 
