@@ -11,13 +11,14 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 
 from postroom import Message, Postroom, Route, Settings, events
 from postroom.connections import sqlite3_transactions
-from postroom.errors import BrokerUnavailable
+from postroom.errors import BrokerUnavailable, StoreError
 from postroom.observe.logs import LogObserver
 from postroom.operations import Monitor
 from postroom.operations.members import CONCURRENCY
 from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.stores.sqlite import SqliteStore
-from tests import probing
+from tests import probing, servers
+from tests.matrix.brokers import place
 from tests.observe.monitored import consumer_in, monitored
 from tests.observe.prometheus import promtool
 from tests.waiting import until
@@ -43,14 +44,14 @@ async def outboxes(urls):
 @pytest.fixture
 def billing():
     consumer = TenantConsumer("billing", begin_for=lambda name: sqlite3_transactions(f"{name}.db"))
-    consumer.on(ORDER)(lambda message, context: None)
+    consumer.on(ORDER)(lambda _message, _context: None)
     return consumer
 
 
-def put(postroom, type=ORDER):
+def put(postroom, kind=ORDER):
     with closing(sqlite3.connect(postroom.store.path)) as connection, connection:
         connection.execute("BEGIN IMMEDIATE")
-        postroom.sync_outbox.put(connection, Message(type=type, payload=b"{}"))
+        postroom.sync_outbox.put(connection, Message(type=kind, payload=b"{}"))
 
 
 async def reaches(endpoint, series, value):
@@ -66,7 +67,7 @@ async def test_series_name_their_outbox_and_others_have_no_label(outboxes, billi
     await store.migrate()
     await store.close()
     audit = consumer_in(tmp_path / "audit.db", "audit")
-    audit.on("shop.signed-up")(lambda message, context: None)
+    audit.on("shop.signed-up")(lambda _message, _context: None)
 
     async with (
         monitored(outboxes, billing, audit) as endpoint,
@@ -184,6 +185,46 @@ async def test_one_named_outbox_labels_every_series(outboxes, billing):
     assert found["broker_up{broker=default,outbox=acme}"] == 1
     assert all("outbox=acme" in one for one in found)
     assert reasons == ["outbox acme: 1 unsent and no relay alive (postroom --outbox acme relay)"]
+
+
+async def test_a_monitor_that_outlasts_the_outboxes_leaves_no_store_open(urls):
+    outboxes = Outboxes(Settings(outboxes=urls, broker="memory:"), observers=())
+    monitor = Monitor(outboxes)
+
+    async with monitor.running():
+        async with outboxes:
+            await outboxes.migrate()
+        await monitor.health()
+
+    with pytest.raises(StoreError, match="open"):
+        await outboxes["acme"].store.stats()
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    "broker",
+    [
+        pytest.param((kind, *one.values), id=kind, marks=one.marks)
+        for kind in ("rabbitmq", "kafka", "nats", "redis")
+        for one in servers.needed(getattr(servers, f"{kind}_servers")()[:1], kind)
+    ],
+)
+def test_each_tenant_has_its_own_lag(broker, urls, billing, tmp_path):
+    async def run(made):
+        routes = (Route(per_outbox=True, topic=made.topic),)
+        settings = Settings(outboxes=urls, broker=f"{made.url}&declare=true", routes=routes)
+        async with Outboxes(settings, observers=()) as outboxes:
+            await outboxes.migrate()
+            async with outboxes.running_consumer(billing):
+                pass
+            put(outboxes["bolt"])
+            async with monitored(outboxes, billing) as endpoint, outboxes.running_relay():
+                series = "consumer_lag_messages{{broker=default,consumer=billing,outbox={}}}"
+                await reaches(endpoint, series.format("bolt"), 1)
+                await reaches(endpoint, series.format("acme"), 0)
+
+    with place(*broker, tmp_path) as made:
+        asyncio.run(run(made))
 
 
 def test_each_outbox_has_its_own_log_burst(caplog):

@@ -66,9 +66,9 @@ def discover(shop, *names, **urls):
     new.replace(shop.path / "tenants.json")
 
 
-def put(tenant, count=1, *, type="shop.order-placed", size=2):
+def put(tenant, count=1, *, kind="shop.order-placed", size=2):
     settings = Settings.load().for_outbox(tenant, f"sqlite:///{tenant}.db")
-    messages = [Message(type=type, payload=b"1" * size) for _ in range(count)]
+    messages = [Message(type=kind, payload=b"1" * size) for _ in range(count)]
     with closing(sqlite3.connect(f"{tenant}.db")) as connection, connection:
         connection.execute("BEGIN IMMEDIATE")
         Postroom(settings).sync_outbox.put(connection, *messages)
@@ -175,7 +175,7 @@ def test_consume_drains_tenants_modules_and_other_databases(tenants):
         tenants.subscribe(group, "shop.signed-up")
     put("acme", 2)
     put("bolt")
-    put("bolt", type="shop.signed-up")
+    put("bolt", kind="shop.signed-up")
     assert tenants.cli("relay", "--until-empty").code == 0
     paths = ["tenants:billing", "tenants:mail", "tenants:audit"]
 
@@ -225,7 +225,7 @@ def test_a_failed_discovery_leaves_the_outboxes_of_the_settings(tenants):
 
 def test_one_outbox_is_not_blamed_for_the_queues_of_another(tenants):
     (dead,) = tenants.reject("billing@bolt", Message(type="bolt.shop.order-placed", payload=b"1"))
-    put("bolt", type="shop.order-paid")
+    put("bolt", kind="shop.order-paid")
     put("bolt")
     assert tenants.cli("relay", "--until-empty").code == 0
 

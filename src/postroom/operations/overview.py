@@ -167,6 +167,8 @@ class Overviews:
             *(one.close() for one in self._inboxes.values()),
         )
         await self._shared.close()
+        if not self._outboxes.is_open:  # a reading may have opened their stores again
+            await asyncio.gather(*(member.close() for member in self._readings))
         self._slots = self._new_slots()  # the next use may be on another event loop
 
     def _new_slots(self) -> Slots:
