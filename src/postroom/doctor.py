@@ -300,7 +300,7 @@ async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Find
         if not found and (split := await split_keys_in_outbox(consumer, broker)):
             found.append(split)
     if isinstance(broker, SubscriptionChecker) and consumer.topics:
-        found += await broker.check_subscription(consumer.name, consumer.topics, repair=False)
+        found += await broker.check_subscription(consumer.group, consumer.topics, repair=False)
     for one in found:
         yield Finding(about=f"consumer {consumer.name}", problem=one.problem, fix=one.fix)
 

@@ -17,6 +17,7 @@ from postroom.errors import (
     StoreUnavailable,
     TopologyMissing,
 )
+from postroom.operations.groups import introduce, is_own_group
 from postroom.operations.status import collect_status, ping
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX, Settings
@@ -129,7 +130,7 @@ class _Checker:
                 prepared.append(available[-1])
                 if isinstance(consumer.store, Store) and consumer.store is not postroom.store:
                     stores[name] = consumer.store
-        postroom.know(consumer.name for consumer in prepared)
+        postroom.know(consumer.group for consumer in prepared)
         for name, store in stores.items():
             await self._collect(name, self._store_findings(name, store))
         for consumer in available if self._probe else ():
@@ -184,7 +185,7 @@ class _Checker:
         if found := await doctor.alembic(name, store):
             self._notes.append(found)
         now, inboxes = await store.now(), await store.inboxes(window=doctor.SETTLED)
-        self._postroom.know(each.consumer for each in inboxes)
+        introduce(self._postroom, (each.consumer for each in inboxes))
         for one in doctor.successors(inboxes, now):
             yield one
         yield await doctor.old_dead(store, self._postroom.settings.retention)
@@ -202,10 +203,12 @@ class _Checker:
         yield await doctor.broker_retention(name, broker, topics, settings.retention)
         yield await doctor.compacted(name, broker, topics)
         for check in (
-            doctor.idle_queues(broker, [consumer.name for consumer in consumers]),
+            doctor.idle_queues(broker, [consumer.group for consumer in consumers]),
             *(doctor.subscription(consumer, broker) for consumer in consumers),
             doctor.diagnosed(about, broker),
             doctor.old_letters(broker, settings.retention),
         ):
             async for one in check:
-                yield one
+                group = one.about.removeprefix("group ")
+                if group == one.about or is_own_group(self._postroom, group):
+                    yield one

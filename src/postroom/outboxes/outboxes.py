@@ -279,6 +279,11 @@ class Outboxes:
     async def _close_stores(self) -> None:
         await asyncio.gather(*(member.close() for member in self._members.values()))
 
+    @property
+    def is_open(self) -> bool:
+        """Whether this object is inside its `async with` block."""
+        return self._opened is not None
+
     def _require_open(self) -> None:
         if self._opened is None:
             raise StoreError("the outboxes are not open: `async with outboxes:` opens them")
