@@ -284,6 +284,11 @@ class Outboxes:
         unnamed, self._unnamed = self._unnamed, {}
         await asyncio.gather(*(one.close() for one in (*self._members.values(), *unnamed.values())))
 
+    @property
+    def is_open(self) -> bool:
+        """Whether this object is inside its `async with` block."""
+        return self._opened is not None
+
     def _require_open(self) -> None:
         if self._opened is None:
             raise StoreError("the outboxes are not open: `async with outboxes:` opens them")
