@@ -131,6 +131,8 @@ def test_guide_from_an_empty_folder(tmp_path):
     for block in blocks("docs/guides/django.md"):
         if block.language == "console":
             run_console(block.text, tmp_path)
+        elif block.language == "sh":
+            assert block.text.startswith("pip install")
         elif block.title is None:
             compile(block.text, "django.md", "exec")
         else:
