@@ -395,7 +395,9 @@ def _headings_of(
 def suggestion(name: str, known: Iterable[str]) -> str:
     """Return `did you mean ...?`, or a list of all known names if none is close."""
     known = list(known)
-    close = difflib.get_close_matches(name, known, n=1)
+    close = difflib.get_close_matches(name, known, n=1) or [
+        one for one in known if one == str(name).lower()
+    ]
     return f"did you mean {close[0]!r}?" if close else f"known here: {', '.join(known)}"
 
 

@@ -412,12 +412,14 @@ async def in_background(
 
 def require_unique_names(consumers: Iterable[Consumer]) -> None:
     """Reject two consumers with the same name: each would get only some of the messages."""
-    seen: set[tuple[str, str | None]] = set()
+    seen: set[tuple[object, ...]] = set()
     for consumer in consumers:
-        # The same name on another broker is allowed: that is how a consumer migrates.
-        if (consumer.group, consumer.broker) in seen:
+        # The same name on another broker is allowed: that is how a consumer migrates. Without a
+        # broker, it is allowed in another database.
+        database = None if consumer.broker else getattr(consumer.store, "url", None)
+        if (place := (consumer.group, consumer.broker, database)) in seen:
             raise SettingsError(
                 f"two consumers are called {consumer.name!r}, and each would get only some of "
                 "the messages: give each a unique name"
             )
-        seen.add((consumer.group, consumer.broker))
+        seen.add(place)

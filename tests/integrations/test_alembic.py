@@ -4,7 +4,9 @@ import asyncio
 import io
 import re
 import sqlite3
+import textwrap
 import warnings
+from argparse import Namespace
 from contextlib import closing, contextmanager
 from urllib.parse import quote
 
@@ -21,6 +23,7 @@ from postroom.integrations.alembic import ignore_tables, upgrade_tables
 from postroom.operations import Operations
 from postroom.stores.ddl import LATEST
 from tests.postgresql import AWKWARD, database
+from tests.programs.test_docs import blocks
 from tests.servers import needed, postgresql_servers
 
 SCHEMA = AWKWARD + ":name $migration$"
@@ -347,6 +350,24 @@ def test_a_schema_per_tenant(on_postgresql, select):
     assert project.sql("select schemaname from pg_tables where tablename = 'postroom_outbox'") == [
         ("acme",)
     ]
+
+
+def test_autogenerate_finds_nothing_for_a_tenant_of_the_guide(on_postgresql):
+    project = on_postgresql
+    (recipe,) = [one.text for one in blocks("docs/guides/alembic.md") if "x_argument" in one.text]
+    project.edit(
+        "connect() as connection:", "connect() as connection:\n" + textwrap.indent(recipe, " " * 8)
+    )
+    project.edit("MetaData()", "MetaData(); sa.Table('orders', target_metadata)")
+    project.revise(f"op.create_table('orders'); upgrade_tables({LATEST})")
+    project.sql("create table tenants ()")
+
+    for tenant in ("acme", "Globex-2"):
+        project.config.cmd_opts = Namespace(x=[f"tenant={tenant}"])
+        project.upgrade()
+        project.check()
+
+        project.assert_current(f"?schema={tenant}")
 
 
 def test_autogenerate_still_sees_the_applications_tables_and_hooks(on_postgresql):

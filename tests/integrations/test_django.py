@@ -233,6 +233,12 @@ def test_store_connects_as_django_does(tmp_path, postgresql):
     ("settings", "expected"),
     [
         pytest.param({"POSTROOM": {"brokr": "memory:"}}, "E001.*did you mean.*broker", marks=soak),
+        pytest.param({"POSTROOM": {"BROKER": "memory:"}}, "E001.*mean 'broker'", marks=soak),
+        pytest.param(
+            {"DATABASES": {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "a"}}},
+            "W002.*no broker is configured",
+            marks=soak,
+        ),
         pytest.param({"POSTROOM": {"broker": "nope://"}}, "E001.*unknown scheme", marks=soak),
         pytest.param({"POSTROOM": {"store": "memory:"}}, "E001.*from DATABASES", marks=soak),
         pytest.param({"POSTROOM": {"databases": "other"}}, "E001.*list of aliases", marks=soak),
@@ -252,6 +258,31 @@ def test_system_check(tmp_path, settings, expected):
     printed = site.manage("check", "--fail-level", "WARNING", code=1)
 
     assert re.search(expected, printed), printed
+
+
+@soak
+def test_commands_cover_every_database_and_suggest_the_commands_of_django(tmp_path):
+    routes = [{"consumers": ["billing"]}]
+    site = Site(tmp_path, POSTROOM={"databases": ["default", "other"], "routes": routes})
+    site.manage("migrate")
+
+    for command, code in (("status", 3), ("doctor", 1)):
+        printed = site.manage("postroom", command, code=code)
+        assert "`python -m django migrate --database other`" in printed
+
+    site.manage("migrate", "--database", "other")
+    (tmp_path / "local.py").write_text(
+        "from shop.billing import *\n"
+        "first = DjangoConsumer('billing', broker=None, handlers=billing.handlers)\n"
+        "other = DjangoConsumer('billing', broker=None, using='other')\n"
+        "other.on(Placed)(lambda event, _: print('handled', event.order))\n"
+    )
+    put = "with transaction.atomic('other'): put(Placed('7'), using='other')"
+    site.manage("shell", "-c", f"from local import *\nfrom django.db import transaction\n{put}")
+
+    printed = site.manage("postroom", "consume", "local:first", "local:other", "--until-empty")
+
+    assert "handled 7" in printed
 
 
 @soak

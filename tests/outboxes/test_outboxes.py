@@ -24,6 +24,7 @@ from postroom import (
 from postroom.connections import sqlite3_transactions
 from postroom.drivers import open_store
 from postroom.errors import SettingsError, StoreError
+from postroom.integrations.asgi import Lifespan
 from postroom.outboxes import discovery
 from postroom.settings import Discovery
 from tests.matrix import brokers
@@ -320,6 +321,39 @@ def test_databases_are_told_apart_although_their_redacted_urls_are_equal():
     urls = {name: f"postgresql://db:5432/{name}?user=me@example.com" for name in ("a", "b")}
 
     assert list(Outboxes(Settings(outboxes=urls, broker="memory:"))) == ["a", "b"]
+
+
+async def test_open_finds_a_new_tenant_and_its_removal_reports_unsent_messages(tenants):
+    listed = {}
+
+    async with tenants.outboxes(discover=listed.copy) as outboxes:
+        listed.update(tenants.urls("acme"))
+        await (await outboxes.open("acme")).store.migrate()
+        tenants.put(outboxes, "acme", "1")
+        listed.clear()
+        await outboxes.refresh()
+
+    (warning,) = [one for one in tenants.events if isinstance(one, events.Warned)]
+    assert warning.outbox == "acme"
+    assert "unsent or dead messages stay" in warning.problem
+
+
+async def test_a_lifespan_takes_later_handlers_and_waits_for_the_discovery(tenants):
+    results = [None]
+    often = Discovery(interval=timedelta(milliseconds=10))
+    outboxes = tenants.outboxes(discover=lambda: results[-1], discovery=often, routes=PER_TENANT)
+    consumer = TenantConsumer("billing", begin_for=tenants.begin)
+    lifespan = Lifespan(outboxes, consumer)
+    tenants.recording(consumer)
+
+    async with lifespan():
+        assert not outboxes.health.report().ready
+        results.append(tenants.urls("acme"))
+        await (await outboxes.open("acme")).store.migrate()
+        tenants.put(outboxes, "acme", "1")
+        await tenants.wait_for(events.Committed, "acme")
+
+    assert tenants.bills("acme") == [("acme", "1")]
 
 
 async def test_a_new_url_replaces_the_outbox(tenants):

@@ -108,6 +108,11 @@ def test_tutorial(page: str, tmp_path: Path) -> None:
     follow(blocks(page), tmp_path)
 
 
+@pytest.mark.slow
+def test_the_tenants_of_the_guide(tmp_path):
+    follow(list(blocks("docs/guides/outboxes.md"))[:3], tmp_path)
+
+
 def test_a_shop_on_servers(postgresql: str, rabbitmq: str, tmp_path: Path) -> None:
     """The same for the page that needs PostgreSQL and RabbitMQ."""
     config, *others = blocks("docs/guides/servers.md")

@@ -8,7 +8,7 @@ import typer
 from postroom._redact import redacted
 from postroom.cli.doctor_all import check_all
 from postroom.cli.loader import Consumers, load_consumers
-from postroom.cli.output import echo, print_json
+from postroom.cli.output import echo, print_json, reworded
 from postroom.cli.runtime import (
     Json,
     chosen_settings,
@@ -64,8 +64,9 @@ def doctor(
         for name in report.checked:
             echo(f"checked {name}")
         for one in report.findings:
-            echo(f"! {one.about}: {redacted(one.problem)}", "yellow")
-            echo(f"  -> {redacted(one.fix)}")
+            echo(f"! {one.about}: {reworded(redacted(one.problem))}", "yellow")
+            if one.fix:
+                echo(f"  -> {reworded(redacted(one.fix))}")
         for one in report.warnings:
             echo(f"warning: {one.about}: {one.problem}")
             echo(f"  -> {one.fix}")

@@ -9,7 +9,7 @@ from postroom._redact import redacted
 from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed
 from postroom.cli.outboxes import about, on_each, outboxes_by_item
-from postroom.cli.output import echo, print_json
+from postroom.cli.output import echo, print_json, reworded
 from postroom.cli.runtime import fail_if, opened_all
 from postroom.doctor import Finding
 from postroom.operations import CheckReport, Operations
@@ -72,9 +72,10 @@ def _document(finding: Finding, names: Sequence[str]) -> dict[str, object]:
 
 def _print(kind: str, finding: Finding, names: Sequence[str]) -> None:
     text = f"{finding.about}: {redacted(finding.problem)}"
-    text = about(names, text) if names else text
+    text = reworded(about(names, text) if names else text)
     if kind == "findings":
         echo(f"! {text}", "yellow")
     else:
         echo(f"{kind.removesuffix('s')}: {text}")
-    echo(f"  -> {_fix(finding, names)}")
+    if finding.fix:
+        echo(f"  -> {reworded(_fix(finding, names))}")

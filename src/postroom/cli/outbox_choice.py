@@ -8,7 +8,7 @@ from postroom.cli.loader import add_working_directory
 from postroom.cli.output import eprint
 from postroom.errors import SettingsError
 from postroom.outboxes.discovery import Discoverer
-from postroom.settings import DEFAULT_OUTBOX, Settings, suggestion
+from postroom.settings import DEFAULT_OUTBOX, Settings, check_outbox_name, suggestion
 
 _LISTED = 20
 
@@ -49,8 +49,16 @@ async def _discovered(settings: Settings) -> Mapping[str, str]:
     if (callback := settings.discovery.callback) is None:
         return {}
     add_working_directory()
-    found: Mapping[str, object] = await Discoverer(callback).urls()
-    return {str(name): url for name, url in found.items() if isinstance(url, str)}
+    found = await Discoverer(callback).urls()
+    return {name: url for name, url in found.items() if _is_valid(name, url)}
+
+
+def _is_valid(name: object, url: object) -> bool:
+    try:
+        check_outbox_name(name)
+    except SettingsError:
+        return False
+    return isinstance(url, str)
 
 
 def _choose(names: Collection[str]) -> str:

@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
@@ -26,6 +26,22 @@ _UNWRAPPED = ("id", "head")
 _MAX_CELL = 5_000
 """The maximum length of a cell. Rows are padded to the widest, and a Kafka key can be huge."""
 _OUTBOX: ContextVar[str | None] = ContextVar("outbox", default=None)
+_REWORD: ContextVar[Callable[[str], str]] = ContextVar("reword", default=str)
+
+
+@contextmanager
+def rewording(reword: Callable[[str], str]) -> Iterator[None]:
+    """During the block, adapt hints and errors to the framework that runs the command."""
+    token = _REWORD.set(reword)
+    try:
+        yield
+    finally:
+        _REWORD.reset(token)
+
+
+def reworded(text: str) -> str:
+    """Return a hint or an error as `rewording` adapts it."""
+    return _REWORD.get()(text)
 
 
 @contextmanager
@@ -94,7 +110,7 @@ def eprint(text: str, style: str = "", *, wrap: bool = True) -> None:
     A command to copy must not `wrap`.
     """
     if wrap:
-        text = with_outbox_option(text, _OUTBOX.get())
+        text = reworded(with_outbox_option(text, _OUTBOX.get()))
     with suppress(OSError):
         err().print(Text(printable(text), style=style), soft_wrap=not wrap)
 

@@ -69,12 +69,11 @@ def show(
     """Show one message, its timeline and, if it waits, why and the command that frees it."""
     consumers = {path: load_consumer(path) for path in paths or ()}
 
-    if covers_all(context):
-        outbox = run(_locate(context, message_id))
-        context.obj = replace(global_options(context), outbox=outbox)
-        context.with_resource(suggesting_outbox(outbox))
-
     async def work() -> Timeline:
+        # On one event loop, because an async discovery callback may keep connections.
+        if covers_all(context):
+            outbox = await _locate(context, message_id)
+            context.obj = replace(global_options(context), outbox=outbox)
         async with opened(context) as postroom:
             return await Operations(postroom).timeline(
                 message_id, *for_outbox(postroom, consumers.values())
@@ -82,6 +81,7 @@ def show(
 
     with suggesting({MessageNotFound: _FULL_ID if _ID_PREFIX.fullmatch(message_id) else _DELETED}):
         timeline = run(work())
+    context.with_resource(suggesting_outbox(global_options(context).outbox))
     print_notices(timeline.warnings)
     rows = [one for one in timeline.entries if route in {None, one.route}]
     if route is not None and not rows:

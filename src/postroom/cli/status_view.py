@@ -9,7 +9,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from postroom.broker import QueueStatus
-from postroom.cli.output import age, build_table, printable
+from postroom.cli.output import age, build_table, printable, reworded
 from postroom.lane import LANES
 from postroom.message import State
 from postroom.operations import BrokerStatus, Status
@@ -95,7 +95,9 @@ def tables(status: Status) -> list[RenderableType]:
 def problem_lines(status: Status, problems: Sequence[str]) -> list[Text]:
     """Render these problems, and the warnings and notes of the status."""
     problems = [*problems, *(f"warning: {each}" for each in _notices(status, "warning"))]
-    lines = [Text(printable(f"! {problem}", kept=""), style="yellow") for problem in problems]
+    lines = [
+        Text(printable(f"! {reworded(problem)}", kept=""), style="yellow") for problem in problems
+    ]
     notes = _notices(status, "note")
     if not problems:
         scope = " in what can be inspected" if notes else ""

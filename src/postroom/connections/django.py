@@ -74,6 +74,21 @@ def run(connection: Any, statement: Statement) -> int:
         return int(cursor.rowcount)
 
 
+def _in_block(connection: Any) -> bool:
+    # Django makes the same exception for the blocks of a TestCase in atomic(durable=True).
+    return not all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+
+
+def _other_block() -> str:
+    """Return a hint if the caller's block is on another database."""
+    from django.db import connections
+
+    for one in connections.all(initialized_only=True):
+        if _in_block(one):
+            return f". The open block is on {one.alias!r}: to join it, pass using={one.alias!r}"
+    return ""
+
+
 def require(connection: Any) -> None:
     """Raise `NoTransaction` unless the connection is in an atomic block that can still commit."""
     if connection.vendor not in VENDORS:
@@ -81,12 +96,12 @@ def require(connection: Any) -> None:
             f"the Django database {connection.alias!r} is on {connection.display_name}; Postroom "
             "supports SQLite and PostgreSQL"
         )
-    # Django makes the same exception for the blocks of a TestCase in atomic(durable=True).
-    if all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks):
+    if not _in_block(connection):
         using = "" if connection.alias == "default" else f"using={connection.alias!r}"
         opening = f"with transaction.atomic({using}):"
         reason = _ONLY_TEST_CASE if connection.atomic_blocks else _NOT_BEGUN
-        raise NoTransaction(reason.format(alias=connection.alias, opening=opening), opening=opening)
+        reason = reason.format(alias=connection.alias, opening=opening)
+        raise NoTransaction(reason + _other_block(), opening=opening)
     if connection.closed_in_transaction or connection.connection is None:
         raise NoTransaction(CLOSED)
     if connection.needs_rollback:

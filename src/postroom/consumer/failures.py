@@ -193,7 +193,7 @@ def _from_handler(error: BaseException) -> TracebackType | None:
 
 def inbox_error(consumer: str, error: BaseException) -> PostroomError:
     """Return the error for a consumer that is permanently unable to write to its inbox."""
-    reason = reason_of(error)
+    reason = reason_of(error).partition("\n[SQL: ")[0]  # SQLAlchemy appends Postroom's statement
     if isinstance(error, TypeError | PutRefused):
         return SettingsError(
             f"consumer {consumer!r} cannot begin a transaction: {reason}; {BEGIN_HINT}"

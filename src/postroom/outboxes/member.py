@@ -10,14 +10,23 @@ from typing import Self
 from postroom import events
 from postroom.app import Postroom
 from postroom.broker import Broker
+from postroom.doctor import Finding
 from postroom.errors import StoreError
+from postroom.message import State
 from postroom.observe.health import Report
 from postroom.observers import Observers
 from postroom.outboxes.discovery import reason_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
-from postroom.store import Store
+from postroom.store import Query, Store
 
+_LAST_QUERY = 2.0
+_UNFINISHED = tuple(state for state in State if state is not State.SENT)
+_LEFT_BEHIND = Finding(
+    about="discovery",
+    problem="the outbox was removed from the list, and unsent or dead messages stay in its tables",
+    fix="list it again if they must be delivered",
+)
 _RECOVERY = 1.0
 """Seconds for which a restarted relay or consumer must run to count as recovered."""
 
@@ -100,7 +109,16 @@ class Member(Postroom):
         """Close the store as soon as nothing runs on it."""
         self._retired = True
         if not self._running:
+            await self._warn_of_unsent()
             await self.close()
+
+    async def _warn_of_unsent(self) -> None:
+        if not self._is_open:
+            return
+        with suppress(StoreError, TimeoutError):  # its database may be gone already
+            async with asyncio.timeout(_LAST_QUERY):
+                if await self.store.find(Query(states=_UNFINISHED), limit=1):
+                    self._report(_LEFT_BEHIND)
 
     def report(self) -> Report:
         """Return its health; what has failed is restarted here, and needs no new process."""

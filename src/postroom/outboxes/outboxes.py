@@ -110,7 +110,8 @@ class Outboxes:
         self._discoverer = None if callback is None else Discoverer(callback)
         self._warn_of_broker = DEFAULT_BROKER not in given
         self._actor = actor
-        self._patient = patient
+        self.patient = patient
+        """Whether `async with` survives a failed discovery, and retries it."""
         self._pools = WeakValueDictionary[object, Any]()
         self._changed = asyncio.Event()
         self._refreshing = asyncio.Lock()
@@ -156,8 +157,13 @@ class Outboxes:
         return [one for one in self._members.values() if _location(one.store) == location]
 
     async def open(self, name: str) -> Postroom:
-        """Return an outbox's `Postroom` with its store open, until this object closes."""
+        """Return an outbox's `Postroom` with its store open, until this object closes.
+
+        For an unknown name, the discovery callback is called first: the tenant may be new.
+        """
         self._require_open()
+        if name not in self:
+            await self.refresh()
         return await self[name].__aenter__()
 
     async def migrate(self) -> Mapping[str, Sequence[str]]:
@@ -262,7 +268,7 @@ class Outboxes:
                 opened.push_async_callback(broker.close)
             opened.push_async_callback(self._close_stores)
             if self._discoverer is not None:
-                await (self._try_refresh() if self._patient else self.refresh())
+                await (self._try_refresh() if self.patient else self.refresh())
                 refreshing = asyncio.create_task(self._refresh_periodically(), name=_DISCOVERY)
                 opened.push_async_callback(asyncio.wait, (refreshing,))
                 opened.callback(refreshing.cancel)

@@ -65,10 +65,10 @@ class TenantConsumer:
             begin, AbstractContextManager | AbstractAsyncContextManager
         ):
             raise SettingsError(f"consumer {self.name!r}: {_BEGIN_FOR}")
+        self._template.handlers.complete = True
         return replace(self.template(tenant), begin=begin, store=postroom.store)
 
     def template(self, tenant: str) -> Consumer:
         """Return a tenant's consumer without its database: for its topics and group, not to run."""
-        handlers = self._template.handlers
-        handlers.complete = True
-        return replace(self._template, tenant=tenant, handlers=handlers.of_tenant(tenant))
+        handlers = self._template.handlers.of_tenant(tenant)
+        return replace(self._template, tenant=tenant, handlers=handlers)

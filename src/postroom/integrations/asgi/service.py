@@ -131,6 +131,8 @@ class Service:
         return self._tasks[-1]
 
     async def _run(self, main: _Task) -> None:
+        if isinstance(self._postroom, Outboxes):
+            self._postroom.patient = True  # the database that lists the tenants may be down
         async with self._postroom:
             if self._relay and isinstance(self._postroom, Postroom):
                 await _require_tables(self._postroom.store)

@@ -23,7 +23,13 @@ def check_settings(**_: object) -> list[CheckMessage]:
 
 def _check_database(alias: str) -> Iterator[CheckMessage]:
     settings, connection = settings_of(alias), connections[alias]
-    Postroom(settings)  # checks the URLs, and that their client libraries are installed
+    postroom = Postroom(settings)  # checks the URLs, and that their client libraries are installed
+    if (found := postroom.implicit_broker()) is not None:
+        yield Warning(
+            f"For the database {alias!r}, {found.problem}.",
+            hint='Set POSTROOM = {"broker": "URL"}, or the variable POSTROOM_BROKER.',
+            id="postroom.W002",
+        )
     if connection.vendor != "sqlite" or settings.store.startswith(IN_MEMORY):
         return
     mode = connection.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"

@@ -3,19 +3,20 @@
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import fields
+from dataclasses import fields, replace
 from typing import Any, TypeVar
 
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from postroom.codecs import decode
-from postroom.consumer import Consumer, Result
+from postroom.consumer import Consumer, ParkGaps, Result
 from postroom.consumer.options import ConsumerOptions
 from postroom.events import DeadLettered, Event, HandlerFailed
 from postroom.integrations.django.consumer import DjangoConsumer
 from postroom.integrations.django.outbox import get_postroom
 from postroom.integrations.django.tables import outbox_entries
 from postroom.message import Message, message_type
+from postroom.route import DEFAULT_BROKER, Routes
 from postroom.testing import delivering
 
 T = TypeVar("T")
@@ -60,8 +61,9 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
 
     postroom = get_postroom(consumer.using)
     options = {one.name: getattr(consumer, one.name) for one in fields(ConsumerOptions)}
-    local = Consumer(**options | {"begin": begin})
-    local = local.within(postroom.routes, [observe], postroom.settings.limits)
+    options["routes"] = consumer.routes or postroom.routes
+    local = Consumer(**_ignoring_stored_rows(options) | {"begin": begin})
+    local = local.within(observers=[observe], limits=postroom.settings.limits)
     results: list[Result] = []
     for connection in shared:
         connection.inc_thread_sharing()
@@ -74,3 +76,13 @@ def deliver(consumer: DjangoConsumer, *events: object) -> list[Result]:
         for connection in shared:
             connection.dec_thread_sharing()
     return results
+
+
+def _ignoring_stored_rows(options: dict[str, Any]) -> dict[str, Any]:
+    """Make a local consumer handle a delivery now, although a put has stored it in the inbox."""
+    routes = options["routes"]
+    if not any(options["name"] in route.consumers for route in routes):
+        return options
+    unpublished = Routes([replace(route, publish=False) for route in routes])
+    mode = options["mode"] if isinstance(options["versions"], ParkGaps) else "broker"
+    return options | {"routes": unpublished, "mode": mode, "broker": DEFAULT_BROKER}

@@ -369,4 +369,4 @@ class PostgresqlStore(SqlStore):
 
     async def _check(self, tx: Transaction) -> None:
         await require_utf8(tx, self._database.location)
-        await check(tx, self._migrations, self._database.location)
+        await check(tx, self._migrations, self.url)

@@ -4,6 +4,7 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from django.conf import settings
 from django.db import IntegrityError, connection, transaction
 from django.test import TestCase, override_settings
 
@@ -41,6 +42,10 @@ class PutTests(TestCase):
 
     def test_put_is_refused_in_the_transaction_of_the_test_alone(self):
         with pytest.raises(NoTransaction, match="TestCase"):
+            put(Placed("1"))
+
+    def test_put_names_the_database_whose_block_is_open(self):
+        with transaction.atomic(using="other"), pytest.raises(NoTransaction, match="using='other'"):
             put(Placed("1"))
 
     def test_savepoint_rolls_back_only_its_own_puts(self):
@@ -125,6 +130,21 @@ class HandlerTests(TestCase):
         assert results == [Result.DONE, Result.DUPLICATE]
         assert invoices() == ["1"]
         assert [one.headers["causation-id"] for one in outbox_messages()] == [message.id]
+
+    def test_local_consumer_handles_what_a_put_has_stored_for_it(self):
+        for order, publish in (("1", False), ("2", True)):
+            route = {
+                "name": "local",
+                "types": ["shop.placed"],
+                "consumers": ["billing"],
+                "publish": publish,
+            }
+            with override_settings(POSTROOM={**settings.POSTROOM, "routes": [route]}):
+                with transaction.atomic():
+                    (message,) = put(Placed(order))
+
+                assert deliver(billing, message, message) == [Result.DONE, Result.DUPLICATE]
+        assert invoices() == ["1", "2"]
 
     def test_handler_sees_test_data_and_its_error_is_raised(self):
         Invoice.objects.create(order="secret")

@@ -1,5 +1,6 @@
 """`manage.py postroom`: the `postroom` command with Django's settings."""
 
+import re
 import shlex
 from argparse import Namespace
 from collections.abc import Sequence
@@ -11,6 +12,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from postroom.cli.exit_codes import Exit
 from postroom.cli.main import app
+from postroom.cli.output import rewording
 from postroom.cli.runtime import GlobalOptions
 from postroom.errors import SettingsError
 from postroom.integrations.django.conf import command_settings
@@ -18,6 +20,8 @@ from postroom.integrations.django.store_url import IN_MEMORY
 from postroom.settings import Settings
 
 _WITHOUT_SETTINGS = {"--help", "--version"}
+_INIT = re.compile(r"`postroom (?:--outbox (\S+) )?init`")
+_TEMPLATE_HINT = "`postroom init` in an empty folder writes a file with every setting"
 
 
 class _Parser(CommandParser):
@@ -75,6 +79,7 @@ class Command(BaseCommand):
         given = GlobalOptions(given=settings, program=self._program)
         args = ("--debug", *args) if options.get("traceback") else args
         with ExitStack() as stack:
+            stack.enter_context(rewording(self._reword))
             if options.get("stdout"):
                 stack.enter_context(redirect_stdout(options["stdout"]))
             if options.get("stderr"):
@@ -89,6 +94,18 @@ class Command(BaseCommand):
                 raise CommandError(
                     f"postroom exited with code {end.code}", returncode=end.code
                 ) from None
+
+    def _reword(self, text: str) -> str:
+        """Name Django's commands and settings in a hint."""
+        launcher, _, own = self._program.partition(" postroom")
+
+        def migrate(found: re.Match[str]) -> str:
+            database = f" --database {found[1]}" if found[1] else ""
+            return f"`{launcher} migrate{own}{database}`"
+
+        text = text.replace(_TEMPLATE_HINT, "docs/guides/django.md describes the POSTROOM setting")
+        text = _INIT.sub(migrate, text).replace("`postroom ", f"`{self._program} ")
+        return text.replace(" in postroom.toml", " in Django's POSTROOM setting")
 
 
 def _launcher(script: str) -> Sequence[str]:
