@@ -379,3 +379,18 @@ async def test_watch_shows_the_totals_of_all_outboxes(tenants):
             assert await read_until(process.stdout, "unsent 3")
         finally:
             process.kill()
+
+
+def test_show_calls_an_async_callback_on_one_event_loop(tenants):
+    (message_id,) = put("bolt")
+    module, loops = sys.modules["tenants"], set()
+    listed = module.urls()
+
+    async def urls():
+        loops.add(asyncio.get_running_loop())
+        return listed
+
+    module.urls = urls
+
+    assert tenants.cli("show", message_id, "--json").json["outbox"] == "bolt"
+    assert len(loops) == 1
