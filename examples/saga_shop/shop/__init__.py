@@ -1,0 +1,1 @@
+"""A shop of four modules, which work together through messages."""

@@ -1,0 +1,1 @@
+"""Accepts orders, and runs the saga that confirms or compensates each."""
