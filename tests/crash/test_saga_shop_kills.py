@@ -41,7 +41,11 @@ def shop(request, tmp_path):
         if database == "postgresql":
             url = stack.enter_context(postgresql.database(servers[database].url))
             variables["SHOP_DATABASE"] = url
-        yield stack.enter_context(copied_shop(tmp_path, **variables))
+        copy = stack.enter_context(copied_shop(tmp_path, **variables))
+        if broker == "kafka":  # it has no namespaces, and keeps the messages of earlier runs
+            for path in tmp_path.glob("shop/*/messages.py"):
+                path.write_text(path.read_text().replace('@message("', f'@message("{place.topic}.'))
+        yield copy
 
 
 async def place_orders(shop, accepted, stop):

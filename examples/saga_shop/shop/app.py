@@ -26,7 +26,8 @@ async def set_up() -> None:
     async with outboxes:
         await outboxes.migrate()
         if isinstance(broker := outboxes.brokers["default"], Builder):
-            await broker.apply_topology({one.name: one.topics for one in consumers})
+            groups = {one.name: one.within(outboxes.routes).topics for one in consumers}
+            await broker.apply_topology(groups)
 
 
 @asynccontextmanager
