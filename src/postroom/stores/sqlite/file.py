@@ -8,6 +8,7 @@ from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 from typing import TypeVar
+from weakref import WeakKeyDictionary
 
 from postroom._commit_poller import VERSION
 from postroom._forks import check
@@ -39,6 +40,8 @@ class File:
         self._worker: ConnectionThread | None = None
         self._watcher: Watcher | None = None
         self._seen: int | None = None
+        self._commits: WeakKeyDictionary[object, asyncio.Event] = WeakKeyDictionary()
+        """For each task that calls `changed`: set if there is a commit that it has not seen."""
         self._pid = os.getpid()
         self._known = False
 
@@ -106,24 +109,31 @@ class File:
         return await thread.run(guarded)
 
     async def changed(self, sleep: Callable[[], Awaitable[None]]) -> None:
-        """Return when another connection has committed since the last call, or `sleep` ends.
+        """Return when another connection committed since this task's last call, or `sleep` ends.
 
         The watcher also detects the store's own commits. The worker connection's data version
         ignores those, so it decides.
         """
         watcher = self._opened(self._watcher)
         await watcher.begin()
+        commit = self._commits.setdefault(asyncio.current_task(), asyncio.Event())
         sleeping = asyncio.ensure_future(sleep())
+        notified = asyncio.ensure_future(commit.wait())
         try:
             while not sleeping.done() and self._watcher is watcher:
                 version = await self._version()
                 if version != self._seen:
                     self._seen = version
+                    for event in self._commits.values():
+                        event.set()
+                if commit.is_set():
+                    commit.clear()
                     return
-                await watcher.commit_or(sleeping)
+                await watcher.commit_or(sleeping, notified)
         finally:
             sleeping.cancel()
-            await asyncio.gather(sleeping, return_exceptions=True)
+            notified.cancel()
+            await asyncio.gather(sleeping, notified, return_exceptions=True)
 
     async def _version(self) -> int:
         return await self.run(

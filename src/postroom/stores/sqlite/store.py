@@ -211,8 +211,8 @@ class SqliteStore(SqlStore):
     async def wait(self, timeout: timedelta) -> None:
         """Wait for the timeout, by the store's clock, or until another connection commits.
 
-        A commit between two calls makes the second return immediately. Intended for one caller at a
-        time.
+        A commit between two calls makes the second return immediately. Several tasks may wait, as
+        a relay and a consumer do, and a commit ends the wait of each.
         """
         await self._file.changed(lambda: self._clock.sleep(timeout.total_seconds()))
 

@@ -6,6 +6,7 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
+from typing import Any
 
 from postroom._commit_poller import VERSION, CommitPoller
 from postroom.errors import StoreError
@@ -32,20 +33,27 @@ class Watcher:
         self._poller = CommitPoller()
         self._closing = False
         self._seen: int | None = None
+        self._watching: asyncio.Future[None] | None = None
 
     async def begin(self) -> None:
         """Record the current data version as the baseline, unless there already is one."""
         if self._seen is None:
             await self._thread.run(self._poll)
 
-    async def commit_or(self, other: "asyncio.Future[None]") -> None:
-        """Return after the next commit, or when the future is done."""
+    async def commit_or(self, *others: "asyncio.Future[Any]") -> None:
+        """Return after the next commit, or when one of the futures is done.
+
+        The thread watches for one caller at a time; a second caller returns when that watch ends.
+        """
+        if self._watching is not None and not self._watching.done():
+            await asyncio.wait({self._watching, *others}, return_when=asyncio.FIRST_COMPLETED)
+            return
         stop = threading.Event()
-        watching = asyncio.ensure_future(
+        self._watching = watching = asyncio.ensure_future(
             self._thread.run(lambda connection: self._follow(connection, stop))
         )
         try:
-            await asyncio.wait({watching, other}, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait({watching, *others}, return_when=asyncio.FIRST_COMPLETED)
         finally:
             stop.set()
             self._poller.interrupt()
