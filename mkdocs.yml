@@ -53,6 +53,7 @@ nav:
       - guides/one-database.md
       - guides/domain-events.md
       - guides/outboxes.md
+      - guides/saga.md
       - guides/use-cases.md
       - guides/foreign-messages.md
       - guides/own-loop.md
