@@ -16,7 +16,9 @@ class Intervals:
     """
 
     def __init__(self, store: Store, options: RelayOptions) -> None:
-        self._store = store if isinstance(store, Sharing) else None
+        # Ask the class first: a proxy's `__getattr__` may do I/O or raise.
+        sharing = hasattr(type(store), "watched")
+        self._store = store if sharing and isinstance(store, Sharing) else None
         self._options = options
 
     @property
