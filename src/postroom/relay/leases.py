@@ -142,6 +142,8 @@ class LaneLeases:
         self._renew_at = None
 
     def _replace(self, lanes: Sequence[Lane], *, lapsed: bool) -> bool:
+        if list(lanes) == list(self._lanes.values()):
+            return False
         before = set(self._lanes.values())
         self._lanes = {(lane.route, lane.number): lane for lane in lanes}
         after = set(lanes)

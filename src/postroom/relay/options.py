@@ -30,7 +30,7 @@ class RelayOptions:
     """Maximum time between two polls of the outbox; a wake-up triggers an earlier one."""
     sweep: timedelta = timedelta(seconds=1)
     """Interval of the sweep that frees held rows that nothing blocks."""
-    idle_poll: timedelta = timedelta(seconds=10)
+    idle_poll: timedelta = timedelta(seconds=20)
     """Replaces `poll` and `sweep` for an idle outbox on a shared pool, which reports each put."""
     keep_sent: bool = True
     """Whether to keep sent rows until they are pruned, instead of deleting them immediately."""

@@ -1,5 +1,6 @@
 """Schedule and run the sweeps of a route's lanes."""
 
+import math
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 
@@ -11,6 +12,9 @@ from postroom.observers import Observers
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.store import Store
+
+_CLOCK_CHECK = 60.0
+"""Seconds between two readings of the store's clock, for one of many outboxes."""
 
 
 class Sweeper:
@@ -28,6 +32,7 @@ class Sweeper:
         self._lanes: Sequence[Lane] = ()
         self._ahead = timedelta(0)
         """How far the store's clock is ahead of the local clock."""
+        self._compared_at = -math.inf
         self._next_at = 0.0
         self._orphans_at = 0.0
         self._immediately = False
@@ -72,17 +77,24 @@ class Sweeper:
             return 0
         self._immediately = self._changed = False
         orphans = now >= self._orphans_at
+        interval = self._intervals.sweep
+        if watched := self._intervals.watched:
+            # Or the route's other loops would see a sweep due meanwhile, and each read in vain.
+            self._next_at = now + interval.total_seconds()
         try:
             swept = await self._store.sweep(lanes, limit=self._options.batch, orphans=orphans)
         except StoreError:
             # Rounds sweep first, so a sweep that always fails must not block their reads.
             self._next_at = self._clock.elapsed() + self._options.sweep.total_seconds()
             raise
-        if orphans:
+        if orphans and not (watched and now < self._compared_at + _CLOCK_CHECK):
             self._ahead = await self._store.now() - self._clock.now()
+            self._compared_at = now
+        if orphans:
             self._orphans_at = now + self._options.sweep.total_seconds()
         ready = swept.due + swept.scheduled + swept.freed
-        interval = self._options.sweep if self._changed or ready else self._intervals.sweep
+        if self._changed or ready:
+            interval = self._options.sweep
         self._next_at = now + interval.total_seconds()
         if ready:
             self._observers.emit(

@@ -19,7 +19,8 @@ from postroom.stores.postgresql.names import Names, queries
 from postroom.stores.postgresql.transaction import Transaction
 
 INTERVAL = 0.05
-"""Seconds between two checks."""
+"""Seconds between two checks; twice that once no outbox has changed for `_QUIET` seconds."""
+_QUIET = 2.0
 _TIMEOUTS = Patience(statement=timedelta(seconds=1))
 """Short, because a lock on one outbox's sequence blocks the check for all of them."""
 _PAUSE = 1.0
@@ -37,7 +38,7 @@ class Watcher:
         )
         self._watches: set[Watch] = set()
         self._task: asyncio.Task[None] | None = None
-        self._retry_at = 0.0
+        self._retry_at = self._changed_at = 0.0
 
     def add(self, watch: "Watch") -> None:
         """Start checking this outbox, unless a check has just failed."""
@@ -63,7 +64,8 @@ class Watcher:
             await self._database.open()
             while self._watches:
                 await self._database.read(self._check)
-                await asyncio.sleep(INTERVAL)
+                quiet = time.monotonic() - self._changed_at > _QUIET
+                await asyncio.sleep(2 * INTERVAL if quiet else INTERVAL)
         except StoreError:  # the relays of the affected outboxes report it
             self._retry_at = time.monotonic() + _PAUSE
         finally:
@@ -88,6 +90,7 @@ class Watcher:
                 active.append((watch, position))
         if not active:
             return
+        self._changed_at = time.monotonic()
         tables = [watch.table for watch, _ in active]
         open_writers = dict(await tx.rows("watch-writers", tables=tables))
         for watch, position in active:

@@ -72,7 +72,7 @@ async def heartbeats(tx: Transaction) -> tuple[list[Heartbeat], int]:
 async def _lock(tx: Transaction) -> None:
     """Serialize renewals, or two relays could acquire the same free lanes."""
     if not tx.single_writer:
-        await tx.value("lock-leases")
+        await tx.change("lock-leases")
 
 
 async def _lanes(tx: Transaction, routes: Iterable[str]) -> dict[LaneId, tuple[int, str | None]]:
