@@ -87,7 +87,7 @@ grace = "25s"
 # poll = "1s"
 # sweep = "1s"
 # Replaces both for an idle outbox that shares a PostgreSQL database with others.
-# idle_poll = "10s"
+# idle_poll = "20s"
 
 # After this many unknown outcomes in a row, a message is published alone.
 # suspect_after = 2
