@@ -20,9 +20,10 @@ from postroom.operations.gauges import database_down, gauges_of, gauges_of_all
 from postroom.operations.members import AnyConsumer, for_reading, members_of
 from postroom.operations.overview import Overview, Overviews, of_outbox
 from postroom.operations.readings import STALE, SharedReading
-from postroom.operations.snapshot import Snapshots, reason_of
+from postroom.operations.snapshot import Snapshots
 from postroom.operations.status import HealthStatus, Status
 from postroom.outboxes import Outboxes, TenantConsumer
+from postroom.outboxes.discovery import reason_of
 
 if TYPE_CHECKING:
     from opentelemetry.metrics import MeterProvider

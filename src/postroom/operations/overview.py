@@ -24,7 +24,7 @@ from postroom.operations.members import (
 from postroom.operations.notices import Notice, with_outbox_option
 from postroom.operations.readings import SharedReading
 from postroom.operations.selection import quick_stats
-from postroom.operations.snapshot import monitored_broker, reason_of
+from postroom.operations.snapshot import monitored_broker
 from postroom.operations.status import (
     BrokerStatus,
     ConsumerStatus,
@@ -38,6 +38,7 @@ from postroom.operations.status import (
     queue_problems,
 )
 from postroom.outboxes import Outboxes
+from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member
 from postroom.route import DEFAULT_BROKER
 from postroom.store import Stats, Store

@@ -9,7 +9,7 @@ from postroom._redact import redacted
 from postroom.app import Postroom
 from postroom.broker import Keeper, LagReader
 from postroom.consumer import Consumer
-from postroom.errors import BrokerError, PostroomError, printable
+from postroom.errors import BrokerError
 from postroom.operations.groups import introduce
 from postroom.operations.readings import SharedReading
 from postroom.operations.selection import known_consumers, quick_stats
@@ -21,6 +21,7 @@ from postroom.operations.status import (
     build_status,
     consumer_status,
 )
+from postroom.outboxes.discovery import reason_of
 from postroom.store import Store
 
 _TIMEOUT = 3.0
@@ -73,11 +74,6 @@ class Snapshots:
         """Cancel the readings that are still running."""
         for one in self._inboxes.values():
             await one.close()
-
-
-def reason_of(error: Exception) -> str:
-    """Return printable text for any error, without passwords."""
-    return redacted(error.reason if isinstance(error, PostroomError) else printable(repr(error)))
 
 
 async def _inbox(postroom: Postroom, store: Store, name: str) -> ConsumerStatus | str:

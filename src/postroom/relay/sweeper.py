@@ -78,7 +78,7 @@ class Sweeper:
         self._immediately = self._changed = False
         orphans = now >= self._orphans_at
         interval = self._intervals.sweep
-        if watched := self._intervals.watched:
+        if self._intervals.watched:
             # Or the route's other loops would see a sweep due meanwhile, and each read in vain.
             self._next_at = now + interval.total_seconds()
         try:
@@ -87,10 +87,8 @@ class Sweeper:
             # Rounds sweep first, so a sweep that always fails must not block their reads.
             self._next_at = self._clock.elapsed() + self._options.sweep.total_seconds()
             raise
-        if orphans and not (watched and now < self._compared_at + _CLOCK_CHECK):
-            self._ahead = await self._store.now() - self._clock.now()
-            self._compared_at = now
         if orphans:
+            await self._compare_clocks(now)
             self._orphans_at = now + self._options.sweep.total_seconds()
         ready = swept.due + swept.scheduled + swept.freed
         if self._changed or ready:
@@ -105,3 +103,8 @@ class Sweeper:
         elif swept.next_due is not None:
             self.within(swept.next_due - self.now())
         return ready
+
+    async def _compare_clocks(self, now: float) -> None:
+        if not self._intervals.watched or now >= self._compared_at + _CLOCK_CHECK:
+            self._ahead = await self._store.now() - self._clock.now()
+            self._compared_at = now

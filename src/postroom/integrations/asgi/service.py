@@ -18,8 +18,8 @@ from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.events import ConsumerStopped, Event, Warned
 from postroom.observe.health import Report
 from postroom.operations import HealthReport, Monitor
-from postroom.operations.snapshot import reason_of
 from postroom.outboxes import Outboxes, TenantConsumer
+from postroom.outboxes.discovery import reason_of
 from postroom.retry import Backoff
 from postroom.store import Query, Store
 

@@ -84,25 +84,20 @@ class PostgresqlStore(SqlStore):
         self._marks = Marks(lookback=LOOKBACK)
         self._progress = Progress()
         self._password = password
-        self._use(
-            Database(
-                dsn,
-                self._sql,
-                size=connections,
-                timeouts=patience or Patience(),
-                now=self._now,
-                password=password,
-            )
+        self._database = Database(
+            dsn,
+            self._sql,
+            size=connections,
+            timeouts=patience or Patience(),
+            now=self._now,
+            password=password,
         )
+        self._dialect = PostgresqlDialect(self._database, self._names)
+        self._database.check = self._check
+        self._database.on_lost = self._forget
         self._listener: Listener | None = None
         self._reader: ReadConnection | None = None
         self._watch: Watch | None = None
-
-    def _use(self, database: Database) -> None:
-        self._database = database
-        self._dialect = PostgresqlDialect(database, self._names)
-        self._database.check = self._check
-        self._database.on_lost = self._forget
 
     def share(self, pools: MutableMapping[object, Any]) -> None:
         """Share connections with the other stores of this URL, if it has a schema or a prefix."""
@@ -111,7 +106,9 @@ class PostgresqlStore(SqlStore):
         timeouts = self._database.timeouts
         new = SharedPool(self.dsn, size=POOL_SIZE, timeouts=timeouts, password=self._password)
         pool = pools.setdefault((self.dsn, self._password), new)
-        self._use(PoolShare(pool, self.dsn, self._sql, size=SHARE_SIZE, now=self._now))
+        self._database = PoolShare(pool, self.dsn, self._sql, size=SHARE_SIZE, now=self._now)
+        self._database.check, self._database.on_lost = self._check, self._forget
+        self._dialect = PostgresqlDialect(self._database, self._names)
         self._watch = Watch(pool.watcher, self._database)
 
     @property
