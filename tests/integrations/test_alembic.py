@@ -22,6 +22,7 @@ from postroom.errors import OperationError, SchemaMismatch, SettingsError
 from postroom.integrations.alembic import ignore_tables, upgrade_tables
 from postroom.operations import Operations
 from postroom.stores.ddl import LATEST
+from postroom.stores.postgresql import PostgresqlStore
 from tests.postgresql import AWKWARD, database
 from tests.programs.test_docs import blocks
 from tests.servers import needed, postgresql_servers
@@ -368,6 +369,22 @@ def test_autogenerate_finds_nothing_for_a_tenant_of_the_guide(on_postgresql):
         project.check()
 
         project.assert_current(f"?schema={tenant}")
+        assert project.sql(f"""select "{tenant}".postroom_behind('a', 'b')""") == [(False,)]
+
+
+def test_doctor_finds_functions_that_depend_on_the_search_path(on_postgresql):
+    project = on_postgresql
+    project.sql(
+        "create schema acme; set search_path = acme;" + PostgresqlStore(project.url).schema()
+    )
+
+    findings = project.doctor("?schema=acme").findings
+    for one in findings:
+        project.sql(one.fix.removeprefix("run: "))
+
+    assert ["created without a schema" in one.problem for one in findings] == [True, True]
+    assert not project.doctor("?schema=acme").findings
+    assert project.sql("select acme.postroom_behind('a', 'b')") == [(False,)]
 
 
 def test_autogenerate_still_sees_the_applications_tables_and_hooks(on_postgresql):

@@ -128,7 +128,7 @@ async def _locate(context: typer.Context, message_id: str) -> str:
     for name, error in results.failed.items():
         eprint(f"warning: outbox {name} was not searched: {error.reason}")
     for name in found[1:]:
-        eprint(f"also in outbox {name}: --outbox {name} shows that")
+        eprint(f"note: outbox {name} also has this message; --outbox {name} shows it there")
     return found[0]
 
 

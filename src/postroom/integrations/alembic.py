@@ -2,12 +2,13 @@
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from itertools import groupby
 from typing import Any
 
 from alembic import context, op
 from alembic.runtime.migration import MigrationContext
+from sqlalchemy import text
 
 from postroom.errors import SettingsError
 from postroom.stores.ddl import Fetch, Step, Tables, table_names, tables_for
@@ -15,6 +16,12 @@ from postroom.stores.ddl import Fetch, Step, Tables, table_names, tables_for
 __all__ = ["drop_tables", "ignore_tables", "upgrade_tables"]
 
 _log = logging.getLogger(__name__)
+
+_SCHEMA = text(
+    "select coalesce((select nspname from pg_class join pg_namespace as n on n.oid = relnamespace"
+    " where pg_class.oid = to_regclass(quote_ident(:table))), current_schema())"
+)
+"""The schema in which the search path finds the table, or would create it."""
 
 NameFilter = Callable[[Any, Any, Any], bool]
 """Alembic's `include_name` hook: it gets a name, its type, and the names of its parents."""
@@ -91,12 +98,14 @@ def _default_schema() -> str | None:
 
 
 def _migration(function: str) -> MigrationContext:
-    try:
-        return op.get_context()
-    except (NameError, AttributeError):
-        raise SettingsError(
-            f"{function}() runs only inside upgrade() or downgrade() of an Alembic revision"
-        ) from None
+    with suppress(NameError, AttributeError):
+        migration = op.get_context()
+        # After a revision has failed, Alembic keeps its context.
+        if migration.as_sql or not getattr(migration.connection, "closed", False):
+            return migration
+    raise SettingsError(
+        f"{function}() runs only inside upgrade() or downgrade() of an Alembic revision"
+    )
 
 
 def _tables(migration: MigrationContext, schema: str | None, prefix: str) -> Tables:
@@ -104,6 +113,10 @@ def _tables(migration: MigrationContext, schema: str | None, prefix: str) -> Tab
         # SQLAlchemy applies this map only to statements that it compiles itself.
         translated = migration.connection.get_execution_options().get("schema_translate_map") or {}
         schema = translated.get(schema, schema)
+        if schema is None and migration.dialect.name == "postgresql":
+            # Functions that are created without a schema would need this search path forever.
+            found = migration.connection.execute(_SCHEMA, {"table": f"{prefix}outbox"}).scalar()
+            schema = None if found == "public" else found
     return tables_for(migration.dialect.name, schema=schema, prefix=prefix)
 
 

@@ -1,7 +1,7 @@
 """Find schema drift in PostgreSQL's catalog, which every role may read."""
 
 from postroom.diagnostics import Problem
-from postroom.stores.postgresql.names import Names, migrations
+from postroom.stores.postgresql.names import Names, identifier, migrations
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sql.drift import RESTORE, Column, Table, differences, expected_tables
 
@@ -36,6 +36,17 @@ async def find_drift(tx: Transaction, names: Names, version: int) -> list[Proble
         for name, arguments in _FUNCTIONS.items()
         if not await tx.value("catalog-function", name=names.quoted(name) + arguments)
     ]
+    if names.schema is not None and names.schema != "public":
+        functions = (names.quoted(name) + _FUNCTIONS[name] for name in ("seen", "behind"))
+        problems += [
+            Problem(
+                problem=f"the function {name} was created without a schema, so consumers fail or "
+                "read other tables unless their search_path starts with this schema",
+                fix=f"run: alter function {name} set search_path = {identifier(names.schema)}",
+            )
+            for name in functions
+            if await tx.value("catalog-needs-path", name=name, prefix=names.prefix)
+        ]
     sequence = names.quoted("place")
     if await tx.value("catalog-unordered", name=sequence):
         problems.append(

@@ -987,6 +987,12 @@ select relpersistence = 'u' from pg_class where oid = to_regclass(:name);
 -- name: catalog-function
 select to_regprocedure(:name) is not null;
 
+-- name: catalog-needs-path
+-- Whether the function finds its table through the caller's search path.
+select strpos(prosrc, 'from ' || :prefix) > 0
+    and strpos(array_to_string(proconfig, ' '), 'search_path=') = 0
+from pg_proc where oid = to_regprocedure(:name);
+
 -- name: catalog-unordered
 select seqcache > 1 or seqincrement < 0 or seqcycle
 from pg_sequence where seqrelid = to_regclass(:name);
