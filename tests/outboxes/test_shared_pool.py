@@ -159,8 +159,9 @@ async def test_a_dropped_schema_is_reported_and_served_again_once_recreated(serv
 async def test_a_schema_that_replaces_another_is_watched(server):
     async with server.relaying("acme"):
         schema = server.outboxes["acme"].store.schema()
-        await asyncio.to_thread(server.execute, "alter schema acme rename to old")
-        await asyncio.to_thread(server.execute, schema)
+        server.execute(f"alter schema acme rename to old; {schema}")
+        # Until a renewal has created the new lanes, only the idle poll would find a message.
+        await until(lambda: server.execute("select 1 from acme.postroom_lane"))
         server.put("acme")
         await server.sent("acme")
 
