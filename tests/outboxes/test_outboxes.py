@@ -367,10 +367,13 @@ async def test_a_new_url_replaces_the_outbox(tenants):
         await outboxes.refresh()
         assert outboxes["acme"] is before
 
+        await outboxes.migrate()
+        tenants.put(outboxes, "acme", "1")
         listed["acme"] = tenants.urls("moved")["moved"]
         await outboxes.refresh()
 
         assert outboxes["acme"].store.url == listed["acme"]
+    assert not tenants.seen(events.Warned)
 
 
 async def test_a_failing_callback_leaves_the_outboxes_running(tenants):

@@ -13,6 +13,7 @@ import pytest
 from postroom import Backoff, Message, Outboxes, RelayOptions, Settings, events
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import BrokerUnavailable
+from postroom.relay.dispatcher import Dispatcher
 from postroom.stores.postgresql.shared_pool import POOL_SIZE
 from tests.postgresql import database
 from tests.servers import needed, postgresql_servers
@@ -107,8 +108,11 @@ async def test_a_late_commit_is_sent_although_a_later_put_committed_first(server
             server.put("acme", late)
             server.put("acme")
             await server.sent("acme")
-            # Let the relay finish the reads that follow a send.
-            await asyncio.sleep(0.3)
+            watch = server.outboxes["acme"].store._watch
+            await until(lambda: watch.position == 2 and len(watch.writers) == 1)
+            signals = watch._changes
+        # The sequence does not move again, so only the end of the writer can cause this.
+        await until(lambda: watch._changes > signals)
         await server.sent("acme", "acme")
 
     assert server.seen(events.Sent) == ["acme", "acme"]
@@ -181,15 +185,23 @@ async def test_slow_statements_leave_the_relay_a_connection(server):
 
 
 async def test_a_slow_publish_that_fails_is_retried_after_its_backoff(server, monkeypatch):
-    publish = MemoryBroker.publish
+    publish, wait_for_work, waiting = MemoryBroker.publish, Dispatcher.wait_for_work, set()
+
+    def record(dispatcher, longest):
+        waiting.add(dispatcher)
+        return wait_for_work(dispatcher, longest)
+
+    def waits_for_the_idle_poll():
+        later = asyncio.get_running_loop().time() + HOUR.total_seconds() / 2
+        return any(one._timer and one._timer.when() > later for one in waiting)
 
     async def fail_once(broker, messages, **options):
         if server.seen(events.Paused):
             return await publish(broker, messages, **options)
-        # Meanwhile the relay's other loop sweeps, and then waits for the idle poll.
-        await asyncio.sleep(0.4)
+        await until(waits_for_the_idle_poll)  # the relay's other loop
         return [BrokerUnavailable("down")] * len(messages)
 
+    monkeypatch.setattr(Dispatcher, "wait_for_work", record)
     monkeypatch.setattr(MemoryBroker, "publish", fail_once)
     async with server.relaying("acme"):
         server.put("acme")

@@ -25,8 +25,8 @@ from postroom.cli.runtime import (
 )
 from postroom.errors import DuplicateRisk
 from postroom.operations import Operations, PruneResult
-from postroom.operations.members import unnamed_member
 from postroom.operations.notices import counted
+from postroom.outboxes.member import unnamed_member
 
 app = typer.Typer()
 
@@ -102,7 +102,7 @@ async def _prune_all(
 ) -> Results[PruneResult]:
     async with opened_all(context) as outboxes:
         # The guard depends only on the options, so an empty store raises its error once for all.
-        empty = unnamed_member(outboxes)
+        empty = unnamed_member(outboxes.settings, outboxes.brokers)
         try:
             await prune_one(await empty.__aenter__())
         finally:

@@ -37,9 +37,10 @@ from postroom.operations.draining import (
     queues_empty,
     remaining,
 )
-from postroom.operations.members import AnyConsumer, belonging_to, for_outbox, unnamed_member
+from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.status import unserved_problems
 from postroom.outboxes import Outboxes
+from postroom.outboxes.member import unnamed_member
 from postroom.outboxes.outboxes import sample_of
 from postroom.relay import Relay
 
@@ -244,7 +245,7 @@ async def _drain_all(
 
     results, rest = await asyncio.gather(
         on_each(outboxes, drain, [name for name in outboxes if own(name)]),
-        on_member(unnamed_member(outboxes, [logs, counter]), drain),
+        on_member(unnamed_member(outboxes.settings, outboxes.brokers, [logs, counter]), drain),
     )
     done = _with_outboxes({**_consumer_counts(consumers, counter), "stored": 0}, results, "stored")
     if isinstance(rest, CommandFailed):

@@ -45,7 +45,7 @@ class DeliveryProcessor:
         self._failures = options.failures
         self._broker_retries = options.mode == "broker"
         """Nothing is stored in this mode, so no stored message can be ahead of a delivery."""
-        self._is_copy = options.copies()
+        self._is_copy = options.broker_copy_check()
         self._database = database
         self._attempts = attempts
         self._versions = versions

@@ -143,8 +143,8 @@ class ConsumerOptions:
                 "that option out, or remove the consumer from the route's `consumers`"
             )
 
-    def copies(self) -> Callable[[Message], bool]:
-        """Return a test for deliveries of a type that `put` also writes to this inbox."""
+    def broker_copy_check(self) -> Callable[[Message], bool]:
+        """Return a function that tells whether `put` also writes a message's type to this inbox."""
         routes = self.routes
         if routes is None or not any(one.reaches_twice(self.name) for one in routes):
             return lambda _: False

@@ -1,15 +1,13 @@
 """Work on each of many outboxes, and assign consumers to them."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import cast
 
 from postroom.app import Postroom
 from postroom.consumer import Consumer
-from postroom.drivers import MEMORY, open_store
-from postroom.events import Observer
 from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.outboxes.member import Member
 
@@ -50,12 +48,6 @@ class Slots:
 def members_of(outboxes: Outboxes) -> dict[str, Member]:
     """Return the current outboxes, sorted by name."""
     return {name: cast("Member", outboxes[name]) for name in sorted(outboxes)}
-
-
-def unnamed_member(outboxes: Outboxes, observers: Sequence[Observer] = ()) -> Member:
-    """Return a member with an empty store, for the brokers and the consumers of no outbox."""
-    settings = replace(outboxes.settings, outbox_name=None, outboxes={})
-    return Member(settings, open_store(f"{MEMORY}:"), outboxes.brokers, observers, "")
 
 
 def for_outbox(postroom: Postroom, consumers: Iterable[AnyConsumer]) -> list[Consumer]:

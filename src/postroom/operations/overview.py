@@ -19,7 +19,6 @@ from postroom.operations.members import (
     for_outbox,
     for_reading,
     members_of,
-    unnamed_member,
 )
 from postroom.operations.notices import Notice, with_outbox_option
 from postroom.operations.readings import SharedReading
@@ -39,7 +38,7 @@ from postroom.operations.status import (
 )
 from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
-from postroom.outboxes.member import Member
+from postroom.outboxes.member import Member, unnamed_member
 from postroom.route import DEFAULT_BROKER
 from postroom.store import Stats, Store
 
@@ -119,7 +118,7 @@ class Overviews:
         self._monitoring = monitoring
         self._max_age = max_age
         self._close_stores = close_stores
-        self._shared = unnamed_member(outboxes)
+        self._shared = unnamed_member(outboxes.settings, outboxes.brokers)
         self._slots = self._new_slots()
         self._readings: dict[Member, SharedReading[Status | str]] = {}
         self._own: dict[Member, Sequence[Consumer]] = {}

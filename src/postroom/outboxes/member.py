@@ -11,6 +11,7 @@ from postroom import events
 from postroom.app import Postroom
 from postroom.broker import Broker
 from postroom.doctor import Finding
+from postroom.drivers import MEMORY, open_store
 from postroom.errors import StoreError
 from postroom.message import State
 from postroom.observe.health import Report
@@ -18,11 +19,11 @@ from postroom.observers import Observers
 from postroom.outboxes.discovery import reason_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
-from postroom.store import Query, Store
+from postroom.store import Query, Store, Writer
 
-_LAST_QUERY = 2.0
+_UNSENT_CHECK_TIMEOUT = 2.0
 _UNFINISHED = tuple(state for state in State if state is not State.SENT)
-_LEFT_BEHIND = Finding(
+_UNSENT_WARNING = Finding(
     about="discovery",
     problem="the outbox was removed from the list, and unsent or dead messages stay in its tables",
     fix="list it again if they must be delivered",
@@ -33,7 +34,7 @@ _RECOVERY = 1.0
 Work = Callable[[Postroom, asyncio.Event], Awaitable[None]]
 
 
-def part_of(consumer: str) -> str:
+def consumer_part(consumer: str) -> str:
     """Return the name under which a consumer's failures are reported."""
     return f"consumer {consumer}"
 
@@ -57,12 +58,13 @@ class Member(Postroom):
             observers=observers,
             actor=actor,
         )
+        self.location = location_of(store)
         self.failures: dict[str, str] = {}
         """Why the relay or a consumer is waiting to be restarted."""
         self._is_open = False
         self._opening_store: asyncio.Task[None] | None = None
         self._running = 0
-        self._retired = False
+        self._retired = self._replaced = False
 
     async def __aenter__(self) -> Self:
         """Open the store, unless it is open."""
@@ -105,20 +107,24 @@ class Member(Postroom):
             self._is_open = False
             await super().__aexit__(None, None, None)
 
-    async def retire(self) -> None:
-        """Close the store as soon as nothing runs on it."""
+    async def retire(self, *, replaced: bool = False) -> None:
+        """Close the store as soon as nothing runs on it; `replaced` if its name has a new URL."""
         self._retired = True
-        if not self._running:
+        self._replaced |= replaced  # a monitor calls this again
+        await self._close_if_retired()
+
+    async def _close_if_retired(self) -> None:
+        if self._retired and not self._running:
             await self._warn_of_unsent()
             await self.close()
 
     async def _warn_of_unsent(self) -> None:
-        if not self._is_open:
+        if self._replaced or not self._is_open:
             return
         with suppress(StoreError, TimeoutError):  # its database may be gone already
-            async with asyncio.timeout(_LAST_QUERY):
+            async with asyncio.timeout(_UNSENT_CHECK_TIMEOUT):
                 if await self.store.find(Query(states=_UNFINISHED), limit=1):
-                    self._report(_LEFT_BEHIND)
+                    self._report(_UNSENT_WARNING)
 
     def report(self) -> Report:
         """Return its health; what has failed is restarted here, and needs no new process."""
@@ -140,8 +146,7 @@ class Member(Postroom):
         finally:
             self.failures.pop(part, None)
             self._running -= 1
-            if self._retired:
-                await self.retire()
+            await self._close_if_retired()
 
     async def _wait_after(
         self, part: str, error: Exception, failures: int, stop: asyncio.Event
@@ -172,4 +177,19 @@ class Member(Postroom):
             recovered.cancel()
 
     async def _open_brokers(self, opened: AsyncExitStack) -> None:
-        pass
+        """Do nothing, because `Outboxes` opens and closes the shared brokers."""
+
+
+def unnamed_member(
+    settings: Settings, brokers: Mapping[str, Broker], observers: Sequence[events.Observer] = ()
+) -> Member:
+    """Return a member with an empty store, for consumers whose database is none of the outboxes."""
+    unnamed = replace(settings, outbox_name=None, outboxes={})
+    return Member(unnamed, open_store(f"{MEMORY}:"), brokers, observers, "")
+
+
+def location_of(store: Writer) -> object:
+    """Return a value that is equal for stores of the same tables, as far as their URLs tell."""
+    url = getattr(store, "url", None)
+    # `url` hides passwords, and sometimes more.
+    return id(store) if url is None else (url, getattr(store, "dsn", None))

@@ -11,7 +11,6 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, nullcontext
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -26,14 +25,14 @@ from postroom.app import Postroom, in_background, require_unique_names
 from postroom.broker import Broker
 from postroom.consumer import Consumer
 from postroom.doctor import implicit_broker
-from postroom.drivers import broker_of, open_store, store_of
+from postroom.drivers import broker_of, store_of
 from postroom.errors import PostroomError, SettingsError, StoreError
 from postroom.events import Event, Observer
 from postroom.observe.logs import LogObserver
 from postroom.observers import Observers, Subscribers
 from postroom.outboxes.discovery import Discover, Discoverer, reason_of
 from postroom.outboxes.health import CombinedHealth
-from postroom.outboxes.member import Member, Work, part_of
+from postroom.outboxes.member import Member, Work, consumer_part, location_of, unnamed_member
 from postroom.outboxes.tenant_consumer import TenantConsumer
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, check_outbox_name, require_broker, unknown_outbox
@@ -153,8 +152,8 @@ class Outboxes:
         return next((one.name for one in self._members_at(store)), None)
 
     def _members_at(self, store: Writer) -> Collection[Member]:
-        location = _location(store)
-        return [one for one in self._members.values() if _location(one.store) == location]
+        location = location_of(store)
+        return [one for one in self._members.values() if one.location == location]
 
     async def open(self, name: str) -> Postroom:
         """Return an outbox's `Postroom` with its store open, until this object closes.
@@ -205,7 +204,7 @@ class Outboxes:
             if removed or added:
                 self._changed.set()
                 self._changed = asyncio.Event()
-            await asyncio.gather(*(member.retire() for member in removed))
+            await asyncio.gather(*(one.retire(replaced=one.name in members) for one in removed))
 
     def _listed(self, urls: Mapping[str, str]) -> tuple[dict[str, Member], dict[str, str]]:
         """Return the members for these URLs, reusing current ones, and the problems of the rest."""
@@ -228,9 +227,10 @@ class Outboxes:
     def _member(self, name: str, url: str | None, others: Mapping[str, Member]) -> Member:
         settings = self.settings.for_outbox(name, url)
         store = store_of(settings)
+        location = location_of(store)
         for other, member in others.items():
             # Their relays would divide the messages, and each would send its own name with them.
-            if _location(member.store) == _location(store):
+            if member.location == location:
                 raise SettingsError(
                     f"outbox {name!r} has the same tables as {other!r}: give each its own "
                     "database, or add ?schema=NAME or ?prefix=NAME_ to its URL"
@@ -329,7 +329,7 @@ class Outboxes:
         error restarts it, for that outbox only.
         """
         self._check(consumer)
-        part, stop = part_of(consumer.name), stop or asyncio.Event()
+        part, stop = consumer_part(consumer.name), stop or asyncio.Event()
 
         async def consume(postroom: Postroom, stop: asyncio.Event) -> None:
             one = consumer if isinstance(consumer, Consumer) else consumer.for_outbox(postroom)
@@ -340,17 +340,10 @@ class Outboxes:
         elif self.name_of(consumer.store) is not None:
             await self._run_each(part, partial(self._members_at, consumer.store), consume, stop)
         else:
-            member = self._unnamed_member(consumer.store)
+            new = unnamed_member(self.settings, self.brokers, self._observers)
+            # Consumers may share a store, so it stays open until this object closes.
+            member = self._unnamed.setdefault(id(consumer.store), new)
             await self._run_each(part, lambda: [member], consume, stop)
-
-    def _unnamed_member(self, store: Writer) -> Member:
-        """Return the member that opens this store for its consumers, until this object closes."""
-        if id(store) not in self._unnamed:
-            settings = replace(self.settings, outbox_name=None, outboxes={})
-            self._unnamed[id(store)] = Member(
-                settings, open_store("memory:"), self.brokers, self._observers, self._actor
-            )
-        return self._unnamed[id(store)]
 
     async def serve(self, *consumers: Consumer | TenantConsumer) -> None:
         """Run the relays and these consumers until SIGTERM or Ctrl-C; see `Postroom.serve`."""
@@ -385,7 +378,7 @@ class Outboxes:
                 case events.Subscribed(consumer=name) | events.ConsumerPaused(consumer=name):
                     seen.update([event.outbox] if name == consumer.name else [])
                 case events.OutboxFailed(part=part):
-                    seen.update([event.outbox] if part == part_of(consumer.name) else [])
+                    seen.update([event.outbox] if part == consumer_part(consumer.name) else [])
                 case events.OutboxRemoved():
                     pass
                 case _:
@@ -458,10 +451,3 @@ def _check_entry(name: str, url: object, fixed: Mapping[str, str]) -> None:
         raise SettingsError(
             f"outbox {name!r} is discovered, but the settings have another URL for it"
         )
-
-
-def _location(store: Writer) -> object:
-    """Return a value that is equal for stores of the same tables, as far as their URLs tell."""
-    url = getattr(store, "url", None)
-    # `url` hides passwords, and sometimes more.
-    return id(store) if url is None else (url, getattr(store, "dsn", None))
