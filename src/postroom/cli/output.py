@@ -13,10 +13,10 @@ from rich.table import Table
 from rich.text import Text
 
 from postroom._clock import span
-from postroom.cli.payloads import MAX_INDENTED, Payload
 from postroom.message import Entry, Message
 from postroom.operations import Notice
 from postroom.operations.notices import with_outbox_option
+from postroom.operations.payloads import MAX_INDENTED, Payload
 from postroom.operations.steps import place_of as place_of  # noqa: PLC0414 - re-exported
 
 _UNLIMITED_WIDTH = 100_000

@@ -51,6 +51,8 @@ class Scope:
     causes: Collection[str] | None = None
     consumers: Sequence[Consumer] = ()
     """They are searched in their own stores."""
+    passive: bool = False
+    """Leave out the dead letters that a broker can only read by taking and returning them."""
 
     def __post_init__(self) -> None:
         """Reject invalid arguments, and spell the ids of the causes as they are printed."""
