@@ -101,7 +101,12 @@ def confirm(question: str, *, yes: bool) -> None:
 
 def actor() -> str:
     """Return the current user's name for the audit log."""
+    return "cli" if (name := user_name()) is None else f"cli:{name}"
+
+
+def user_name() -> str | None:
+    """Return the login name of the user who runs the command, if there is one."""
     try:
-        return f"cli:{getpass.getuser()}"
+        return getpass.getuser()
     except (KeyError, OSError, ImportError):  # Windows has no pwd module
-        return "cli"
+        return None

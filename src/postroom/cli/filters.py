@@ -1,17 +1,16 @@
 """Parse the message filters that several commands share."""
 
 import math
-import re
 from collections.abc import Collection
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from typing import Annotated
 
 import typer
 
-from postroom._settings_reader import ExplainedError
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import format_time
-from postroom.operations import Selection
+from postroom.errors import InvalidOperation
+from postroom.operations import Selection, times
 from postroom.settings import duration
 
 _MAX_LIMIT = 2**31 - 1
@@ -85,24 +84,10 @@ def parse_selection(
 
 def parse_time(text: str, option: str) -> datetime:
     """Parse a time: a duration before now, or a date (UTC unless it has a time zone)."""
-    stripped = text.strip()
-    if stripped.lower() == "now":
-        return datetime.now(UTC)
     try:
-        return datetime.now(UTC) - duration(re.sub(r"(?i)^(?:now)?-| ago$", "", stripped))
-    except ExplainedError as error:
-        raise CommandFailed(Exit.USAGE, f"{option}: {error}") from None
-    except ValueError:
-        pass
-    try:
-        found = datetime.fromisoformat(stripped.upper().removesuffix("UTC").rstrip())
-    except ValueError:
-        raise CommandFailed(
-            Exit.USAGE,
-            f"{option}: {text!r} is neither a duration nor a date",
-            fix=f"for example {option} 2h, {option} 7d or {option} 2026-01-31T12:00:00Z",
-        ) from None
-    return found.replace(tzinfo=UTC) if found.tzinfo is None else found
+        return times.parse_time(text, option)
+    except InvalidOperation as error:
+        raise CommandFailed(Exit.USAGE, error.problem, fix=error.fix) from None
 
 
 def parse_duration(text: str, option: str) -> timedelta:

@@ -1,11 +1,11 @@
 """Import the consumer that a `MODULE:CONSUMER` argument names."""
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -40,6 +40,22 @@ def load_consumer(path: str) -> AnyConsumer:
         found = getattr(found, name)
     if not isinstance(found, AnyConsumer):
         raise _usage_error(f"{path} is a {type(found).__name__}, not a Consumer", module)
+    return found
+
+
+def load_function(path: str) -> Callable[..., Any]:
+    """Import the function that `MODULE:FUNCTION` names."""
+    module_name, _, name = path.partition(":")
+    fix = "give MODULE:FUNCTION as in an import: shop.privacy:redact for shop/privacy.py"
+    if not all(part.isidentifier() for part in (*module_name.split("."), name)):
+        raise CommandFailed(Exit.USAGE, f"{path!r} is not MODULE:FUNCTION", fix=fix)
+    try:
+        found: object = getattr(_import(module_name), name, None)
+    except CommandFailed as error:
+        missing = isinstance(error.__cause__, ModuleNotFoundError)
+        raise CommandFailed(error.code, error.reason, fix=fix if missing else error.fix) from error
+    if not callable(found):
+        raise CommandFailed(Exit.USAGE, f"module {module_name!r} has no function {name!r}")
     return found
 
 

@@ -9,6 +9,7 @@ import typer
 
 from postroom.cli import (
     audit,
+    console,
     dead,
     doctor,
     find,
@@ -53,7 +54,7 @@ app = typer.Typer(
 )
 for part in (setup.app, topology.app, workers.app, monitor.app, status.app, doctor.app):
     app.add_typer(part)
-for part in (find.app, show.app):
+for part in (console.app, find.app, show.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")

@@ -8,10 +8,11 @@ from rich.text import Text
 
 from postroom.cli.outboxes import about, outboxes_by_item
 from postroom.cli.output import age, build_table
-from postroom.cli.status_view import broker_line, problem_lines, status_document, tables, totals
+from postroom.cli.status_view import broker_line, problem_lines, status_document, tables
 from postroom.operations import Status
 from postroom.operations.notices import with_outbox_option
 from postroom.operations.overview import Overview
+from postroom.operations.totals import totals
 
 _COLUMNS = ("outbox", "health", "unsent", "oldest", "queued", "stored", "dead", "relays")
 _SHARED = ("consumers", "broker", "brokers", "warnings", "notes")

@@ -1,6 +1,6 @@
 """Render a `Status` as JSON or text."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import asdict
 from datetime import datetime
 from typing import Any
@@ -14,7 +14,6 @@ from postroom.lane import LANES
 from postroom.message import State
 from postroom.operations import BrokerStatus, Status
 from postroom.operations.notices import with_outbox_option
-from postroom.operations.status import UNSENT
 from postroom.route import DEFAULT_BROKER
 
 
@@ -103,19 +102,6 @@ def problem_lines(status: Status, problems: Sequence[str]) -> list[Text]:
         scope = " in what can be inspected" if notes else ""
         lines.append(Text(f"no problems found{scope}", style="green"))
     return lines + [Text(printable(f"note: {each}", kept="")) for each in notes]
-
-
-def totals(status: Status) -> Mapping[str, int]:
-    """Return how many messages are unsent, queued in a broker, stored in an inbox, and dead."""
-    queues = [queue for broker in status.brokers for queue in broker.queues or ()]
-    return {
-        "unsent": status.unsent,
-        "queued": sum(one.ready + one.out + (one.delayed or 0) for one in queues),
-        "stored": sum(one.counts[state] for one in status.consumers for state in UNSENT),
-        "dead": status.dead
-        + sum(one.counts[State.DEAD] for one in status.consumers)
-        + sum(one.dead for one in queues),
-    }
 
 
 def _notices(status: Status, level: str) -> list[str]:

@@ -17,11 +17,12 @@ from postroom._redact import redacted
 from postroom.cli.output import format_time, out, printable
 from postroom.cli.overview_view import overview_screen, overview_totals
 from postroom.cli.runtime import covers_all, global_options, opened, opened_all, stopped_by_signals
-from postroom.cli.status_view import status_screen, totals
+from postroom.cli.status_view import status_screen
 from postroom.errors import StoreUnavailable
 from postroom.operations import Operations, Status
 from postroom.operations.members import AnyConsumer, for_outbox
 from postroom.operations.overview import Overview, Overviews
+from postroom.operations.totals import totals
 
 _DEFAULT_SECONDS = "2"
 _TIMEOUT = 10.0

@@ -40,7 +40,7 @@ async def served(address: str, routes: Routes) -> AsyncIterator[str]:
 
     Yields the URL; port 0 picks a free port. Raises SettingsError if it cannot listen there.
     """
-    host, port = _host_and_port(address)
+    host, port = host_and_port(address)
     responding: set[asyncio.Task[None]] = set()
 
     async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -73,7 +73,8 @@ async def served(address: str, routes: Routes) -> AsyncIterator[str]:
             await asyncio.gather(*responding, return_exceptions=True)
 
 
-def _host_and_port(address: str) -> tuple[str, int]:
+def host_and_port(address: str) -> tuple[str, int]:
+    """Parse `HOST:PORT`; raises SettingsError."""
     host, colon, port = address.rpartition(":")
     if not (host and colon and port.isascii() and port.isdigit()):
         raise SettingsError(f"{address[:80]!r} is not HOST:PORT, such as 127.0.0.1:8080")

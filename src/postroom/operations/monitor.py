@@ -103,7 +103,7 @@ class Monitor:
         self._running = False
         self._last: _Reading | None = None
         self._outbox = postroom.name if isinstance(postroom, Postroom) else None
-        self._snapshots = _snapshots(postroom, consumers)
+        self._snapshots = snapshots_of(postroom, consumers)
         self._reading = SharedReading(self._take_reading)
 
     @asynccontextmanager
@@ -241,9 +241,10 @@ def configured_meter_provider() -> "MeterProvider | None":
     return None if type(provider).__module__.startswith(api.__name__) else provider
 
 
-def _snapshots(
+def snapshots_of(
     postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]
 ) -> Snapshots | Overviews:
+    """Return what reads the status of one outbox or of many, without a probe."""
     if isinstance(postroom, Outboxes):
         return Overviews(postroom, consumers, timeout=_OUTBOX_TIMEOUT, monitoring=True)
     own = [one if isinstance(one, Consumer) else for_reading(postroom, one) for one in consumers]

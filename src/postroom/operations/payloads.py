@@ -22,6 +22,15 @@ class Payload:
     data: bytes
     content_type: str
 
+    @property
+    def is_binary(self) -> bool:
+        """Whether it is not UTF-8, so that `readable` returns base64."""
+        try:
+            self.data.decode()
+        except UnicodeDecodeError:
+            return True
+        return False
+
     def fields(self) -> dict[str, object]:
         """Return the fields of a JSON document; `payload` stays unparsed until it is encoded."""
         try:

@@ -1,0 +1,78 @@
+"""Count sent, handled and failed messages over time, from the rows of all databases."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+
+from postroom.app import Postroom
+from postroom.consumer import Consumer
+from postroom.operations.members import CONCURRENCY, AnyConsumer, members_of
+from postroom.outboxes import Outboxes
+from postroom.store import Activity, ActivityReader, Store
+
+STEP = timedelta(seconds=5)
+_BACKFILL = timedelta(minutes=5)
+_RECOUNTED = 2 * STEP
+"""A transaction commits some time after the timestamp of its rows."""
+_TIMEOUT = 20.0
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class Throughput:
+    """Each update reads only the intervals since the previous one."""
+
+    def __init__(
+        self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer], window: timedelta
+    ) -> None:
+        """Keep the counts for `window`."""
+        self._postroom = postroom
+        self._consumers = consumers
+        self._window = window
+        self._counts: dict[object, dict[datetime, Activity]] = {}
+        """By database."""
+
+    @property
+    def rates(self) -> Mapping[datetime, Mapping[str, float]]:
+        """Messages per second that were `sent`, `handled` and `failed`, by the interval's end."""
+        sums: dict[datetime, dict[str, float]] = {}
+        for counts in self._counts.values():
+            for one in counts.values():
+                rates = sums.setdefault(one.at + STEP, {"sent": 0, "handled": 0, "failed": 0})
+                for name in rates:
+                    rates[name] += getattr(one, name) / STEP.total_seconds()
+        return dict(sorted(sums.items()))
+
+    async def update(self) -> bool:
+        """Read the new intervals; return whether every database answered."""
+        stores, slots = self._stores(), asyncio.Semaphore(CONCURRENCY)
+        self._counts = {name: self._counts.get(name, {}) for name in stores}
+
+        async def update_one(name: object, store: Store) -> None:
+            async with slots, asyncio.timeout(_TIMEOUT):
+                await self._update(store, self._counts[name])
+
+        # The status reports the errors, and opens the stores.
+        updates = (update_one(name, store) for name, store in stores.items())
+        return not any(await asyncio.gather(*updates, return_exceptions=True))
+
+    def _stores(self) -> Mapping[object, Store]:
+        postroom = self._postroom
+        members = members_of(postroom).values() if isinstance(postroom, Outboxes) else [postroom]
+        own = [one.store for one in self._consumers if isinstance(one, Consumer)]
+        stores: dict[object, Store] = {}
+        for store in (*(one.store for one in members), *own):
+            if isinstance(store, Store):
+                stores.setdefault(getattr(store, "url", None) or id(store), store)
+        return stores
+
+    async def _update(self, store: Store, counts: dict[datetime, Activity]) -> None:
+        if not isinstance(store, ActivityReader):
+            return
+        now = await store.now()
+        until = now - (now - _EPOCH) % STEP
+        since = max([until - _BACKFILL, *(at + STEP - _RECOUNTED for at in counts)])
+        if since < until:
+            found = await store.activity(since=since, until=until, step=STEP)
+            counts.update((one.at, one) for one in found)
+        for at in [at for at in counts if at < until - self._window]:
+            del counts[at]

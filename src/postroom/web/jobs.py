@@ -1,0 +1,66 @@
+"""Run confirmed actions in the background, and remember the recent ones."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+
+from postroom.operations.previews import Applied
+from postroom.web.errors import PageError, page_error
+
+_KEPT = 50
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class Job:
+    """One submitted action."""
+
+    token: str
+    outbox: str | None
+    message_id: str | None
+    """The message to link to, if the action has only one."""
+    result: Applied | None = None
+    """What it has done so far; None until the messages were checked."""
+    error: PageError | None = None
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def report(self, result: Applied) -> None:
+        """Record the progress."""
+        self.result = result
+
+
+class Jobs:
+    """The actions of this process. Their effect and their audit records are in the databases."""
+
+    def __init__(self) -> None:
+        self._jobs: dict[str, Job] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    def get(self, job_id: str) -> Job | None:
+        """Return a job that is running or recent."""
+        return self._jobs.get(job_id)
+
+    def start(self, job_id: str, job: Job, work: Callable[[Job], Awaitable[Applied]]) -> Job:
+        """Run the work, or return the job that has this id, unless that has failed."""
+        if (earlier := self._jobs.get(job_id)) is not None and earlier.error is None:
+            return earlier
+        for old in [name for name, one in self._jobs.items() if one.ended.is_set()][:-_KEPT]:
+            del self._jobs[old]
+        self._jobs[job_id] = job
+        task = asyncio.create_task(_run(job, work), name="console action")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return job
+
+    async def wait(self) -> None:
+        """Wait until the running jobs have ended."""
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+
+async def _run(job: Job, work: Callable[[Job], Awaitable[Applied]]) -> None:
+    try:
+        job.result = await work(job)
+    except Exception as error:  # noqa: BLE001 - a driver may raise anything
+        job.error = page_error(error)
+    finally:
+        job.ended.set()

@@ -1,0 +1,177 @@
+"""Actions: a preview, its confirmation, and the progress."""
+
+import asyncio
+import secrets
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from hashlib import sha256
+
+from starlette.background import BackgroundTask
+from starlette.responses import Response
+
+from postroom.errors import PostroomError
+from postroom.operations import Operations
+from postroom.operations.previews import Action, Applied
+from postroom.web.context import Context
+from postroom.web.errors import PageError
+from postroom.web.jobs import Job, Jobs
+
+_LISTED = 200
+_FIRST_WAIT = 0.5
+"""Seconds that the response to a confirmation waits for the action to end."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wording:
+    """How the pages call an action."""
+
+    action: Action
+    verb: str
+    done: str
+    noun: str
+    effect: str
+    back: str
+    """The list that it starts from."""
+    deletes: bool = False
+
+
+_WORDINGS: Mapping[str, Wording] = {
+    one.action: one
+    for one in (
+        Wording(
+            "replay",
+            "Replay",
+            "Replayed",
+            "dead letter",
+            "Each is queued again with the same id and new attempts. Fix the cause first.",
+            "dead",
+        ),
+        Wording(
+            "discard",
+            "Discard",
+            "Discarded",
+            "dead letter",
+            "Each is deleted and never takes effect. This cannot be undone.",
+            "dead",
+            deletes=True,
+        ),
+        Wording(
+            "retry",
+            "Retry",
+            "Retried",
+            "waiting message",
+            "Each is attempted now instead of after its backoff. Keys keep their order.",
+            "held",
+        ),
+        Wording(
+            "release",
+            "Release",
+            "Released",
+            "key",
+            "The later messages of each key continue, out of order. The dead letter stays dead.",
+            "held",
+        ),
+        Wording(
+            "discard_waiting",
+            "Discard",
+            "Discarded",
+            "pending message",
+            "Each is deleted and never takes effect. This cannot be undone.",
+            "search",
+            deletes=True,
+        ),
+    )
+}
+
+
+async def preview(context: Context) -> Response:
+    """Show exactly the messages that an action would change."""
+    context.require_operator()
+    if (wording := _WORDINGS.get(context.text("action") or "")) is None:
+        raise PageError(400, "Invalid request", f"action must be one of {', '.join(_WORDINGS)}")
+    picks, cause = context.picks, context.text("cause")
+    if "picked" in context.query and not picks:
+        raise PageError(400, "Nothing is selected", "Go back, and select at least one message.")
+    if (message_id := context.text("id")) is not None:
+        if (route := context.text("route")) is None:
+            raise PageError(400, "Invalid request", "id needs route")
+        picks = [*picks, (route, message_id)]
+    target = await context.target()
+    found = await context.operations(target).preview(
+        wording.action,
+        None if picks else context.selection(),
+        picks=picks or None,
+        causes=None if picks or cause is None else [cause],
+        consumers=target.consumers,
+    )
+    return context.render(
+        "preview.html",
+        wording=wording,
+        preview=found,
+        listed=found.messages[:_LISTED],
+        submission=secrets.token_hex(8),
+    )
+
+
+async def apply(jobs: Jobs, context: Context) -> Response:
+    """Start a previewed action; submitting the form again shows the same job."""
+    if not context.posted:
+        return context.redirect("audit")
+    target, form = await context.target(), context.form
+    token = form.get("token", "")
+
+    async def work(job: Job) -> Applied:
+        return await Operations(target.postroom).apply(
+            token,
+            actor=f"web:{context.user.name}",
+            consumers=target.consumers,
+            allow_duplicates="allow_duplicates" in form,
+            progress=job.report,
+        )
+
+    job_id = sha256(repr((context.outbox, token, form.get("submission"))).encode()).hexdigest()[:20]
+    new = Job(token=token, outbox=context.outbox, message_id=form.get("message"))
+    job = jobs.start(job_id, new, work)
+    with suppress(TimeoutError):
+        await asyncio.wait_for(job.ended.wait(), _FIRST_WAIT)
+    # No redirect: with several workers, the next request may reach one that lacks the job.
+    response = await _progress(context, job_id, job)
+    # Servers wait for a response's background task before they shut down.
+    response.background = BackgroundTask(job.ended.wait)
+    return response
+
+
+async def progress(jobs: Jobs, context: Context) -> Response:
+    """Show how far an action has come, and what became of its messages."""
+    job_id = context.text("id") or ""
+    if (job := jobs.get(job_id)) is None or job.outbox != context.outbox:
+        raise PageError(
+            404,
+            "Unknown action",
+            "This process does not have the action: it is old, or another worker runs it.",
+            "The audit log has everything that was changed.",
+        )
+    return await _progress(context, job_id, job)
+
+
+async def _progress(context: Context, job_id: str, job: Job) -> Response:
+    ended, result, outcome = job.ended.is_set(), job.result, None
+    if job.error is not None and result is None:
+        raise job.error
+    if ended and result is not None and result.changed and result.action in {"replay", "retry"}:
+        target = await context.target()
+        with suppress(PostroomError):  # the result of the action matters more
+            outcome = await context.operations(target).outcome(
+                job.token, consumers=target.consumers
+            )
+    return context.render(
+        "progress.html",
+        url=context.url("progress", id=job_id),
+        wording=None if result is None else _WORDINGS[result.action],
+        result=result,
+        message_id=job.message_id,
+        error=job.error,
+        ended=ended,
+        outcome=outcome,
+    )

@@ -1,0 +1,121 @@
+"""The lists: search, dead letters, held keys, scheduled messages and the audit log."""
+
+import json
+from collections.abc import Mapping
+
+from starlette.responses import Response
+
+from postroom.errors import MessageNotFound, OperationError
+from postroom.message import State, made_at
+from postroom.operations import Search
+from postroom.store import AuditRecord
+from postroom.web.context import PAGE_SIZE, Context
+from postroom.web.errors import PageError, page_error
+from postroom.web.targets import Target
+
+_STATES = [str(one) for one in State]
+_INTERNAL_FILTERS = ("states", "after_seq")
+
+
+async def search(context: Context) -> Response:
+    """Find messages. The box on every page sends `q`, which is a key or else an id."""
+    if (message_id := context.text("id")) is not None:
+        return context.redirect("message", id=message_id)
+    target, typed = await context.target(), (context.text("q") or "").strip()
+    operations = context.operations(target)
+    if typed:
+        by_key = await operations.find(Search(key=typed), *target.consumers, limit=1)
+        if not by_key.entries and await _is_id(context, target, typed):
+            return context.redirect("message", id=typed)
+        return context.redirect("search", key=typed)
+    try:
+        found = await operations.find(
+            _search(context), *target.consumers, limit=PAGE_SIZE, cursor=context.text("cursor")
+        )
+    except (OperationError, PageError) as error:
+        return _invalid(context, "search.html", error, states=_STATES)
+    return context.render("search.html", found=found, states=_STATES)
+
+
+async def dead(context: Context) -> Response:
+    """List the causes, and the dead letters of all or one of them."""
+    target = await context.target()
+    try:
+        found = await target.lists.dead(
+            context.selection(),
+            cause=context.text("cause"),
+            offset=context.offset,
+            limit=PAGE_SIZE,
+            passive=not context.posted,
+        )
+    except (OperationError, PageError) as error:
+        return _invalid(context, "dead.html", error)
+    return context.render("dead.html", found=found, more=context.offset + PAGE_SIZE < found.total)
+
+
+async def held(context: Context) -> Response:
+    """List the keys whose messages wait behind a failed one."""
+    lists = (await context.target()).lists
+    try:
+        found = await lists.held(context.selection(), offset=context.offset, limit=PAGE_SIZE)
+    except (OperationError, PageError) as error:
+        return _invalid(context, "held.html", error)
+    return context.render("held.html", found=found)
+
+
+async def scheduled(context: Context) -> Response:
+    """List the scheduled messages, the next one first."""
+    lists = (await context.target()).lists
+    try:
+        found = await lists.scheduled(context.selection(), offset=context.offset, limit=PAGE_SIZE)
+    except (OperationError, PageError) as error:
+        return _invalid(context, "scheduled.html", error)
+    return context.render("scheduled.html", found=found)
+
+
+async def audit(context: Context) -> Response:
+    """List the changes that operators made, in all databases."""
+    found = await (await context.target()).lists.audit(offset=context.offset, limit=PAGE_SIZE)
+    rows = [(one, _filters(one)) for one in found.items]
+    return context.render("audit.html", found=found, rows=rows)
+
+
+def _search(context: Context) -> Search:
+    if (state := context.text("state")) is not None and state not in _STATES:
+        raise PageError(400, "Invalid request", f"state must be one of {', '.join(_STATES)}")
+    return Search(
+        key=context.text("key"),
+        type=context.text("type"),
+        states=() if state is None else (State(state),),
+        route=context.text("route"),
+        correlation_id=context.text("correlation"),
+        since=context.time("since"),
+        until=context.time("until"),
+    )
+
+
+async def _is_id(context: Context, target: Target, text: str) -> bool:
+    if made_at(text) is not None:
+        return True
+    try:
+        await context.operations(target).timeline(text, *target.consumers)
+    except MessageNotFound:
+        return False
+    return True
+
+
+def _invalid(context: Context, template: str, error: Exception, **values: object) -> Response:
+    """Show the error below the filters, so that they can be corrected."""
+    shown = page_error(error)
+    return context.render(template, found=None, error=shown, status=shown.status, **values)
+
+
+def _filters(record: AuditRecord) -> Mapping[str, object]:
+    """Return what a change selected; a third-party store may not describe it in JSON."""
+    try:
+        given = json.loads(record.detail)
+    except (ValueError, RecursionError):
+        given = None
+    if not isinstance(given, dict) or not isinstance(given.get("ids", []), list):
+        return {"detail": record.detail}
+    return {name: value for name, value in given.items() if name not in _INTERNAL_FILTERS}

@@ -1,0 +1,101 @@
+"""One message: where it is, why it waits, its timeline and its content."""
+
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from inspect import isawaitable
+
+from starlette.responses import Response
+
+from postroom.connections.redaction import redact_error
+from postroom.errors import MessageNotFound
+from postroom.message import Entry, Message, State
+from postroom.operations import Search, Timeline
+from postroom.operations.payloads import Payload
+from postroom.web.access import User
+from postroom.web.context import Context
+from postroom.web.errors import page_error
+from postroom.web.targets import Target
+
+Redact = Callable[[Message, User], Message | str | Awaitable[Message | str]]
+
+_MAX_SHOWN = 200_000
+"""Characters of a payload."""
+_MAX_HELD = 20
+_log = logging.getLogger("postroom.web")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Content:
+    """The payload and headers as the user may see them."""
+
+    payload: str = ""
+    headers: Mapping[str, str] = field(default_factory=dict)
+    note: str | None = None
+
+
+async def message(redact: Redact | None, context: Context) -> Response:
+    """Show the message with the id in the URL."""
+    if (message_id := context.text("id")) is None:
+        return context.redirect("search")
+    target = await context.target()
+    try:
+        timeline = await context.operations(target).timeline(message_id, *target.consumers)
+    except MessageNotFound as error:
+        # Its notes say where the message was not looked for.
+        unread = hasattr(error, "__notes__") and not context.posted
+        return context.render("missing.html", error=page_error(error), unread=unread, status=404)
+    found = timeline.message
+    held = await _held_behind(context, target, timeline)
+    return context.render(
+        "message.html",
+        timeline=timeline,
+        errors=_errors(timeline),
+        held=held[:_MAX_HELD],
+        more_held=len(held) > _MAX_HELD,
+        content=None if found is None else await _content(found, context.user, redact),
+    )
+
+
+def _errors(timeline: Timeline) -> Mapping[str | None, str]:
+    """Return the latest error of each route; that of a row is the most complete."""
+    recorded = {one.route: one.error for one in timeline.steps if one.error}
+    return recorded | {one.route: one.error for one in timeline.entries if one.error}
+
+
+async def _held_behind(context: Context, target: Target, timeline: Timeline) -> Sequence[Entry]:
+    """Return the later messages of the key on the routes that this one blocks."""
+    held: list[Entry] = []
+    for row in timeline.entries:
+        if row.blocks and row.message.key is not None and row.state is not State.HELD:
+            search = Search(key=row.message.key, states=(State.HELD,), route=row.route)
+            found = await context.operations(target).find(
+                search, *target.consumers, limit=_MAX_HELD + 1
+            )
+            held += [one for one in reversed(found.entries) if one.seq > row.seq]
+    return held
+
+
+async def _content(original: Message, user: User, redact: Redact | None) -> Content:
+    try:
+        shown = original if redact is None else await _redacted(original, user, redact)
+    except Exception as error:  # noqa: BLE001 - the application's code
+        _log.error("redact failed for message %r", original.id, exc_info=redact_error(error))
+        return Content(note="The content is hidden, because redact failed; see the server's log.")
+    if isinstance(shown, str):
+        return Content(payload=shown[:_MAX_SHOWN], headers=original.headers)
+    payload = Payload(shown.payload, shown.content_type)
+    text, notes = payload.readable(), []
+    if payload.is_binary:
+        notes.append("The payload is not UTF-8, and is shown in Base64.")
+    if len(text) > _MAX_SHOWN:
+        notes.append(f"Only the first {_MAX_SHOWN:,} characters are shown.")
+    return Content(payload=text[:_MAX_SHOWN], headers=shown.headers, note=" ".join(notes) or None)
+
+
+async def _redacted(original: Message, user: User, redact: Redact) -> Message | str:
+    result = redact(original, user)
+    shown = await result if isawaitable(result) else result
+    if isinstance(shown, str) or (isinstance(shown, Message) and isinstance(shown.payload, bytes)):
+        return shown
+    raise TypeError("redact must return a str, or a Message whose payload is bytes")

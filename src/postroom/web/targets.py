@@ -1,0 +1,76 @@
+"""Choose the outbox that a request is about, and keep its caches between requests."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from postroom.app import Postroom
+from postroom.consumer import Consumer
+from postroom.operations.history import History
+from postroom.operations.lists import Lists
+from postroom.operations.members import AnyConsumer, belonging_to, for_reading
+from postroom.outboxes import Outboxes
+from postroom.web.errors import PageError
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """One outbox, with the consumers whose databases belong to it."""
+
+    postroom: Postroom
+    consumers: Sequence[Consumer]
+    lists: Lists
+    history: History
+
+
+class Targets:
+    """The outboxes of a console."""
+
+    def __init__(self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+        self._postroom = postroom
+        self._consumers = consumers
+        self._targets: dict[str | None, Target] = {}
+        if isinstance(postroom, Outboxes):
+            self.history = History(postroom, consumers)
+            """Of all outboxes."""
+        else:
+            own = [
+                one if isinstance(one, Consumer) else for_reading(postroom, one)
+                for one in consumers
+            ]
+            self._targets[None] = _target(postroom, own)
+            self.history = self._targets[None].history
+
+    @property
+    def names(self) -> Sequence[str] | None:
+        """The names to choose from; None if there is only one outbox."""
+        return sorted(self._postroom) if isinstance(self._postroom, Outboxes) else None
+
+    async def get(self, name: str | None) -> Target:
+        """Return an outbox, which is open; raises PageError if there is none of that name."""
+        outboxes = self._postroom
+        if not isinstance(outboxes, Outboxes):
+            return self._targets[None]
+        for known, target in list(self._targets.items()):
+            if known is None or known not in outboxes or outboxes[known] is not target.postroom:
+                del self._targets[known]
+        if name is None or name not in outboxes:
+            problem = outboxes.problems.get(name or "") or f"No outbox is called {name!r:.80}."
+            raise PageError(404, "Unknown outbox", problem)
+        postroom = await outboxes.open(name)
+        if name not in self._targets:
+            own = [
+                for_reading(postroom, one) for one in belonging_to(outboxes, name, self._consumers)
+            ]
+            loose = belonging_to(outboxes, None, self._consumers)
+            own += [one for one in loose if isinstance(one, Consumer)]
+            self._targets[name] = _target(postroom, own)
+        return self._targets[name]
+
+    async def close(self) -> None:
+        """Cancel the readings that are still running."""
+        for history in {self.history, *(one.history for one in self._targets.values())}:
+            await history.close()
+
+
+def _target(postroom: Postroom, consumers: Sequence[Consumer]) -> Target:
+    return Target(postroom, consumers, Lists(postroom, consumers), History(postroom, consumers))
