@@ -15,6 +15,8 @@ from postroom.statement import Statement
 __all__ = [
     "KEPT_FAILURES",
     "NO_KEYS",
+    "Activity",
+    "ActivityReader",
     "Addressed",
     "AuditRecord",
     "AuditWriter",
@@ -212,6 +214,20 @@ class Failure:
     error: str
     attempt: int | None = None
     """The number of an attempt that will be retried, from 1."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Activity:
+    """What happened in one interval of time."""
+
+    at: datetime
+    """The start of the interval."""
+    sent: int
+    """Outbox rows that were sent, and are still kept."""
+    handled: int
+    """Messages that consumers marked in their inboxes."""
+    failed: int
+    """Failed attempts in the `FailureLog`."""
 
 
 @runtime_checkable
@@ -600,6 +616,21 @@ class FailureLog(Protocol):
 
     async def failures(self, message_id: str) -> Sequence[Failure]:
         """Return the message's failures on all routes, in the order in which they were added."""
+        ...
+
+
+@runtime_checkable
+class ActivityReader(Protocol):
+    """Optional: a store that counts what happened recently, without reading older rows."""
+
+    async def activity(
+        self, *, since: datetime, until: datetime, step: timedelta
+    ) -> Sequence[Activity]:
+        """Return one interval for each `step` from `since`, also those in which nothing happened.
+
+        `until` is exclusive, and may shorten the last interval. Use whole seconds: an inbox may
+        record its times only to the second. Raises ValueError unless `step` is positive.
+        """
         ...
 
 

@@ -5,7 +5,8 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime
 
 from postroom.message import Entry, State
-from postroom.store import RelayStatus, Stats
+from postroom.store import Activity, RelayStatus, Stats, consumer_of
+from postroom.stores.intervals import Intervals
 from postroom.stores.memory.tables import Tables
 
 _UNSENT = (State.READY, State.WAITING, State.HELD)
@@ -33,6 +34,16 @@ def stats_of(tables: Tables, relays: Sequence[RelayStatus], now: datetime) -> St
         due_since=_earliest((row.route, _due_since(row, now)) for row in rows),
         dead_since=_earliest((r.route, r.settled_at) for r in rows if r.state is State.DEAD),
         blocked_by_route=dict(blocked),
+    )
+
+
+def activity_of(tables: Tables, intervals: Intervals) -> list[Activity]:
+    """Return what happened in each interval."""
+    sent = (row for row in tables.outbox.values() if row.state is State.SENT)
+    return intervals.activity(
+        sent=intervals.count(row.settled_at for row in sent if consumer_of(row.route) is None),
+        handled=intervals.count(tables.inbox.values()),
+        failed=intervals.count(one.at for some in tables.failures.values() for one in some),
     )
 
 

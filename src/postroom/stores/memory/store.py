@@ -11,6 +11,7 @@ from postroom.message import Entry, State
 from postroom.outcome import Settled
 from postroom.store import (
     KEPT_FAILURES,
+    Activity,
     AuditRecord,
     Failure,
     InboxStatus,
@@ -23,10 +24,11 @@ from postroom.store import (
 )
 from postroom.stores.actions import RELEASE, Cutoffs, audit_detail, discard_of, replay_of
 from postroom.stores.balancing import LaneId
+from postroom.stores.intervals import Intervals
 from postroom.stores.memory import inboxes, leases
 from postroom.stores.memory.locks import CommitSignal, WriteLock
 from postroom.stores.memory.statements import MemoryWriter
-from postroom.stores.memory.stats import stats_of
+from postroom.stores.memory.stats import activity_of, stats_of
 from postroom.stores.memory.tables import Key, Tables, applied, is_before, key_of, lane_id_of
 from postroom.stores.memory.transaction import MemoryTransaction
 
@@ -237,6 +239,13 @@ class MemoryStore(MemoryWriter):
         with self._mutex:
             for failure in failures:
                 self._tables.add_failure(failure, kept=KEPT_FAILURES)
+
+    async def activity(
+        self, *, since: datetime, until: datetime, step: timedelta
+    ) -> Sequence[Activity]:
+        """Count the sent rows, inbox rows and failed attempts of each `step` from `since`."""
+        with self._mutex:
+            return activity_of(self._tables, Intervals.of(since, until, step))
 
     async def replay(self, query: Query, *, limit: int, actor: str, dry_run: bool) -> int:
         """Make matching dead rows ready, and sent or waiting ones if named; return how many."""

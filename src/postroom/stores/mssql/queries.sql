@@ -556,6 +556,9 @@ order by named.consumer;
 select top (1) handled_at from postroom_inbox with (index(by_time))
 where consumer = :consumer and handled_at < :before order by handled_at desc;
 
+-- name: sent-by-time
+postroom_outbox with (index(by_state));
+
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;
 

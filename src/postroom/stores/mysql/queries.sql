@@ -491,6 +491,12 @@ group by consumer order by consumer;
 select handled_at from postroom_inbox force index (by_time)
 where consumer = :consumer and handled_at < :before order by handled_at desc limit 1;
 
+-- name: divided-by
+div;
+
+-- name: sent-by-time
+postroom_outbox force index (by_state);
+
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;
 

@@ -1,11 +1,13 @@
-"""Record and read a message's failed attempts, and look up its inbox rows."""
+"""Record and read a message's failed attempts, look up its inbox rows, and count activity."""
 
+from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime
 
 from postroom._clock import nearest_moment
 from postroom.errors import SchemaMismatch
-from postroom.store import KEPT_FAILURES, Failure
+from postroom.store import KEPT_FAILURES, Activity, Failure, consumer_of
+from postroom.stores.intervals import Intervals
 from postroom.stores.rows import digest, micros, storable
 from postroom.stores.sql.dialect import Transaction
 
@@ -55,3 +57,19 @@ async def failures(tx: Transaction, message_id: str) -> list[Failure]:
         )
         for route, at, outcome, error, attempt in rows
     ]
+
+
+async def activity(tx: Transaction, intervals: Intervals) -> list[Activity]:
+    """Count the rows of each interval, through the indexes of their times."""
+    bounds = {"since": intervals.since, "until": intervals.until, "step": intervals.step}
+    sent: Counter[int] = Counter()
+    for number, route, count in await tx.rows("activity-sent", **bounds):
+        if consumer_of(route) is None:
+            sent[number] += count
+    marked: Counter[int] = Counter()
+    # The index starts with the consumer.
+    for consumer, _, last in await tx.rows("inboxes"):
+        if not isinstance(last, int) or last >= intervals.since:
+            marked.update(dict(await tx.rows("activity-handled", consumer=consumer, **bounds)))
+    failed = await tx.rows("activity-failed", **bounds) if await tx.value("has-failures") else ()
+    return intervals.activity(sent=sent, handled=marked, failed=dict(failed))

@@ -194,6 +194,31 @@ select count(*) from postroom_inbox where consumer = :consumer and handled_at < 
 select route, failed_at, outcome, error, attempt from postroom_failure
 where message_key = :message_key order by number + 0;
 
+-- name: divided-by
+-- Integer division.
+/;
+
+-- name: activity-sent
+select slot, route, count(*) from (
+    select (settled_at - :since) {divided-by} :step as slot, route from {sent-by-time}
+    where state = 'sent' and settled_at >= :since and settled_at < :until
+) as sent group by slot, route;
+
+-- name: sent-by-time
+postroom_outbox;
+
+-- name: activity-handled
+select slot, count(*) from (
+    select (handled_at - :since) {divided-by} :step as slot from postroom_inbox
+    where consumer = :consumer and handled_at >= :since and handled_at < :until
+) as handled group by slot;
+
+-- name: activity-failed
+select slot, count(*) from (
+    select (failed_at - :since) {divided-by} :step as slot from postroom_failure
+    where failed_at >= :since and failed_at < :until
+) as failed group by slot;
+
 -- name: record-more
 update postroom_audit set count = count + :count where number = :number;
 

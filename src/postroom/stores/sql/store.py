@@ -6,8 +6,9 @@ from functools import partial
 
 from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.store import AuditRecord, Failure, InboxStatus, Query, Stats
+from postroom.store import Activity, AuditRecord, Failure, InboxStatus, Query, Stats
 from postroom.stores.actions import RELEASE, Action, Cutoffs, discard_of, replay_of
+from postroom.stores.intervals import Intervals
 from postroom.stores.sql import admin, history, leases, migrations, retention, search
 from postroom.stores.sql.dialect import Dialect, Procedure
 from postroom.stores.sql.queries import Migration
@@ -122,6 +123,13 @@ class SqlStore(SqlWriter):
         """Add failed attempts; raises SchemaMismatch if their table is missing."""
         dialect = self._dialect
         await dialect.write(lambda tx: history.record(tx, failures, dialect.location))
+
+    async def activity(
+        self, *, since: datetime, until: datetime, step: timedelta
+    ) -> Sequence[Activity]:
+        """Count the sent rows, inbox rows and failed attempts of each `step` from `since`."""
+        intervals = Intervals.of(since, until, step)
+        return await self._dialect.read(lambda tx: history.activity(tx, intervals), admin=True)
 
     async def inboxes(self, *, window: timedelta) -> Sequence[InboxStatus]:
         """Return the consumers that have inbox rows, by name; fast for any table size."""
