@@ -1,6 +1,6 @@
 """The broker contract: what a driver implements to publish and receive messages."""
 
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from datetime import datetime, timedelta
@@ -250,6 +250,15 @@ class Keeper(Protocol):
         Deletes the group's unfinished messages and dead letters of these topics, and returns their
         count.
         """
+        ...
+
+
+@runtime_checkable
+class DeadLetterLookup(Protocol):
+    """For a `Keeper` that finds dead letters by id without returning all of them (optional)."""
+
+    async def dead_letters_with(self, group: str, ids: Collection[str]) -> Sequence[DeadLetter]:
+        """Return the group's dead letters with these message ids, oldest first."""
         ...
 
 

@@ -1,6 +1,6 @@
 """`Operations`: the entry point to all operator queries and changes."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from datetime import timedelta
 from functools import partial
 
@@ -10,7 +10,14 @@ from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, StoreUnavailable
 from postroom.message import Entry
-from postroom.operations import dead_groups, dead_letters, held, replay
+from postroom.operations import (
+    dead_groups,
+    dead_letters,
+    exact_changes,
+    held,
+    preview_outcomes,
+    replay,
+)
 from postroom.operations.changes import Change, checked_limit
 from postroom.operations.checks import CheckReport, run_checks
 from postroom.operations.controlled_replay import ReplayControl
@@ -18,6 +25,7 @@ from postroom.operations.dead_groups import DeadGroups
 from postroom.operations.dead_letters import DeadMessages
 from postroom.operations.dead_search import Scope
 from postroom.operations.held import BlockedKey
+from postroom.operations.previews import MAX_PREVIEWED, Action, Applied, Outcome, Preview
 from postroom.operations.retention import Prune
 from postroom.operations.search import Search, SearchResult, find_messages
 from postroom.operations.selection import Selection, find_message
@@ -29,8 +37,9 @@ from postroom.store import AuditRecord
 class Operations:
     """Operator queries and guarded changes on an open `Postroom`.
 
-    The async methods are queries, which change nothing and take no write lock. The others return a
-    change to `preview` and `apply`; its `limit` takes the oldest matches, and None takes all.
+    The async methods other than `apply` are queries, which change no message and take no write
+    lock. The others return a change to `preview` and `apply`; its `limit` takes the oldest matches,
+    and None takes all.
 
         async with Postroom.from_settings() as postroom:
             change = Operations(postroom).replay_dead(Selection(consumer="billing"))
@@ -38,10 +47,16 @@ class Operations:
             await change.apply(actor="web:alice")
     """
 
-    def __init__(self, postroom: Postroom) -> None:
-        """Use the store, brokers, settings and observers of `postroom`."""
-        check_arguments(Operations.__init__, InvalidOperation, postroom=postroom)
+    def __init__(self, postroom: Postroom, *, passive: bool = False) -> None:
+        """Use the store, brokers, settings and observers of `postroom`.
+
+        With `passive`, no query writes to a database or broker, not even a probe. Dead letters
+        that a broker can only read by taking and returning them are left out, with the warning
+        `broker_not_read`. Changes are never passive.
+        """
+        check_arguments(Operations.__init__, InvalidOperation, postroom=postroom, passive=passive)
         self._postroom = postroom
+        self._passive = passive
         self._probed: list[Consumer] = []
         """The consumers whose `begin` is known to use the database of their store."""
 
@@ -135,7 +150,13 @@ class Operations:
         CauseNotFound and ConsumerNotFound.
         """
         selection = Selection() if selection is None else selection
-        scope = Scope(selection=selection, broker=broker, causes=causes, consumers=consumers)
+        scope = Scope(
+            selection=selection,
+            broker=broker,
+            causes=causes,
+            consumers=consumers,
+            passive=self._passive,
+        )
         return await dead_letters.find_dead(self._postroom, scope, checked_limit(limit))
 
     async def dead_groups(
@@ -151,7 +172,9 @@ class Operations:
         The arguments are those of `dead_letters`, but the brokers are always searched.
         """
         selection = Selection() if selection is None else selection
-        scope = Scope(selection=selection, broker=broker, consumers=consumers)
+        scope = Scope(
+            selection=selection, broker=broker, consumers=consumers, passive=self._passive
+        )
         return await dead_groups.find_groups(self._postroom, scope, checked_limit(limit))
 
     async def blocked_keys(
@@ -164,6 +187,71 @@ class Operations:
     async def audit(self, *, limit: int = 100) -> Sequence[AuditRecord]:
         """Return the audit log, newest first."""
         return await self._postroom.store.audit(limit=checked_limit(limit))
+
+    # Changes of exactly the previewed messages
+
+    async def preview(
+        self,
+        action: Action,
+        selection: Selection | None = None,
+        *,
+        picks: Collection[tuple[str, str]] | None = None,
+        causes: Collection[str] | None = None,
+        consumers: Sequence[Consumer] = (),
+        limit: int = MAX_PREVIEWED,
+    ) -> Preview:
+        """Return the oldest messages that the action would change, and a token for `apply`.
+
+        A message must match `selection`, `picks` (pairs of a route and an id) and `causes`, as far
+        as they are given. If none does, the preview is empty. The own databases of `consumers` are
+        searched too; one that is down is a warning, and so is a broker.
+        """
+        check_arguments(Operations.preview, InvalidOperation, action=action, picks=picks)
+        if checked_limit(limit) > MAX_PREVIEWED:
+            raise InvalidOperation(f"limit must be at most {MAX_PREVIEWED}, not {limit}")
+        selection = Selection() if selection is None else selection
+        scope = Scope(
+            selection=selection, causes=causes, consumers=consumers, passive=self._passive
+        )
+        return await exact_changes.preview(self._postroom, action, scope, picks, limit)
+
+    async def apply(
+        self,
+        token: str,
+        *,
+        actor: str,
+        consumers: Sequence[Consumer] = (),
+        allow_duplicates: bool = False,
+        progress: Callable[[Applied], None] | None = None,
+    ) -> Applied:
+        """Change the messages of a preview, and record that in the audit log under `actor`.
+
+        A message that has changed since the preview is skipped, so it is safe to apply a token
+        again, also after a StoreError or BrokerError has left it partly applied. `progress` is
+        called at the start and after each batch. Before it changes anything, it raises
+        InvalidOperation for a damaged or foreign token, and DuplicateRisk.
+        """
+        check_arguments(
+            Operations.apply,
+            InvalidOperation,
+            token=token,
+            consumers=consumers,
+            allow_duplicates=allow_duplicates,
+            progress=progress,
+        )
+        return await exact_changes.apply(
+            self._postroom,
+            token,
+            actor=actor,
+            consumers=consumers,
+            allow_duplicates=allow_duplicates,
+            progress=progress,
+        )
+
+    async def outcome(self, token: str, *, consumers: Sequence[Consumer] = ()) -> Outcome:
+        """Count where the messages of a preview are now; always passive."""
+        check_arguments(Operations.outcome, InvalidOperation, token=token, consumers=consumers)
+        return await preview_outcomes.outcome(self._postroom, token, consumers)
 
     # Changes
 

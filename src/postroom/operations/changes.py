@@ -8,6 +8,7 @@ from postroom._arguments import check_arguments
 from postroom.app import Postroom
 from postroom.desk import Desk
 from postroom.errors import DuplicateRisk, InvalidOperation
+from postroom.message import State
 from postroom.operations.forecast import ConsumerForecast
 from postroom.operations.notices import Notice
 from postroom.operations.replay_progress import ReplayProgress
@@ -188,6 +189,21 @@ def enforce_guard(risk: str | None, *, allow_duplicates: bool) -> list[Notice]:
     if not allow_duplicates:
         raise DuplicateRisk(risk, fix="pass allow_duplicates=True to accept that")
     return [Notice(code="duplicate_risk", message=risk)]
+
+
+def require_filter(selection: Selection) -> None:
+    """Refuse a selection that would discard all waiting messages."""
+    filters = (selection.ids, selection.type, selection.key, selection.route)
+    if selection.consumer is None and not any(filters):
+        raise InvalidOperation(
+            "the selection would discard all waiting messages",
+            fix="set ids, consumer, type, key or route",
+        )
+
+
+def discarded_states(*, ready: bool) -> Sequence[State]:
+    """Return the states that a discard of waiting messages takes; `ready` is for a consumer."""
+    return (State.WAITING, State.HELD, State.SCHEDULED, *((State.READY,) if ready else ()))
 
 
 def desk_for(postroom: Postroom, actor: str) -> OperatorDesk:

@@ -113,11 +113,7 @@ async def _plan_scanned_replay(
     return Plan(
         steps=[partial(_change, "replay", refs) if run is None else run.step],
         guard=partial(_ref_risk, scope, refs, postroom.settings.retention.inbox),
-        warnings=[
-            *search.warnings,
-            *_out_of_order([one.key for one in refs if not one.parked]),
-            *_overtakes(refs, others),
-        ],
+        warnings=[*search.warnings, *order_warnings(refs, others)],
         step_warnings=search.unaudited,
         self_batching=True,
         incomplete=search.incomplete,
@@ -192,11 +188,20 @@ async def _source_risk(search: Search, retention: timedelta) -> str | None:
 
 async def _ref_risk(scope: Scope, refs: Sequence[DeadRef], retention: timedelta) -> str | None:
     """Count as the sources do: a selected consumer never handled its dead rows."""
-    cutoff = datetime.now(UTC) - retention
-    old = [one for one in refs if one.since < cutoff]
     if scope.causes or scope.selection.consumer is not None:
-        old = [r for r in old if isinstance(r.source, BrokerSource) or not consumer_of(r.route)]
-    return _duplicate_risk(len(old), retention)
+        return replay_risk(refs, retention)
+    return _age_risk(refs, retention)
+
+
+def replay_risk(refs: Sequence[DeadRef], retention: timedelta) -> str | None:
+    """Return why a replay could repeat an effect; a consumer's dead row was never handled."""
+    risky = [r for r in refs if isinstance(r.source, BrokerSource) or not consumer_of(r.route)]
+    return _age_risk(risky, retention)
+
+
+def _age_risk(refs: Sequence[DeadRef], retention: timedelta) -> str | None:
+    cutoff = datetime.now(UTC) - retention
+    return _duplicate_risk(sum(one.since < cutoff for one in refs), retention)
 
 
 def _duplicate_risk(old: int, retention: timedelta) -> str | None:
@@ -207,6 +212,11 @@ def _duplicate_risk(old: int, retention: timedelta) -> str | None:
         f"{counted(old, 'message')} older than {span(retention)} (retention.inbox): a consumer "
         "that handled a duplicate may have pruned its id, and would repeat the effect"
     )
+
+
+def order_warnings(refs: Sequence[DeadRef], others: Sequence[tuple[str, DeadRef]]) -> list[Notice]:
+    """Warn if a replay breaks the order of a key; `others` were left out for their cause."""
+    return [*_out_of_order([one.key for one in refs if not one.parked]), *_overtakes(refs, others)]
 
 
 def _out_of_order(unparked: Sequence[str | None]) -> list[Notice]:

@@ -1,6 +1,7 @@
 """Resolve a selection of dead messages to the databases and brokers that may hold them."""
 
 import re
+from collections import Counter
 from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -27,6 +28,7 @@ from postroom.operations.dead_sources import (
 )
 from postroom.operations.groups import introduce, own_queues
 from postroom.operations.notices import Notice, broker_not_listed, broker_unreachable
+from postroom.operations.passive import broker_not_read, can_browse
 from postroom.operations.selection import (
     ALL,
     Selection,
@@ -157,9 +159,9 @@ async def search_for(postroom: Postroom, scope: Scope, *, all_groups: bool = Fal
     if consumer is None:
         named = None if all_groups or scope.causes else [one.name for one in scope.consumers]
         introduce(postroom, (one.name for one in scope.consumers))
-        search = await _search_all(postroom, spelled, stores, named)
+        search = await _search_all(postroom, spelled, stores, named, passive=scope.passive)
     else:
-        search = await _search_consumer(postroom, spelled, consumer, broker, stores.get(consumer))
+        search = await _search_consumer(postroom, scope, consumer, stores.get(consumer))
     if not selection.ids:
         return search
     found = [one async for _, one in search.scan()] if stores else await search.find(ALL)
@@ -184,6 +186,8 @@ async def _search_all(
     selection: Selection,
     stores: Mapping[str, Store],
     groups: Collection[str] | None,
+    *,
+    passive: bool,
 ) -> Search:
     """Find the dead rows, and the dead letters of these groups; None stands for all groups."""
     inboxes = {inbox_route(name): store for name, store in stores.items()}
@@ -198,13 +202,15 @@ async def _search_all(
     unaudited: list[Notice] = []
     found, warnings, denied = await _groups(postroom, postroom.brokers, unaudited, with_dead=True)
     letters = [one for one in found if groups is None or one.consumer in groups]
+    letters = _readable(letters, warnings) if passive else letters
     return Search(selection, [*rows, *letters], warnings, unaudited, _unsearched(postroom, denied))
 
 
 async def _search_consumer(
-    postroom: Postroom, selection: Selection, consumer: str, broker: str | None, store: Store | None
+    postroom: Postroom, scope: Scope, consumer: str, store: Store | None
 ) -> Search:
     """Find a consumer's dead rows and dead letters, or only its dead letters in one broker."""
+    selection, broker = with_spellings(scope.selection), scope.broker
     introduce(postroom, [consumer])
     brokers = postroom.brokers if broker is None else {broker: postroom.brokers[broker]}
     unaudited: list[Notice] = []
@@ -226,7 +232,31 @@ async def _search_consumer(
             brokers=[one.name for one in own],
         )
     rows = [StoreSource(store or postroom.store)] if broker is None else []
+    own = _readable(own, warnings) if scope.passive else own
     return Search(selection, [*rows, *own], warnings, unaudited, _unsearched(postroom, denied))
+
+
+async def broker_sources(
+    postroom: Postroom, scope: Scope, names: Collection[str] | None, warnings: list[Notice]
+) -> list[BrokerSource]:
+    """Return the groups with dead letters of these consumers, or of all; adds to `warnings`."""
+    if names is None:
+        introduce(postroom, known_consumers(await quick_stats(postroom.store)))
+    introduce(postroom, names or (one.name for one in scope.consumers))
+    found, skipped, _ = await _groups(postroom, postroom.brokers, warnings, with_dead=True)
+    warnings += skipped
+    own = [one for one in found if names is None or one.consumer in names or one.group in names]
+    return _readable(own, warnings) if scope.passive else own
+
+
+def _readable(sources: Sequence[BrokerSource], warnings: list[Notice]) -> list[BrokerSource]:
+    """Return the sources that a passive query may read, and warn of the others' dead letters."""
+    warnings += [
+        broker_not_read(one.name, one.group, one.listed)
+        for one in sources
+        if one.listed and not can_browse(one.broker)
+    ]
+    return [one for one in sources if can_browse(one.broker)]
 
 
 async def _groups(
@@ -252,10 +282,13 @@ async def _groups(
         except BrokerError as error:
             warnings.append(broker_unreachable(name, error.reason))
         else:
-            groups = {one.group for one in queues if one.group and (one.dead or not with_dead)}
+            dead = Counter[str]()
+            for one in queues:
+                dead[one.group] += one.dead
             sources += [
-                BrokerSource(broker, name, group, unaudited, postroom.name)
-                for group in sorted(groups)
+                BrokerSource(broker, name, group, unaudited, postroom.name, listed=count)
+                for group, count in sorted(dead.items())
+                if group and (count or not with_dead)
             ]
     return sources, warnings, denied
 

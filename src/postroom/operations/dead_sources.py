@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from sys import intern
 from typing import Literal, Protocol
 
-from postroom.broker import DeadLetter, Keeper
+from postroom.broker import DeadLetter, DeadLetterLookup, Keeper
 from postroom.desk import Desk
 from postroom.errors import StoreError
 from postroom.message import Entry, Message, State, made_at
@@ -113,14 +113,14 @@ class StoreSource:
     async def find(self, selection: Selection, *, limit: int) -> Sequence[DeadMessage]:
         """Return the rows."""
         rows = await self.store.find(query_of(selection, State.DEAD), limit=limit)
-        return [_of_row(entry) for entry in rows]
+        return [message_of_row(entry) for entry in rows]
 
     async def scan(self, selection: Selection) -> AsyncIterator[DeadMessage]:
         """Yield the rows, reading them page by page."""
         query = query_of(selection, State.DEAD)
         async for entry in scan_rows(self.store, replace(query, route=self.only or query.route)):
             if entry.route not in self.skipped:
-                yield _of_row(entry)
+                yield message_of_row(entry)
 
     async def change(self, action: Action, refs: Sequence[DeadRef], desk: OperatorDesk) -> int:
         """Change the rows, in one transaction and audit record for each route."""
@@ -160,7 +160,8 @@ class StoreSource:
         return await desk.discard(query_of(selection, State.DEAD), limit=limit, dry_run=dry_run)
 
 
-def _of_row(entry: Entry) -> DeadMessage:
+def message_of_row(entry: Entry) -> DeadMessage:
+    """Return a row in the form that it shares with a broker's dead letter."""
     return DeadMessage(
         message=entry.message,
         error=entry.error,
@@ -183,6 +184,10 @@ class BrokerSource:
     """Gets a warning for each change that the audit log could not record."""
     outbox: str | None = None
     """The name of the outbox, whose groups are called `NAME@OUTBOX`."""
+    listed: int = 0
+    """The number of its dead letters when the broker's queues were listed."""
+    ids: Collection[str] | None = None
+    """If given, the source has only the dead letters with these message ids."""
     _letters: Sequence[DeadLetter] | None = field(default=None, init=False)
     """Read once: it is costly, and a change should apply to what was previewed."""
 
@@ -266,7 +271,9 @@ class BrokerSource:
             self.unaudited.append(Notice(code="not_audited", message=message))
 
     async def _matching(self, selection: Selection, limit: int) -> list[DeadLetter]:
-        if self._letters is None:
+        if self._letters is None and self.ids is not None:
+            self._letters = await letters_with(self.broker, self.group, self.ids)
+        elif self._letters is None:
             self._letters = await self.broker.dead_letters(self.group, limit=ALL)
         return [letter for letter in self._letters if _matches(letter, selection)][:limit]
 
@@ -275,6 +282,13 @@ class BrokerSource:
         taken = set(map(id, letters))
         self._letters = [one for one in self._letters or () if id(one) not in taken]
         return [letter.position for letter in letters]
+
+
+async def letters_with(broker: Keeper, group: str, ids: Collection[str]) -> Sequence[DeadLetter]:
+    """Return a group's dead letters with these message ids; most brokers must read all."""
+    if isinstance(broker, DeadLetterLookup):
+        return await broker.dead_letters_with(group, ids)
+    return [one for one in await broker.dead_letters(group, limit=ALL) if one.message.id in ids]
 
 
 def _matches(letter: DeadLetter, selection: Selection) -> bool:

@@ -35,10 +35,13 @@ _BROWSABLE = frozenset({"sqlite", "memory", "nats", "redis"})
 class Snapshots:
     """Reads the status, without counts of sent rows and inbox ids."""
 
-    def __init__(self, postroom: Postroom, consumers: Sequence[Consumer]) -> None:
+    def __init__(
+        self, postroom: Postroom, consumers: Sequence[Consumer], *, passive: bool = False
+    ) -> None:
         """Also inspect the databases and queues of these consumers."""
         self._postroom = postroom
         self._consumers = consumers
+        self._passive = passive
         self._inboxes = {
             one.name: SharedReading(partial(_inbox, postroom, one.store, one.name))
             for one in consumers
