@@ -8,8 +8,8 @@ from datetime import datetime
 WIDTH, HEIGHT = 600, 100
 MAX_GAP = 60.0
 """Seconds without a sample after which a line is interrupted."""
-_WINDOWS = (1, 2, 5, 10, 15)
-"""Minutes."""
+_WINDOWS = (1, 2, 3, 5, 10, 15)
+"""Minutes; a chart takes the longest that its samples fill."""
 _DURATIONS = (10, 30, 60, 120, 300, 600, 1800, 3600, 7200, 21_600, 43_200, 86_400)
 
 Samples = Mapping[datetime, Mapping[str, float]]
@@ -50,7 +50,7 @@ def chart(
         return Chart(title=title, lines=(), top=text(round_up(0)), minutes=_WINDOWS[0])
     end = max(samples)
     ages = [((end - at).total_seconds(), values) for at, values in samples.items()]
-    minutes = next((one for one in _WINDOWS if one * 60 >= ages[0][0]), _WINDOWS[-1])
+    minutes = max((one for one in _WINDOWS if one <= round(ages[0][0] / 60)), default=_WINDOWS[0])
     ages = [one for one in ages if one[0] <= minutes * 60]
     top = round_up(max(values[name] for _, values in ages for name in labels))
     lines = [

@@ -24,6 +24,7 @@ _COMMAND = re.compile(
     r" \(postroom (?P<page>dead|held) list"
     r"(?: --(?P<option>route|from) (?P<name>.+?))?(?: --consumer MODULE:CONSUMER)?\)$"
 )
+_WAITING = re.compile(r"(?:outbox \S+ )?(?P<kind>route|consumer) (?P<name>.+?): messages wait, ")
 _BLOCKED_KEYS = re.compile(r"blocked keys? in its database$")
 
 
@@ -39,6 +40,7 @@ async def overview(context: Context) -> Response:
     """Show the health, the charts and the parts of one outbox, or of all."""
     history = context.targets.history
     status: Status | Overview | str
+    charts: Sequence[Chart]
     try:
         if context.outbox is not None:
             history = (await context.target()).history
@@ -124,6 +126,9 @@ def _reason(context: Context, problem: str, outbox: str | None = None) -> Reason
     text, outbox = redacted(problem), outbox or context.outbox
     if _BLOCKED_KEYS.search(text):
         return Reason(text, context.url("held", outbox=outbox))
+    if found := _WAITING.match(text):
+        route = inbox_route(found["name"]) if found["kind"] == "consumer" else found["name"]
+        return Reason(text, context.url("search", route=route, state="waiting", outbox=outbox))
     if (found := _COMMAND.search(text)) is None:
         return Reason(text)
     route = inbox_route(found["name"]) if found["option"] == "from" else found["name"]

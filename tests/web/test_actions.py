@@ -1,0 +1,151 @@
+"""Previews, confirmations and progress."""
+
+import asyncio
+
+import pytest
+
+from postroom import Query, State
+from postroom.errors import StoreUnavailable
+from postroom.outcome import Dead, Retry
+from postroom.web.pages import actions
+from tests.operations.system import DAY
+from tests.waiting import until
+from tests.web.visitor import console_of, visiting
+
+
+async def states(system):
+    return {
+        one.message.id: one.state for one in await system.postroom.store.find(Query(), limit=99)
+    }
+
+
+async def audited(system):
+    return [(one.actor, one.action, one.count) for one in await system.operations.audit()]
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch):
+    """The response to a confirmation has the result, however busy the machine is."""
+    monkeypatch.setattr(actions, "_FIRST_WAIT", 60)
+
+
+@pytest.mark.parametrize(
+    ("button", "result", "state", "action"),
+    [
+        ("Replay", "Replayed 1 of 1 dead letter", State.READY, "replay"),
+        ("Release the key", "Released 1 of 1 key", State.DEAD, "release"),
+        ("Discard", "Discarded 1 of 1 dead letter", None, "discard"),
+    ],
+)
+async def test_actions_on_a_dead_letter(system, visitor, button, result, state, action):
+    head, other = await system.parked("a"), await system.parked("b")
+
+    preview = await visitor.follow(await visitor.get("message", id=head), button)
+    assert "frees 1 held message" in preview.text
+    assert result in (await visitor.submit(preview)).text
+
+    found = await states(system)
+    assert (found.get(head), found[other]) == (state, State.DEAD)
+    assert await audited(system) == [("web:alice", action, 1)]
+    assert f"web:alice {action} 1" in (await visitor.get("audit")).text
+
+
+@pytest.mark.parametrize(("button", "state"), [("Retry now", State.READY), ("Discard", None)])
+async def test_actions_on_a_waiting_message(system, visitor, button, state):
+    waiting = system.stored(Retry(delay=DAY, error="later"))
+
+    await visitor.submit(await visitor.follow(await visitor.get("message", id=waiting), button))
+
+    assert (await states(system)).get(waiting) == state
+
+
+async def test_only_the_previewed_messages_are_changed(system, visitor):
+    await system.dead(2)
+    preview = await visitor.follow(await visitor.get("dead"), "Discard")
+    (later,) = await system.dead()
+
+    assert "Discarded 2 of 2" in (await visitor.submit(preview)).text
+    assert list(await states(system)) == [later]
+
+
+async def test_selected_rows_and_broker_letters(system, visitor):
+    _, kept = await system.dead(2)
+    await system.dead_letter()
+    picks = [one for one in (await visitor.get("dead")).picks if kept not in one]
+
+    preview = await visitor.get("preview", action="discard", picked=1, pick=picks)
+
+    assert "Discarded 2 of 2" in (await visitor.submit(preview)).text
+    assert (await visitor.get("dead")).picks == [f"default={kept}"]
+
+
+async def test_submitting_twice_changes_once_even_in_another_worker(system, visitor):
+    (dead,) = await system.dead()
+    preview = await visitor.get("preview", action="replay")
+
+    first, second = await asyncio.gather(visitor.submit(preview), visitor.submit(preview))
+    await system.publish()  # it dies again
+    async with visiting(console_of(system.postroom), cookies=visitor.client.cookies) as worker:
+        third = await worker.submit(preview)
+
+    assert "Replayed 1 of 1" in first.text
+    assert "Replayed 1 of 1" in second.text
+    assert "Dead again 1" in (await visitor.follow(first, "Refresh")).text
+    assert "Replayed 0 of 1" in third.text
+    assert "Skipped 1" in third.text
+    assert await states(system) == {dead: State.DEAD}
+    assert await audited(system) == [("web:alice", "replay", 1)]
+
+
+async def test_a_duplicate_risk_must_be_accepted(system, visitor):
+    await system.dead()
+    system.age(400)
+    preview = await visitor.get("preview", action="replay")
+
+    assert "may happen twice" in preview.text
+    await visitor.submit(preview, status=409)
+    assert not await audited(system)
+    assert "Replayed 1 of 1" in (await visitor.submit(preview, allow_duplicates="on")).text
+
+
+async def test_a_damaged_form_changes_nothing(system, visitor):
+    await system.dead()
+    preview = await visitor.get("preview", action="discard")
+
+    await visitor.submit(preview, token=preview.fields["token"][:-9], status=400)
+    await visitor.submit(preview, token="x" * 5_000_000, status=413)
+    await visitor.get("apply", **preview.fields)
+
+    assert not await audited(system)
+
+
+async def test_progress_and_a_failure_on_the_way(system, monkeypatch):
+    await system.dead()
+    system.stored(Dead("broken", blocks=False))
+    store, reached, resume = system.postroom.store, asyncio.Event(), asyncio.Event()
+    discard = store.discard
+
+    async def second_fails(query, **options):
+        if not options["dry_run"] and await audited(system):
+            reached.set()
+            await resume.wait()
+            raise StoreUnavailable("the disk is full")
+        return await discard(query, **options)
+
+    monkeypatch.setattr(store, "discard", second_fails)
+    console = console_of(system.postroom)
+    async with visiting(console) as visitor:
+        preview = await visitor.get("preview", action="discard")
+        submitted = asyncio.create_task(visitor.submit(preview))
+        await until(reached.is_set)
+        (job_id,) = console._jobs._jobs
+        running = await visitor.get("progress", id=job_id)
+        resume.set()
+        stopped = await submitted
+        monkeypatch.setattr(store, "discard", discard)
+        resumed = await visitor.submit(preview)
+
+    assert "of 2 dead letters In progress" in running.text
+    assert "Discarded 1 of 2 dead letters The disk is full" in stopped.text
+    assert "Skipped 1" in resumed.text
+    assert not await states(system)

@@ -1,0 +1,116 @@
+"""The console in Chromium, on the shop of the demo."""
+
+import asyncio
+import re
+import shutil
+from contextlib import asynccontextmanager
+
+import pytest
+from playwright.async_api import async_playwright, expect
+
+from postroom import Query, State
+from postroom.web import Console, User, server
+from postroom.web.demo import running_shop
+from postroom.web.token_login import TokenLogin
+from tests.servers import missing
+from tests.web.visitor import LISTS
+
+pytestmark = pytest.mark.slow
+
+FLAGS = [
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+]
+TIMEOUT_MS = 60_000
+
+
+@asynccontextmanager
+async def browsing(shop):
+    """Serve the console, and yield a page that is signed in; the page must log no errors."""
+    chromium = shutil.which("chromium") or shutil.which("chromium-browser") or missing("Chromium")
+    login, stop = TokenLogin(User("alice", role="operator")), asyncio.Event()
+    console = Console(shop.postroom, *shop.consumers, authorize=login.authorize)
+    expect.set_options(timeout=TIMEOUT_MS)
+    with server.listen("127.0.0.1:0") as listener:
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
+        serving = asyncio.create_task(server.serve(console, listener, stop))
+        try:
+            async with async_playwright() as playwright:
+                browser = await playwright.chromium.launch(
+                    executable_path=chromium, args=FLAGS, chromium_sandbox=False
+                )
+                page = await browser.new_page(base_url=url)
+                page.set_default_timeout(TIMEOUT_MS)
+                errors, requests = [], []
+                page.on("console", lambda one: one.type == "error" and errors.append(one.text))
+                page.on("pageerror", lambda one: errors.append(one))  # noqa: PLW0108
+                page.on("request", lambda one: requests.append(one.url))
+                await page.goto(f"?token={login.token}")
+                yield page
+                await browser.close()
+        finally:
+            stop.set()
+            await serving
+    assert not errors
+    assert all(one.startswith(url) for one in requests)
+
+
+async def test_find_an_order_read_why_it_died_and_replay_it(tmp_path):
+    async with running_shop(tmp_path, traffic=False) as shop, browsing(shop) as page:
+        await expect(page.get_by_role("heading", name="Degraded")).to_be_visible()
+        await page.keyboard.press("/")
+        await page.keyboard.type("order-1007\n")
+        dead = page.get_by_role("row").filter(has=page.get_by_text("dead", exact=True))
+        await dead.get_by_role("link", name="shop.order-placed").click()
+
+        await expect(page.locator("pre").first).to_contain_text("card processor timed out")
+        await expect(page.locator("pre").first).to_contain_text("in issue_invoice")
+        await expect(page.get_by_role("heading", name="Waiting behind it")).to_be_visible()
+        assert await shop.invoices("order-1007") == 0
+
+        await page.get_by_role("link", name="Replay").click()
+        await page.get_by_role("button", name="Replay 1 dead letter").dblclick()
+        await expect(page.locator(".tiles")).to_contain_text("Finished1")
+        await expect(page).to_have_url(re.compile(r"/progress\?id="))
+        await page.get_by_role("link", name="Open the message").click()
+        await expect(page.locator(".timeline")).to_contain_text("Replayed by web:alice")
+        assert await shop.invoices("order-1007") == 1
+
+        await page.wait_for_load_state()
+        await page.keyboard.type("ga")
+        await expect(page).to_have_title("Audit log · Postroom")
+        await expect(page.locator("tbody tr")).to_have_count(1)
+        await expect(page.locator("tbody tr")).to_contain_text(
+            re.compile(r"web:alice\s+replay\s+1")
+        )
+
+
+@pytest.mark.soak
+async def test_keyboard_theme_live_updates_and_phone_width(tmp_path):
+    async with running_shop(tmp_path, traffic=False) as shop, browsing(shop) as page:
+        await page.goto("dead")
+        replay = page.get_by_role("button", name="Replay selected")
+        await expect(replay).to_be_disabled()
+        await page.keyboard.type("jjjjxjx")
+        await replay.click()
+        await expect(page.get_by_role("heading", name="Replay 2 dead letters?")).to_be_visible()
+
+        await page.get_by_role("button", name="Light / dark").click()
+        await page.goto("")
+        await expect(page.locator("html")).to_have_css("color-scheme", "dark")
+
+        tile = page.locator(".tiles a").first
+        await expect(tile).to_have_text("Dead letters16")
+        await shop.postroom.desk.discard(Query(states=[State.DEAD]), limit=1)
+        await expect(tile).to_have_text("Dead letters15")
+
+        await page.set_viewport_size({"width": 360, "height": 740})
+        await page.goto("search?key=order-1007&state=dead")
+        message = await page.locator("[data-row]").get_attribute("href")
+        for url in (*LISTS, message, "preview?action=replay"):
+            await page.goto(url)
+            assert await page.evaluate("document.documentElement.scrollWidth") == 360, url

@@ -1,0 +1,231 @@
+"""What the pages show."""
+
+import json
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from postroom import Message, Postroom, Settings
+from postroom.connections import run
+from postroom.errors import StoreUnavailable
+from postroom.operations import Selection
+from postroom.outcome import Dead, Retry
+from postroom.store import Kept
+from postroom.web import charts
+from tests.operations.system import DAY
+from tests.web.visitor import LISTS, console_of, visiting
+
+MARKUP = "\"'><x-bad onx=1>{{7*7}}</textarea>&lt;"
+
+
+def keep(system, *kept):
+    with system._begin() as connection:
+        run(connection, system.postroom.store.keep(kept))
+
+
+async def crawl(visitor):
+    """Return every page that links lead to."""
+    pages, pending = {}, {visitor.client.base_url.join(one) for one in LISTS}
+    while pending:
+        url = pending.pop()
+        pages[url] = await visitor.get(url)
+        pending |= {one.copy_with(fragment=None) for _, one in pages[url].links} - pages.keys()
+    return list(pages.values())
+
+
+async def test_every_link_works_and_no_page_changes_anything(system, visitor):
+    await system.fill()
+    await system.publish(Message(type="later", payload=b"{}", deliver_at=datetime.now(UTC) + DAY))
+    before = system.dump()
+
+    with system.locked("shop.db", "broker.db"):
+        pages = await crawl(visitor)
+
+    assert system.dump() == before
+    actions = {one.response.url.params.get("action") for one in pages}
+    assert actions == {None, "replay", "discard", "retry", "release", "discard_waiting"}
+    assert {one.response.url.host for one in pages} == {"127.0.0.1"}
+
+
+async def test_markup_in_every_field_stays_text(system, visitor):
+    def marked(field):
+        return f"{field}{MARKUP}"
+
+    message = Message(
+        id=marked("id"),
+        type=marked("type"),
+        key=marked("key"),
+        topic=marked("topic"),
+        content_type=marked("content"),
+        headers={marked("name"): marked("value"), "correlation-id": marked("correlation")},
+        payload=marked("payload").encode(),
+    )
+    error = f"{marked('Error')}\n{marked('traceback')}"
+    keep(system, Kept(marked("consumer"), message, Dead(error, blocks=True), 1))
+    keep(system, Kept("b", replace(message, id=marked("other")), Retry(delay=DAY, error=error), 2))
+    keep(system, Kept("c", message, Dead(error, blocks=False), 1))
+    await system.operations.discard_dead(Selection(consumer="c")).apply(actor=marked("actor"))
+    system.sql("update postroom_outbox set id = ? where id = ?", "later", await system.sent())
+    system.sql(
+        "update postroom_outbox set state = 'scheduled', due_at = 4e15, settled_at = null, "
+        "type = ?, key = ?, route = ? where id = 'later'",
+        *map(marked, ("type", "key", "route")),
+    )
+
+    pages = await crawl(visitor)
+    for page in ("search", "dead", "held", "scheduled", "message", "preview", "progress"):
+        for name in ("key", "route", "since", "page", "cause", "cursor", "id", "action"):
+            response = await visitor.client.get(page, params={name: f"x{MARKUP}"})
+            assert response.status_code < 500
+            assert "<x-bad" not in response.text
+
+    for page in pages:
+        assert not [one for tag, one in page.elements if tag == "x-bad" or "onx" in one]
+    shown = " ".join(one.text for one in pages)
+    fields = "id type key topic content name value correlation payload Error traceback consumer"
+    for field in (*fields.split(), "actor", "route"):
+        assert marked(field) in shown
+
+
+async def test_control_characters_and_binary_payloads_are_visible(system, visitor):
+    message = Message(type="a\u202eb", key="bell\a", payload=b"\xff\x00")
+    keep(system, Kept("billing", message, Dead("broken", blocks=False)))
+
+    page = await visitor.get("message", id=message.id)
+
+    assert r"a\u202eb" in page.text
+    assert "Base64. /wA=" in page.text
+    assert message.id in (await visitor.follow(page, r"bell\x07")).text
+
+
+async def test_an_empty_system_says_so(visitor):
+    expected = (
+        "Healthy",
+        "No messages",
+        "No dead letters",
+        "No held keys",
+        "Nothing is scheduled",
+        "No problems in the configuration",
+        "No changes yet",
+    )
+    for url, text in zip(LISTS, expected, strict=True):
+        assert text in (await visitor.get(url)).text
+    assert "Nothing matches" in (await visitor.get("dead", key="a")).text
+    assert "past the end" in (await visitor.get("held", page=2)).text
+
+
+async def test_the_overview_links_each_problem_to_its_messages(system, visitor):
+    head, letter = await system.parked("a"), await system.dead_letter()
+
+    page = await visitor.get("")
+
+    assert "Degraded" in page.text
+    assert "Dead letters 2 Held keys 1" in page.text
+    assert "Outbox 1 Broker 0 Inbox 0" in page.text
+    assert head in (await visitor.follow(page, "Route parcels: 1 dead")).text
+    assert letter in (await visitor.follow(page, "Group billing: 1 dead letter")).text
+    assert "a route parcels 1 parcel dead" in (await visitor.follow(page, "1 blocked key")).text
+
+
+async def test_the_search_box_takes_a_key_or_an_id(system, visitor):
+    head = await system.parked("a")
+    keep(system, Kept("billing", Message(id="foreign/7", type="t", payload=b"")))
+
+    for typed, url in {
+        " a ": "/search?key=a",
+        head.upper(): f"/message?id={head.upper()}",
+        "foreign/7": "/message?id=foreign%2F7",
+        "unknown": "/search?key=unknown",
+    }.items():
+        assert (await visitor.get("search", q=typed)).response.url.raw_path.decode() == url
+    assert "Waiting behind it" in (await visitor.get("search", id=head)).text
+    assert "No message x " in (await visitor.get("message", id="x", status=404)).text
+
+
+async def test_filters_and_pages(system, visitor):
+    ids = [*await system.dead(51), *await system.dead(type="other")]
+
+    for url, following in (("dead", "Next"), ("search", "Older")):
+        first = await visitor.get(url, type="order", since="1h")
+        second = await visitor.follow(first, following)
+        assert [one for one in ids if one in first.text] == ids[1:51]
+        assert [one for one in ids if one in second.text] == ids[:1]
+        assert "Nothing matches" in (await visitor.get(url, until="2020-01-01")).text
+
+
+@pytest.mark.parametrize(
+    ("url", "problem"),
+    [
+        ("search?since=yesterday", "neither a duration nor a date"),
+        ("search?since=1h&until=2h", "later than until"),
+        ("search?until=0001-01-01T00:00%2B05:00", "between 1970"),
+        ("search?state=lost", "must be one of"),
+        ("search?cursor=1.2.3", "not a cursor"),
+        ("dead?key=%00", "NUL"),
+        ("held?page=0", "must be a number"),
+        ("audit?page=99999999999999999999", "must be a number"),
+        ("preview?action=delete", "must be one of"),
+        ("preview?action=replay&pick=x", "ROUTE=ID"),
+        ("preview?action=discard&picked=1", "select at least one"),
+    ],
+)
+async def test_an_invalid_parameter_is_explained(visitor, url, problem):
+    assert problem in (await visitor.get(url, status=400)).text
+
+
+async def test_a_database_that_is_down_is_explained(system, visitor, monkeypatch):
+    async def down(*_, **__):
+        raise StoreUnavailable("cannot connect to postgresql://app:hunter2@db/shop")
+
+    for name in ("quick_stats", "search"):
+        monkeypatch.setattr(system.postroom.store, name, down)
+
+    overview, search = await visitor.get(""), await visitor.get("search", status=503)
+
+    assert "Unhealthy Cannot read the database" in overview.text
+    assert "The database cannot be used" in search.text
+    assert "hunter2" not in overview.text + search.text
+
+
+async def test_missing_tables_are_explained(tmp_path):
+    (tmp_path / "empty.db").touch()
+    settings = Settings(store=f"sqlite:///{tmp_path}/empty.db", broker="memory:")
+    async with Postroom(settings) as postroom, visiting(console_of(postroom)) as visitor:
+        assert "postroom init" in (await visitor.get("dead", status=503)).text
+
+
+async def masked(message, user):
+    return replace(message, payload=json.dumps({"for": user.name}).encode(), headers={})
+
+
+@pytest.mark.parametrize(
+    ("redact", "shown", "has_headers"),
+    [
+        (masked, '"for": "alice"', False),
+        (lambda *_: "<hidden>", "<hidden>", True),
+        (lambda *_: None, "redact failed", False),
+        (lambda *_: 1 / 0, "redact failed", False),
+    ],
+)
+async def test_payloads_are_redacted(system, redact, shown, has_headers):
+    payload = b'{"card": "card-number"}'.ljust(2000)
+    (dead,) = await system.dead(payload=payload, headers={"tenant": "header-value"})
+
+    async with visiting(console_of(system.postroom, redact=redact)) as visitor:
+        page, others = await visitor.get("message", id=dead), await crawl(visitor)
+
+    assert shown in page.text
+    assert ("header-value" in page.text) == has_headers
+    assert not [one for one in others if "card-number" in one.response.text]
+
+
+def test_a_chart_scales_its_lines_and_leaves_gaps():
+    now = datetime.now(UTC)
+    values = {600: 0, 570: 20, 0: 12}
+    samples = {now - timedelta(seconds=age): {"a": value} for age, value in values.items()}
+
+    chart = charts.chart("A", samples, {"a": "A"}, text=str, round_up=charts.round_count)
+
+    assert (chart.minutes, chart.top) == (10, "20.0")
+    assert chart.lines[0].path == "M0 100.0h0L30 0.0M600 40.0h0"
