@@ -263,6 +263,15 @@ class DeadLetterLookup(Protocol):
 
 
 @runtime_checkable
+class PassivePing(Protocol):
+    """For a broker that can test its connection without declaring or publishing (optional)."""
+
+    async def ping_passively(self) -> None:
+        """Check as much of `ping` as reading allows. Raises BrokerUnavailable."""
+        ...
+
+
+@runtime_checkable
 class Introduced(Protocol):
     """For a `Keeper` that cannot list its groups and must be given their names (optional)."""
 

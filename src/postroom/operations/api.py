@@ -76,6 +76,7 @@ class Operations:
         """
         check_arguments(Operations.status, InvalidOperation, max_age=max_age, probe=probe)
         _check_consumers(consumers)
+        self._check_probe(probe=probe)
         prepared, findings, down = [], [], {}
         for given in consumers:
             try:
@@ -89,13 +90,27 @@ class Operations:
                 consumer, down[given.name] = given.within(self._postroom.routes), error.reason
             prepared.append(consumer)
         return await collect_status(
-            self._postroom, prepared, findings=findings, down=down, max_age=max_age, probe=probe
+            self._postroom,
+            prepared,
+            findings=findings,
+            down=down,
+            max_age=max_age,
+            probe=probe,
+            passive=self._passive,
         )
 
     async def checks(self, *consumers: Consumer, probe: bool = False) -> CheckReport:
         """Find misconfigurations and the problems of `status`, whose arguments these are."""
         _check_consumers(consumers)
-        return await run_checks(self._postroom, consumers, probe=probe)
+        self._check_probe(probe=probe)
+        return await run_checks(self._postroom, consumers, probe=probe, passive=self._passive)
+
+    def _check_probe(self, *, probe: bool) -> None:
+        if probe and self._passive:
+            raise InvalidOperation(
+                "a probe writes, and these operations are passive",
+                fix="omit probe, or use Operations(postroom) without passive",
+            )
 
     async def message(self, message_id: str, *, route: str | None = None) -> Sequence[Entry]:
         """Return the rows with this id: that of the outbox first, then those of the inboxes.
@@ -131,7 +146,7 @@ class Operations:
         """
         check_arguments(Operations.timeline, InvalidOperation, message_id=message_id)
         _check_consumers(consumers)
-        return await build_timeline(self._postroom, message_id, consumers)
+        return await build_timeline(self._postroom, message_id, consumers, passive=self._passive)
 
     async def dead_letters(
         self,

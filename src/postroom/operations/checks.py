@@ -1,13 +1,13 @@
 """Run the checks of `postroom.doctor` on all stores, brokers and named consumers."""
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from postroom import doctor
 from postroom._redact import redacted
 from postroom.app import Postroom
-from postroom.broker import Broker, TopicsIntroduced
+from postroom.broker import Broker, Keeper, TopicsIntroduced
 from postroom.consumer import Consumer
 from postroom.doctor import Finding
 from postroom.drivers import MEMORY
@@ -21,6 +21,7 @@ from postroom.errors import (
     TopologyMissing,
 )
 from postroom.operations.groups import introduce, introduce_topics, is_own_group, published_topic
+from postroom.operations.passive import can_browse, has_read_only_ping
 from postroom.operations.status import collect_status, ping
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX, Settings
@@ -47,10 +48,10 @@ class CheckReport:
 
 
 async def run_checks(
-    postroom: Postroom, consumers: Sequence[Consumer], *, probe: bool
+    postroom: Postroom, consumers: Sequence[Consumer], *, probe: bool, passive: bool = False
 ) -> CheckReport:
     """Run all checks, and add the problems that the status reports."""
-    checker = _Checker(postroom, probe=probe)
+    checker = _Checker(postroom, probe=probe, passive=passive)
     available = await checker.check({_store_title(postroom.settings): postroom.store}, consumers)
     await checker.check_status(available)
     return checker.report()
@@ -93,12 +94,31 @@ def _store_title(settings: Settings) -> str:
     return f"store {redacted(settings.store)}"
 
 
+def _skipped(postroom: Postroom, consumers: Sequence[Consumer]) -> Iterator[Finding]:
+    """Yield the checks that a passive run leaves out."""
+    checks = []
+    if consumers:
+        checks.append("whether each consumer's `begin` uses the database of its store")
+    for name, broker in postroom.brokers.items():
+        if not has_read_only_ping(broker):
+            checks.append(f"whether broker {name} accepts messages")
+        if isinstance(broker, Keeper) and not can_browse(broker):
+            checks.append(f"the age of the dead letters in broker {name}")
+    if checks:
+        yield Finding(
+            about="passive checks",
+            problem=f"these were skipped, because they may write: {'; '.join(checks)}",
+            fix="`postroom doctor` runs them",
+        )
+
+
 class _Checker:
     """Collects findings; an unreachable server does not stop the other checks."""
 
-    def __init__(self, postroom: Postroom, *, probe: bool) -> None:
+    def __init__(self, postroom: Postroom, *, probe: bool, passive: bool = False) -> None:
         self._postroom = postroom
         self._probe = probe
+        self._passive = passive
         self._checked: list[str] = []
         self._findings: list[Finding] = []
         self._warnings: list[Finding] = []
@@ -146,12 +166,17 @@ class _Checker:
             own = [one for one in prepared if one.broker == name]
             findings = self._broker_findings(name, broker, own)
             await self._collect(f"broker {name}", findings, variable=f"{PREFIX}BROKER{suffix}")
+        if self._passive:
+            self._notes += _skipped(postroom, consumers)
         return available
 
     async def check_status(self, consumers: Sequence[Consumer]) -> None:
         """Add the problems of the status that no finding covers yet."""
         try:
-            problems = (await collect_status(self._postroom, consumers, probe=self._probe)).problems
+            status = await collect_status(
+                self._postroom, consumers, probe=self._probe, passive=self._passive
+            )
+            problems = status.problems
         except PostroomError as error:
             if consumers:
                 # A consumer's database may be down while the configured one is up.
@@ -205,7 +230,7 @@ class _Checker:
         yield doctor.hard_link(about, broker)
         yield doctor.low_disk(about, broker)
         yield doctor.size_limit(name, broker, settings.limits)
-        await ping(broker, probe=self._probe)
+        await ping(broker, probe=self._probe, passive=self._passive)
         introduce_topics(broker, consumers)
         if isinstance(broker, TopicsIntroduced):
             broker.know_topics(await self._published_topics(name), group=None)
@@ -213,12 +238,12 @@ class _Checker:
         topics = {topic for consumer in consumers for topic in consumer.topics}
         yield await doctor.broker_retention(name, broker, topics, settings.retention)
         yield await doctor.compacted(name, broker, topics)
-        note = None
+        note, readable = None, not self._passive or can_browse(broker)
         for check in (
             doctor.idle_queues(broker, [consumer.group for consumer in consumers]),
             *(doctor.subscription(consumer, broker) for consumer in consumers),
             doctor.diagnosed(about, broker),
-            doctor.old_letters(broker, settings.retention),
+            *([doctor.old_letters(broker, settings.retention)] if readable else ()),
         ):
             try:
                 async for one in check:

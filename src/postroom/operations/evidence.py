@@ -5,11 +5,11 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from postroom.app import Postroom
-from postroom.broker import DeadLetter, Keeper, QueueStatus
+from postroom.broker import DeadLetter, DeadLetterLookup, Keeper, QueueStatus
 from postroom.chain import CAUSATION, header_of
 from postroom.consumer import Consumer
 from postroom.errors import BrokerError, ListingUnavailable, printable
-from postroom.message import Entry, Message, made_at
+from postroom.message import Entry, Message, State, made_at
 from postroom.operations.databases import Database, Databases, open_databases
 from postroom.operations.groups import (
     by_consumer,
@@ -19,6 +19,7 @@ from postroom.operations.groups import (
     published_topic,
 )
 from postroom.operations.notices import Notice, broker_not_listed, broker_unreachable
+from postroom.operations.passive import broker_not_read, can_browse
 from postroom.operations.search import CLOCK_SKEW, newest, row_identity
 from postroom.operations.selection import ALL, known_consumers, quick_stats, spellings
 from postroom.store import (
@@ -56,6 +57,8 @@ class Evidence:
     """The databases whose inbox was read."""
     letters: list[tuple[str, DeadLetter]] = field(default_factory=list)
     """Each with the name of its broker."""
+    unread: set[str] = field(default_factory=set)
+    """The consumers whose dead letters a passive query left out, and may include the message."""
     failures: list[Failure] = field(default_factory=list)
     audit: list[AuditRecord] = field(default_factory=list)
     """Oldest first; they may be about any message."""
@@ -103,7 +106,9 @@ class Evidence:
         return self.databases.homes.get(consumer) or next(known, None)
 
 
-async def collect(postroom: Postroom, message_id: str, consumers: Sequence[Consumer]) -> Evidence:
+async def collect(
+    postroom: Postroom, message_id: str, consumers: Sequence[Consumer], *, passive: bool = False
+) -> Evidence:
     """Look the id up everywhere; an exact match wins over other spellings."""
     databases = await open_databases(postroom, consumers)
     # Only the outbox table must be readable: a support role may have no other grant.
@@ -116,10 +121,13 @@ async def collect(postroom: Postroom, message_id: str, consumers: Sequence[Consu
     named = {broker: by_consumer(postroom, listed) for broker, listed in queues.items()}
     evidence = Evidence(id=message_id, databases=databases, stats=stats, queues=named)
     ids = spellings(message_id)
-    letters = await _letters(postroom, queues, ids, databases.warnings)
+    if passive:
+        await _read_records(evidence, message_id)  # they may rule out a group's dead letters
+    letters = await _letters(postroom, queues, ids, evidence, passive=passive)
     for spelling in ids:
         evidence.letters = [one for one in letters if one[1].message.id == spelling]
-        await _read_records(evidence, spelling)
+        if not (passive and spelling == message_id):
+            await _read_records(evidence, spelling)
         if evidence.found or evidence.failures:
             evidence.id = spelling
             break
@@ -204,23 +212,44 @@ async def _queues(postroom: Postroom, warnings: list[Notice]) -> dict[str, Seque
     return found
 
 
+def _may_be_letter(evidence: Evidence, consumer: str) -> bool:
+    """Return whether the consumer may have the message only as a dead letter in a broker."""
+    if consumer in evidence.handled or evidence.stored(consumer) is not None:
+        return False
+    rows = [one for _, one in evidence.rows if consumer_of(one.route) is None]
+    published = any(one.replayed or one.state in {State.READY, State.SENT} for one in rows)
+    return published or not rows or bool(evidence.failures_on(inbox_route(consumer)))
+
+
 async def _letters(
     postroom: Postroom,
     queues: Mapping[str, Sequence[QueueStatus]],
     ids: Sequence[str],
-    warnings: list[Notice],
+    evidence: Evidence,
+    *,
+    passive: bool,
 ) -> list[tuple[str, DeadLetter]]:
-    found = []
+    found, warnings = [], evidence.databases.warnings
     for name, broker in postroom.brokers.items():
         if not isinstance(broker, Keeper):
             continue
         for group in sorted({one.group for one in queues.get(name, ()) if one.dead}):
+            consumer = consumer_of_group(postroom.name, group)
             try:
-                letters = await broker.dead_letters(group, limit=_MAX_LETTERS)
+                if passive and isinstance(broker, DeadLetterLookup):
+                    letters = await broker.dead_letters_with(group, ids)
+                elif passive and not _may_be_letter(evidence, consumer):
+                    continue
+                elif passive and not can_browse(broker):
+                    count = sum(one.dead for one in queues[name] if one.group == group)
+                    warnings.append(broker_not_read(name, group, count))
+                    evidence.unread.add(consumer)
+                    continue
+                else:
+                    letters = await broker.dead_letters(group, limit=_MAX_LETTERS)
             except BrokerError as error:
                 warnings.append(broker_unreachable(name, error.reason))
                 break
-            consumer = consumer_of_group(postroom.name, group)
             found += [
                 (name, replace(one, group=consumer)) for one in letters if one.message.id in ids
             ]

@@ -135,8 +135,8 @@ async def apply(
     desk, token = desk_for(postroom, actor), decode(postroom, text)
     databases = await open_databases(postroom, consumers)
     change = _ExactChange(postroom, databases, token.action, desk)
-    current = await change.unchanged(token)
-    pins = {current[pin]: pin for pin in token.pins if pin in current}
+    current = await change.read(token)
+    pins = {current[pin].pop(0): pin for pin in token.pins if current.get(pin)}
     if token.action == "replay":
         risk = dead_letters.replay_risk(list(pins), postroom.settings.retention.inbox)
         databases.warnings += enforce_guard(risk, allow_duplicates=allow_duplicates)
@@ -197,12 +197,13 @@ class _ExactChange:
         self._action: Action = action
         self._desk = desk
 
-    async def unchanged(self, token: Token) -> dict[Pin, DeadRef]:
-        """Return the messages that are still in their pinned state."""
-        found: dict[Pin, DeadRef] = {}
+    async def read(self, token: Token) -> dict[Pin, list[DeadRef]]:
+        """Return the token's messages by their current pin, which duplicates in RabbitMQ share."""
+        found: dict[Pin, list[DeadRef]] = {}
         for place, pins in token.by_place().items():
             read = self._rows if place.broker is None else self._letters
-            found |= await read(place, pins)
+            for pin, ref in await read(place, pins):
+                found.setdefault(pin, []).append(ref)
         return found
 
     async def run(self, batch: Mapping[DeadRef, Pin]) -> int:
@@ -218,7 +219,7 @@ class _ExactChange:
                 done += await source.change("replay" if replay else "discard", refs, self._desk)
         return done
 
-    async def _letters(self, place: Place, pins: Sequence[Pin]) -> dict[Pin, DeadRef]:
+    async def _letters(self, place: Place, pins: Sequence[Pin]) -> list[tuple[Pin, DeadRef]]:
         warnings = self._databases.warnings
         source = BrokerSource(
             keeper_of(self._postroom, place),
@@ -232,23 +233,23 @@ class _ExactChange:
             letters = [one async for one in source.scan(Selection())]
         except BrokerError as error:
             warnings.append(broker_unreachable(source.name, error.reason))
-            return {}
-        return {
-            pin_of(self._action, place, one): ref_of(source, one, index)
+            return []
+        return [
+            (pin_of(self._action, place, one), ref_of(source, one, index))
             for index, one in enumerate(letters)
-        }
+        ]
 
-    async def _rows(self, place: Place, pins: Sequence[Pin]) -> dict[Pin, DeadRef]:
-        database, found = database_of(self._databases, place), {}
+    async def _rows(self, place: Place, pins: Sequence[Pin]) -> list[tuple[Pin, DeadRef]]:
+        database, found = database_of(self._databases, place), []
         source = StoreSource(database.store)
         states = _STATES.get(self._action, (State.DEAD,))
         query = Query(states=states, route=place.route, ids=[one.id for one in pins])
         if database.down:
-            return {}
+            return []
         try:
             async for entry in read_rows(database.store, query):
                 row = message_of_row(entry)
-                found[pin_of(self._action, place, row)] = ref_of(source, row, entry.seq)
+                found.append((pin_of(self._action, place, row), ref_of(source, row, entry.seq)))
         except StoreError as error:
             self._leave_out(database, error)
         return found
@@ -256,7 +257,7 @@ class _ExactChange:
     async def _change_rows(self, place: Place, pins: Sequence[Pin]) -> int:
         if self._action in _STATES:
             # No query can tell a waiting row from its next failure, so read them just before.
-            current = await self._rows(place, pins)
+            current = dict(await self._rows(place, pins))
             pins = [one for one in pins if one in current]
         database = database_of(self._databases, place)
         if not pins or database.down:

@@ -114,12 +114,15 @@ def _unrecorded(postroom: Postroom, evidence: Evidence, name: str) -> ConsumerOu
     if last is not None and last.outcome == "retry" and _backlog(evidence, name) != 0:
         text = "it failed, and the broker delivers it again"
         return ConsumerOutcome(consumer=name, state="waiting", text=text)
-    if last is not None and last.outcome == "dead" and not _queues(evidence, name):
+    unread = name in evidence.unread
+    if last is not None and last.outcome == "dead" and (unread or not _queues(evidence, name)):
         text = "dead in a broker that was not searched, unless it was replayed"
         return ConsumerOutcome(consumer=name, state="dead", text=text, at=last.at)
     text = "no record yet"
     if (backlog := _backlog(evidence, name)) is not None:
         text += f"; its queue has {counted(backlog, 'message')}"
+    if unread:
+        text += "; it may be among the dead letters that were not read"
     return ConsumerOutcome(consumer=name, state="no_record", text=text)
 
 

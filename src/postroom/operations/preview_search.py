@@ -91,7 +91,7 @@ class PreviewSearch:
                         break  # another store object has reached this database
                     continue
                 self._seen.add(row_identity(entry))
-                if self.action == "release" and not (entry.blocks and entry.message.key):
+                if self.action == "release" and (not entry.blocks or entry.message.key is None):
                     continue
                 place = Place(intern(entry.route), database.owner)
                 self._add(place, source, message_of_row(entry), entry.seq)

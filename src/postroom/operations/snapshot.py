@@ -11,6 +11,7 @@ from postroom.broker import Keeper, LagReader
 from postroom.consumer import Consumer
 from postroom.errors import BrokerError
 from postroom.operations.groups import introduce, introduce_topics
+from postroom.operations.passive import can_browse
 from postroom.operations.readings import SharedReading
 from postroom.operations.selection import known_consumers, quick_stats
 from postroom.operations.status import (
@@ -28,8 +29,6 @@ _TIMEOUT = 3.0
 """Seconds for a broker to answer."""
 _DATABASE_TIMEOUT = 3.0
 """Seconds after which the previous reading of a consumer's database is used."""
-_BROWSABLE = frozenset({"sqlite", "memory", "nats", "redis"})
-"""Drivers that read a dead letter without taking it; RabbitMQ would republish the whole queue."""
 
 
 class Snapshots:
@@ -38,7 +37,7 @@ class Snapshots:
     def __init__(
         self, postroom: Postroom, consumers: Sequence[Consumer], *, passive: bool = False
     ) -> None:
-        """Also inspect the databases and queues of these consumers."""
+        """Also inspect these consumers' databases and queues; `passive` sends no probes."""
         self._postroom = postroom
         self._consumers = consumers
         self._passive = passive
@@ -56,7 +55,10 @@ class Snapshots:
         introduce(postroom, [*known_consumers(stats), *(one.name for one in routed)])
         brokers, results = await asyncio.gather(
             asyncio.gather(
-                *(monitored_broker(postroom, name, routed) for name in postroom.brokers)
+                *(
+                    monitored_broker(postroom, name, routed, passive=self._passive)
+                    for name in postroom.brokers
+                )
             ),
             asyncio.gather(*(one.get(_DATABASE_TIMEOUT) for one in self._inboxes.values())),
         )
@@ -66,6 +68,7 @@ class Snapshots:
             stats,
             routed,
             brokers=brokers,
+            passive=self._passive,
             inboxes=[one for one in inboxes if not isinstance(one, str)],
             consumer_databases={
                 name: one if isinstance(one, str) else None
@@ -89,15 +92,16 @@ async def _inbox(postroom: Postroom, store: Store, name: str) -> ConsumerStatus 
 
 
 async def monitored_broker(
-    postroom: Postroom, name: str, consumers: Sequence[Consumer]
+    postroom: Postroom, name: str, consumers: Sequence[Consumer], *, passive: bool = False
 ) -> BrokerStatus:
     """Return the status of a broker, with the lag and the ages that only metrics report."""
     broker = postroom.brokers[name]
     introduce_topics(broker, (one for one in consumers if one.broker == name))
     try:
         async with asyncio.timeout(_TIMEOUT):
-            status = await broker_status(postroom, name, probe=False)
-            if isinstance(broker, Keeper) and broker.name in _BROWSABLE:
+            status = await broker_status(postroom, name, probe=False, passive=passive)
+            # Service Bus needs a new link for each queue, which may not fit into the timeout.
+            if isinstance(broker, Keeper) and can_browse(broker) and broker.name != "servicebus":
                 dead_since = {
                     group: letter.died_at
                     for group in {one.group for one in status.queues or () if one.dead}

@@ -17,6 +17,7 @@ from postroom.errors import BrokerError, ListingUnavailable, StoreUnavailable, T
 from postroom.message import Entry, State
 from postroom.operations.groups import consumer_of_group, introduce, own_queues
 from postroom.operations.notices import Notice, broker_title, counted, first_line
+from postroom.operations.passive import can_ping, ping_passively
 from postroom.operations.selection import known_consumers
 from postroom.store import Query, RelayStatus, Stats, Store, consumer_of, inbox_route
 
@@ -142,6 +143,7 @@ async def collect_status(
     down: Mapping[str, str] | None = None,
     max_age: timedelta | None = None,
     probe: bool,
+    passive: bool = False,
 ) -> Status:
     """Inspect the store, the brokers and these prepared consumers; `findings` are problems too.
 
@@ -150,7 +152,7 @@ async def collect_status(
     stats = await postroom.store.stats()
     introduce(postroom, [*known_consumers(stats), *(one.name for one in consumers)])
     brokers = await asyncio.gather(
-        *(broker_status(postroom, name, probe=probe) for name in postroom.brokers)
+        *(broker_status(postroom, name, probe=probe, passive=passive) for name in postroom.brokers)
     )
     inboxes, errors = [], dict(down or {})
     for one in consumers:
@@ -168,6 +170,7 @@ async def collect_status(
         consumer_databases=errors,
         findings=findings,
         max_age=max_age,
+        passive=passive,
     )
 
 
@@ -181,6 +184,7 @@ async def build_status(
     consumer_databases: Mapping[str, str | None],
     findings: Sequence[Finding] = (),
     max_age: timedelta | None = None,
+    passive: bool = False,
 ) -> Status:
     """Combine what was collected, and find the problems; `inboxes` are those of other stores."""
     by_name = {
@@ -206,6 +210,7 @@ async def build_status(
         warnings=(
             *default_broker_warning(postroom.implicit_broker()),
             *broker_warnings(postroom, brokers),
+            *(_untested(postroom) if passive else ()),
         ),
         consumer_databases=consumer_databases,
     )
@@ -322,18 +327,22 @@ async def _errors(
     return tuple(sorted(errors)[:_MAX_ERRORS])
 
 
-async def ping(broker: Broker, *, probe: bool) -> None:
+async def ping(broker: Broker, *, probe: bool, passive: bool = False) -> None:
     """Ping the broker, unless that needs a probe: a broker in a file tests itself by writing."""
-    if probe or file_of(broker) is None:
+    if passive:
+        await ping_passively(broker)
+    elif probe or file_of(broker) is None:
         await broker.ping()
 
 
-async def broker_status(postroom: Postroom, name: str, *, probe: bool) -> BrokerStatus:
+async def broker_status(
+    postroom: Postroom, name: str, *, probe: bool, passive: bool = False
+) -> BrokerStatus:
     """Ping a broker and list its queues."""
     broker = postroom.brokers[name]
     queues, error, unlisted, reachable = None, None, None, True
     try:
-        await ping(broker, probe=probe)
+        await ping(broker, probe=probe, passive=passive)
         if isinstance(broker, Keeper):
             queues = own_queues(postroom, await broker.queues())
     except ListingUnavailable as failure:
@@ -344,6 +353,14 @@ async def broker_status(postroom: Postroom, name: str, *, probe: bool) -> Broker
     return BrokerStatus(
         name=name, url=url, reachable=reachable, error=error, queues=queues, unlisted=unlisted
     )
+
+
+def _untested(postroom: Postroom) -> Iterator[Notice]:
+    """Name the brokers that a passive status does not contact."""
+    for name, broker in postroom.brokers.items():
+        if not can_ping(broker) and not isinstance(broker, Keeper):
+            text = f"{broker_title(name)} was not tested, because its ping may write"
+            yield Notice(code="broker_not_tested", message=text)
 
 
 def default_broker_warning(found: Finding | None) -> Sequence[Notice]:

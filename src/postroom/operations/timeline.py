@@ -39,12 +39,12 @@ class Timeline:
 
 
 async def build_timeline(
-    postroom: Postroom, message_id: str, consumers: Sequence[Consumer]
+    postroom: Postroom, message_id: str, consumers: Sequence[Consumer], *, passive: bool = False
 ) -> Timeline:
     """Return the timeline; raises MessageNotFound."""
     if UNSTORABLE.search(message_id):
         raise MessageNotFound(f"no message can have the id {message_id!a:.80}", ids=[message_id])
-    evidence = await collect(postroom, message_id, consumers)
+    evidence = await collect(postroom, message_id, consumers, passive=passive)
     steps = steps_of(evidence)
     if not evidence.found:
         raise _not_found(evidence, message_id, steps)

@@ -108,8 +108,8 @@ class Admin:
                     "message %r of %s was not replayed: %s", letter.read.message.id, group, error
                 )
             else:
-                await api.delete_message(self._names.dead, letter.stored.sequence)
-                done += 1
+                # Of two concurrent replays, only the one that deletes the letter counts it.
+                done += await api.delete_message(self._names.dead, letter.stored.sequence)
         return done
 
     async def discard(

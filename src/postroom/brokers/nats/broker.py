@@ -164,6 +164,15 @@ class NatsBroker:
         async with respond_within(self.place, self._options.connect_timeout.total_seconds() * 2):
             await client.probe()
 
+    async def ping_passively(self) -> None:
+        """Check JetStream, and that the stream exists unless `declare` would create it."""
+        async with respond_within(self.place, self._options.connect_timeout.total_seconds() * 2):
+            api = await self._consuming().api()
+            if self._declare:
+                await api.stream(self._names.stream)
+            else:
+                await self._publishing().subjects(api)
+
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta
     ) -> Sequence[BrokerError | None]:

@@ -19,7 +19,14 @@ from postroom.brokers.client import (
 )
 from postroom.brokers.rabbitmq import admin
 from postroom.brokers.rabbitmq.bindings import Bindings, Management
-from postroom.brokers.rabbitmq.client import Client, Options, PublishingClient, apply, consume
+from postroom.brokers.rabbitmq.client import (
+    Client,
+    Options,
+    PublishingClient,
+    apply,
+    consume,
+    require_exchange,
+)
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.publisher import Encoder, Outgoing, encode_copy
@@ -172,6 +179,13 @@ class RabbitmqBroker:
         async with respond_within(self.place, self._options.failover_seconds * 2):
             await self._prepare(client)
             await client.probe()
+
+    async def ping_passively(self) -> None:
+        """Check the login, and that the exchange exists unless `declare` would create it."""
+        async with respond_within(self.place, self._options.failover_seconds * 2):
+            connection = await self._consuming().connection()
+            if not self._declare:
+                await require_exchange(connection, self._names.exchange)
 
     async def publish(
         self, messages: Sequence[Message], *, timeout: timedelta

@@ -211,6 +211,17 @@ async def passive(connection: Connection, *queues: str) -> list[commands.Queue.D
     return found
 
 
+async def require_exchange(connection: Connection, exchange: str) -> None:
+    """Raise TopologyMissing if the exchange does not exist."""
+    channel = await connection.channel()
+    try:
+        await channel.begin(commands.Exchange.Declare(exchange=exchange, passive=True))
+    except ChannelLost as lost:
+        raise _translate(lost.closed, f"the exchange {exchange!r}") from lost
+    finally:
+        await channel.close()
+
+
 async def consume(channel: Channel, queue: str, prefetch: int) -> None:
     """Set the prefetch limit and start consuming. Raises BrokerUnavailable."""
     try:

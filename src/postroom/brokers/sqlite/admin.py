@@ -1,7 +1,8 @@
 """Inspect the queues, manage dead letters and drop groups."""
 
+import json
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from datetime import datetime
 from sqlite3 import Connection
 
@@ -75,6 +76,23 @@ def dead_letters(connection: Connection, group: str | None, limit: int) -> Seque
         f"SELECT grp, position, reason, attempts, died_at, {COLUMNS} FROM dead_letter"
         " WHERE ?1 IS NULL OR grp = ?1 ORDER BY died_at, position LIMIT ?2",
         (group, limit),
+    )
+    return [_letter(row) for row in rows]
+
+
+def dead_letters_with(
+    connection: Connection, group: str, ids: Collection[str]
+) -> Sequence[DeadLetter]:
+    """Return a group's dead letters with these message ids, the oldest first."""
+    # Not `json_each`, whose text ends at a NUL, which an id may have.
+    wanted = frozenset(ids)
+    listed = connection.execute("SELECT position, id FROM dead_letter WHERE grp = ?", (group,))
+    positions = [position for position, message_id in listed if message_id in wanted]
+    rows = connection.execute(
+        f"SELECT grp, position, reason, attempts, died_at, {COLUMNS} FROM dead_letter"
+        " WHERE grp = ? AND position IN (SELECT value FROM json_each(?))"
+        " ORDER BY died_at, position",
+        (group, json.dumps(positions)),
     )
     return [_letter(row) for row in rows]
 

@@ -3,7 +3,7 @@
 import asyncio
 import os
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Collection, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from datetime import timedelta
@@ -186,6 +186,12 @@ class EmbeddedBroker:
         if await self._is_unused():
             return ()
         return await self._read(partial(admin.dead_letters, group=group, limit=limit))
+
+    async def dead_letters_with(self, group: str, ids: Collection[str]) -> Sequence[DeadLetter]:
+        """Return the group's dead letters with these message ids, oldest first."""
+        if await self._is_unused():
+            return ()
+        return await self._read(partial(admin.dead_letters_with, group=group, ids=ids))
 
     async def replay_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
