@@ -1,0 +1,292 @@
+"""Passive queries change nothing in a database or broker, and `apply` works on every broker."""
+
+from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
+from uuid import uuid4
+
+import pytest
+
+from postroom import Consumer, Message, Postroom, Settings
+from postroom.brokers.memory import MemoryBroker
+from postroom.brokers.rabbitmq import frames
+from postroom.connections import sqlite3_transactions
+from postroom.errors import InvalidOperation, MessageNotFound
+from postroom.operations import Operations, Selection
+from postroom.operations.previews import Outcome
+from postroom.operations.snapshot import Snapshots
+from postroom.stores.sqlite import SqliteStore
+from tests import kafka, nats, rabbitmq, servers
+from tests.brokers import rabbit, streams
+from tests.operations.system import ACTOR
+from tests.operations.test_dead_groups import write
+from tests.servers import needed
+
+RABBITMQ = needed(servers.rabbitmq_servers(), "RabbitMQ")
+NATS = needed(servers.nats_servers(), "NATS")
+REDIS = needed(servers.redis_servers(), "Redis")
+SERVICEBUS = needed(servers.servicebus_servers(), "the Service Bus stand-in")
+GROUP = "billing"
+
+
+@asynccontextmanager
+async def opened(folder, broker_url, topic, group=GROUP, **drivers):
+    """Yield a Postroom on a new database, and a consumer of the topic."""
+    path = folder / "shop.db"
+    consumer = Consumer(group, begin=sqlite3_transactions(path), store=SqliteStore(path))
+    consumer.on(topic)(lambda _message, _context: None)
+    settings = Settings(store=f"sqlite:///{path}", broker=broker_url)
+    async with Postroom(settings, observers=[], **drivers) as postroom:
+        await postroom.store.migrate()
+        yield postroom, consumer
+
+
+async def reject(broker, topic, count, group=GROUP):
+    """Publish messages, make dead letters of them, and return their ids."""
+    messages = [Message(type=topic, topic=topic, payload=b"{}") for _ in range(count)]
+    async with broker.subscribe([topic], group=group, prefetch=1) as deliveries:
+        assert not any(await broker.publish(messages, timeout=timedelta(seconds=30)))
+        for _ in messages:
+            await (await anext(deliveries)).reject("broken")
+    return [one.id for one in messages]
+
+
+async def run_all_queries(postroom, consumer, message_id):
+    """Return the number of dead messages that they find."""
+    operations = Operations(postroom, passive=True)
+    status = await operations.status(consumer)
+    await operations.checks(consumer)
+    await operations.find(None, consumer)
+    with suppress(MessageNotFound):
+        await operations.timeline(message_id, consumer)
+    listed = await operations.dead_letters(Selection(consumer=consumer.name), consumers=[consumer])
+    await operations.dead_groups(consumers=[consumer])
+    preview = await operations.preview("replay", Selection(consumer=consumer.name))
+    await operations.outcome(preview.token, consumers=[consumer])
+    snapshots = Snapshots(postroom, [consumer], passive=True)
+    snapshot = await snapshots.take()
+    await snapshots.close()
+    assert [one.error for one in (*status.brokers, *snapshot.brokers) if one.error] == []
+    assert listed.total == preview.total
+    return listed.total
+
+
+async def replay_one_and_discard_one(postroom, ids, group=GROUP):
+    """Return the outcomes, after checking that each token applies once."""
+    operations, outcomes = Operations(postroom, passive=True), []
+    for action, message_id in zip(("discard", "replay"), ids[1:], strict=True):
+        picks = [(f"inbox:{group}", message_id)]
+        token = (await Operations(postroom).preview(action, picks=picks)).token
+        changed = [(await operations.apply(token, actor=ACTOR)).changed for _ in range(2)]
+        assert changed == [1, 0]
+        outcomes.append(await operations.outcome(token))
+    assert [one.message.id for one in await postroom.broker.dead_letters(group)] == ids[:1]
+    assert [one.action for one in await operations.audit()] == ["replay", "discard"]
+    return outcomes
+
+
+async def test_sqlite_files_are_neither_written_locked_nor_created(system):
+    await system.fill()
+    letter = await system.dead_letter()
+    path = system.path / "shop.db"
+    billing = Consumer("billing", begin=sqlite3_transactions(path), store=system.postroom.store)
+    billing.on("bill")(lambda _message, _context: None)
+    before = system.dump()
+
+    with system.locked("shop.db", "broker.db"):
+        assert await run_all_queries(system.postroom, billing, letter) == 3
+        timeline = await Operations(system.postroom, passive=True).timeline(letter)
+
+    assert [one.state for one in timeline.consumers] == ["dead"]
+    assert system.dump() == before
+    assert not (system.path / "audit.db").exists()
+
+
+async def test_a_probe_is_refused(system):
+    operations = Operations(system.postroom, passive=True)
+
+    for query in (operations.status, operations.checks):
+        with pytest.raises(InvalidOperation, match="passive"):
+            await query(probe=True)
+
+
+async def fail(*_, **__):
+    raise AssertionError("this call may write")
+
+
+class UnknownBroker(MemoryBroker):
+    name = "unknown"
+
+
+async def test_an_unknown_driver_is_only_asked_for_its_queues(tmp_path, monkeypatch):
+    async with opened(tmp_path, "memory:", "bill", broker=UnknownBroker()) as (postroom, consumer):
+        operations = Operations(postroom, passive=True)
+        await reject(postroom.broker, "bill", 0)
+        assert not (await operations.dead_letters(consumers=[consumer])).warnings
+        first, _ = await reject(postroom.broker, "bill", 2)
+        for method in ("ping", "dead_letters"):
+            monkeypatch.setattr(postroom.broker, method, fail)
+
+        assert await run_all_queries(postroom, consumer, first) == 0
+        groups, report = await operations.dead_groups(), await operations.checks(consumer)
+        with pytest.raises(MessageNotFound) as raised:
+            await operations.timeline(first)
+
+    (warning,) = groups.warnings
+    assert warning.code == "broker_not_read"
+    assert f"2 dead letters of {GROUP}" in warning.message
+    assert raised.value.__notes__ == [warning.message]
+    (note,) = report.notes
+    assert all(text in note.problem for text in ("`begin`", "accepts messages", "dead letters"))
+
+
+async def test_a_timeline_reads_no_dead_letters_that_cannot_have_the_message(system, monkeypatch):
+    await system.dead_letter()
+    (unsent,), (sent,), (handled,) = await system.dead(), await system.sent(), await system.sent()
+    write(system, system.postroom.store.mark("billing", handled))
+    broker = system.postroom.broker
+    monkeypatch.setattr(broker, "name", "unknown")
+    monkeypatch.setattr("postroom.operations.evidence.DeadLetterLookup", UnknownBroker)
+    operations = Operations(system.postroom, passive=True)
+
+    found = [(await operations.timeline(one)).warnings for one in (unsent, handled, sent)]
+
+    assert [[one.code for one in each] for each in found] == [[], [], ["broker_not_read"]]
+
+
+@pytest.mark.parametrize("server", RABBITMQ)
+@pytest.mark.parametrize("queue_type", ["classic", pytest.param("quorum", marks=pytest.mark.soak)])
+async def test_rabbitmq(server, queue_type, tmp_path, monkeypatch):
+    with rabbitmq.ground(server.url) as ground:
+        url = f"{ground.url}?declare=true&queue_type={queue_type}"
+        async with opened(tmp_path, url, "bill") as (postroom, consumer):
+            exchanges = ground.api("GET", "/exchanges/{vhost}?disable_stats=true")
+            await run_all_queries(postroom, consumer, "none")
+            assert ground.api("GET", "/exchanges/{vhost}?disable_stats=true") == exchanges
+            ids = await reject(postroom.broker, "bill", 4)
+            dead = postroom.broker._names.dead(GROUP)
+            with monkeypatch.context() as patch:
+                patch.setattr(frames, "publish_method", None)  # neither a probe nor a copy
+                assert await run_all_queries(postroom, consumer, ids[0]) == 0
+
+            assert await rabbit.count(ground.url, dead) == 4
+            assert not (await rabbit.get(ground.url, dead)).redelivered
+            outcomes = await replay_one_and_discard_one(postroom, ids[1:])
+
+    assert [(one.unknown, one.warnings[0].code) for one in outcomes] == [(1, "broker_not_read")] * 2
+
+
+@pytest.mark.parametrize("server", RABBITMQ)
+async def test_a_missing_exchange_is_reported(server, tmp_path):
+    with rabbitmq.ground(server.url) as ground:
+        async with opened(tmp_path, ground.url, "bill") as (postroom, _):
+            status = await Operations(postroom, passive=True).status()
+
+    assert "does not exist" in status.brokers[0].error
+
+
+@pytest.mark.parametrize("server", NATS)
+async def test_nats(server, tmp_path):
+    ground = nats.ground(server.url)
+
+    async def state():
+        async with ground.jetstream() as api:
+            streams = [one for one in await api.streams_info() if ground.stream in one.config.name]
+            return {
+                one.config.name: (
+                    one.state,
+                    [each.delivered for each in await api.consumers_info(one.config.name)],
+                )
+                for one in streams
+            }
+
+    url = f"{ground.url}?stream={ground.stream}&declare=true"
+    async with opened(tmp_path, url, ground.topic) as (postroom, consumer):
+        await Operations(postroom, passive=True).status(consumer)
+        await Operations(postroom, passive=True).checks(consumer)
+        assert await state() == {}
+        ids = await reject(postroom.broker, ground.topic, 3)
+        before = await state()
+
+        assert await run_all_queries(postroom, consumer, ids[0]) == 3
+
+        assert await state() == before != {}
+        outcomes = await replay_one_and_discard_one(postroom, ids)
+    await ground.remove()
+    assert outcomes == [Outcome(finished=1), Outcome(pending=1)]
+
+
+@pytest.mark.parametrize("server", REDIS)
+async def test_redis(server, tmp_path):
+    prefix = f"test-{uuid4().hex[:12]}"
+
+    def state():
+        (keys,) = streams.do(server.url, ["KEYS", f"*{prefix}*"])
+        return {key: streams.do(server.url, ["DUMP", key]) for key in keys}
+
+    url = f"{server.url}?prefix={prefix}&declare=true"
+    async with opened(tmp_path, url, "bill") as (postroom, consumer):
+        await run_all_queries(postroom, consumer, "none")
+        assert state() == {}
+        ids = await reject(postroom.broker, "bill", 3)
+        before = state()
+
+        assert await run_all_queries(postroom, consumer, ids[0]) == 3
+
+        assert state() == before != {}
+        outcomes = await replay_one_and_discard_one(postroom, ids)
+    streams.forget(server.url, prefix)
+    assert outcomes == [Outcome(finished=1), Outcome(pending=1)]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("server", SERVICEBUS)
+async def test_servicebus(server, tmp_path, monkeypatch):
+    from azure.servicebus.aio import ServiceBusReceiver, ServiceBusSender  # noqa: PLC0415
+
+    topic, group = (f"{kind}-{uuid4().hex[:10]}" for kind in ("bill", "billing"))
+    async with opened(tmp_path, f"{server.url}&declare=true", topic, group) as (postroom, consumer):
+        ids = await reject(postroom.broker, topic, 3, group)
+        before = await postroom.broker.dead_letters(group)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(ServiceBusReceiver, "receive_messages", None)
+            patch.setattr(ServiceBusSender, "send_messages", None)
+            assert await run_all_queries(postroom, consumer, ids[0]) == 3
+
+        assert await postroom.broker.dead_letters(group) == before
+        outcomes = await replay_one_and_discard_one(postroom, ids, group)
+    assert outcomes == [Outcome(finished=1), Outcome(pending=1)]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("server", needed(servers.kafka_servers(), "Kafka"))
+async def test_kafka_gets_no_topic(server, tmp_path):
+    from confluent_kafka.admin import AdminClient  # noqa: PLC0415
+
+    kafka.wait(server.url)
+    ground, topic = kafka.ground(server.url), f"bill-{uuid4().hex[:10]}"
+    url = f"{ground.url}?group_prefix={ground.prefix}&declare=true"
+    async with opened(tmp_path, url, topic) as (postroom, consumer):
+        await run_all_queries(postroom, consumer, "none")
+
+    admin = AdminClient({"bootstrap.servers": ground.servers})
+    names = admin.list_topics(timeout=30).topics
+    assert not [one for one in names if topic in one or one.startswith(ground.prefix)]
+
+
+async def test_the_outcome_follows_a_replayed_dead_letter_to_the_inbox(system):
+    handled, _ = [await system.dead_letter() for _ in range(2)]
+    operations = Operations(system.postroom, passive=True)
+    token = (await operations.preview("replay")).token
+    assert await operations.outcome(token) == Outcome(dead=2)
+
+    await operations.apply(token, actor=ACTOR)
+    assert await operations.outcome(token) == Outcome(pending=2)
+    async with system.postroom.broker.subscribe(["bill"], group=GROUP, prefetch=1) as deliveries:
+        write(system, system.postroom.store.mark(GROUP, handled))
+        await (await anext(deliveries)).ack()
+        await (await anext(deliveries)).retry(timedelta(hours=1), "later")
+
+    assert await operations.outcome(token) == Outcome(waiting=1, finished=1)
+    steps = (await operations.timeline(handled)).steps
+    assert f"replayed by {ACTOR}" in [one.text for one in steps]
