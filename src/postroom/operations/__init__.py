@@ -16,6 +16,7 @@ from postroom.operations.held import BlockedKey
 from postroom.operations.monitor import HealthReport, Monitor
 from postroom.operations.notices import Notice
 from postroom.operations.outcomes import ConsumerOutcome
+from postroom.operations.previews import Applied, Outcome, Preview, PreviewedMessage
 from postroom.operations.replay_progress import ReplayProgress
 from postroom.operations.retention import Prune, PruneResult
 from postroom.operations.search import Search, SearchResult
@@ -26,6 +27,7 @@ from postroom.operations.timeline import Timeline
 from postroom.operations.waits import Repair, Wait
 
 __all__ = [
+    "Applied",
     "BlockedKey",
     "BrokerStatus",
     "Change",
@@ -43,6 +45,9 @@ __all__ = [
     "Monitor",
     "Notice",
     "Operations",
+    "Outcome",
+    "Preview",
+    "PreviewedMessage",
     "Prune",
     "PruneResult",
     "Repair",
