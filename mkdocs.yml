@@ -61,6 +61,7 @@ nav:
       - guides/cloudevents.md
       - guides/deploy.md
       - guides/monitoring.md
+      - guides/console.md
       - guides/incident.md
       - guides/runbook.md
       - guides/tracing.md

@@ -49,7 +49,7 @@ async def test_the_token_moves_from_the_url_to_a_cookie(system):
     console, token = token_console(system)
     async with visiting(console) as visitor:
         form = await visitor.get("dead", key="a", status=401)
-        assert "wrong" in (await visitor.get("dead", token="é", status=401)).text
+        assert "wrong" in (await visitor.get("dead?token=é", status=401)).text
         page = await visitor.get("dead", **form.fields, token=token)
 
         assert str(page.response.url) == "http://127.0.0.1/dead?key=a"
@@ -97,6 +97,7 @@ async def test_a_forged_form_is_refused(system, visitor, fields, headers):
     await visitor.submit(form, status=403, headers=headers, **fields)
     assert not await system.operations.audit()
 
+    form = await visitor.get("preview", action="discard")
     await visitor.submit(form, headers={"origin": "http://127.0.0.1"})
     assert len(await system.operations.audit()) == 1
 

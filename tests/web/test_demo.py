@@ -101,8 +101,8 @@ async def test_pruning_deletes_finished_work_and_keeps_the_failures(tmp_path, mo
         assert await dead_counts(shop) == failures
 
 
-def test_it_needs_only_the_core():
-    others = ("postroom.lab", "starlette", "jinja2", "typer", "rich", "sqlalchemy")
+def test_it_needs_no_other_extra():
+    others = ("postroom.lab", "typer", "rich", "sqlalchemy")
     program = f"import sys, postroom.web.demo; print([m for m in {others} if m in sys.modules])"
 
     found = subprocess.run(

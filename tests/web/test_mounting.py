@@ -4,7 +4,6 @@ import runpy
 
 import pytest
 from fastapi import FastAPI
-from fastapi.testclient import TestClient
 from litestar import Litestar, asgi
 from starlette.applications import Starlette
 from starlette.routing import Mount
@@ -13,6 +12,7 @@ from postroom import Message, Outboxes, Postroom, Settings
 from postroom.connections import run, sqlite3_transactions
 from postroom.outcome import Dead
 from postroom.store import Kept
+from tests.integrations.test_asgi import TestClient
 from tests.programs.test_docs import blocks
 from tests.web.visitor import console_of, visiting
 
@@ -28,7 +28,7 @@ def nested(console):
 
 
 def in_litestar(console):
-    handler = asgi("/ops/dead", is_mount=True, copy_scope=True)(console.__call__)
+    handler = asgi("/ops/dead", is_mount=True, copy_scope=True)(console.routes)
     return Litestar([handler], logging_config=None)
 
 

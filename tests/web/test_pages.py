@@ -66,7 +66,7 @@ async def test_markup_in_every_field_stays_text(system, visitor):
     keep(system, Kept("b", replace(message, id=marked("other")), Retry(delay=DAY, error=error), 2))
     keep(system, Kept("c", message, Dead(error, blocks=False), 1))
     await system.operations.discard_dead(Selection(consumer="c")).apply(actor=marked("actor"))
-    system.sql("update postroom_outbox set id = ? where id = ?", "later", await system.sent())
+    system.sql("update postroom_outbox set id = ? where id = ?", "later", *await system.sent())
     system.sql(
         "update postroom_outbox set state = 'scheduled', due_at = 4e15, settled_at = null, "
         "type = ?, key = ?, route = ? where id = 'later'",

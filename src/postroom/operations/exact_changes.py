@@ -158,8 +158,11 @@ async def apply(
     if token.action != "replay":
         pins = {replace(ref, key=None): pin for ref, pin in pins.items()}
     for batch in batches(pins, _BATCH):
-        changed = await change.run({ref: pins[ref] for ref in batch})
-        applied = report(applied.changed + changed, left := left - len(batch))
+        # Each place commits on its own, so the progress is right even if the next one fails.
+        for place in dict.fromkeys(pins[ref].place for ref in batch):
+            part = {ref: pins[ref] for ref in batch if pins[ref].place == place}
+            changed = await change.run(place, part)
+            applied = report(applied.changed + changed, left := left - len(part))
     return applied
 
 
@@ -206,18 +209,13 @@ class _ExactChange:
                 found.setdefault(pin, []).append(ref)
         return found
 
-    async def run(self, batch: Mapping[DeadRef, Pin]) -> int:
-        """Change one batch; return how many messages were changed."""
-        done = 0
-        for place in dict.fromkeys(pin.place for pin in batch.values()):
-            refs = [ref for ref, pin in batch.items() if pin.place == place]
-            if place.broker is None:
-                done += await self._change_rows(place, [batch[ref] for ref in refs])
-            else:
-                source = refs[0].source
-                replay = self._action == "replay"
-                done += await source.change("replay" if replay else "discard", refs, self._desk)
-        return done
+    async def run(self, place: Place, batch: Mapping[DeadRef, Pin]) -> int:
+        """Change one batch in one place; return how many messages were changed."""
+        if place.broker is None:
+            return await self._change_rows(place, list(batch.values()))
+        refs = list(batch)
+        replay = self._action == "replay"
+        return await refs[0].source.change("replay" if replay else "discard", refs, self._desk)
 
     async def _letters(self, place: Place, pins: Sequence[Pin]) -> list[tuple[Pin, DeadRef]]:
         warnings = self._databases.warnings

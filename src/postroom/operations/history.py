@@ -41,7 +41,7 @@ class History:
 
     def __init__(self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
         """Also cover the databases and queues of these consumers."""
-        self._snapshots = snapshots_of(postroom, consumers)
+        self._snapshots = snapshots_of(postroom, consumers, passive=True)
         self._reading = SharedReading(self._take)
         self.throughput = Throughput(postroom, consumers, WINDOW)
         self._counting = SharedReading(self.throughput.update)

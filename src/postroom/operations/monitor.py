@@ -242,13 +242,15 @@ def configured_meter_provider() -> "MeterProvider | None":
 
 
 def snapshots_of(
-    postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]
+    postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer], *, passive: bool = False
 ) -> Snapshots | Overviews:
-    """Return what reads the status of one outbox or of many, without a probe."""
+    """Return what reads the status of one outbox or of many; `passive` sends no probes."""
     if isinstance(postroom, Outboxes):
-        return Overviews(postroom, consumers, timeout=_OUTBOX_TIMEOUT, monitoring=True)
+        return Overviews(
+            postroom, consumers, timeout=_OUTBOX_TIMEOUT, monitoring=True, passive=passive
+        )
     own = [one if isinstance(one, Consumer) else for_reading(postroom, one) for one in consumers]
-    return Snapshots(postroom, own)
+    return Snapshots(postroom, own, passive=passive)
 
 
 def _process_problems(outboxes: Outboxes) -> list[str]:

@@ -35,6 +35,7 @@ from postroom.operations.status import (
     consumer_status,
     default_broker_warning,
     queue_problems,
+    untested_brokers,
 )
 from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
@@ -106,11 +107,12 @@ class Overviews:
         monitoring: bool,
         max_age: timedelta | None = None,
         close_stores: bool = False,
+        passive: bool = False,
     ) -> None:
         """Wait `timeout` seconds for the databases.
 
         For `monitoring`, it neither probes nor counts sent rows and inbox ids. `close_stores` saves
-        connections, if nothing else uses the outboxes.
+        connections, if nothing else uses the outboxes. `passive` monitoring writes to no broker.
         """
         self._outboxes = outboxes
         self._consumers = consumers
@@ -118,6 +120,7 @@ class Overviews:
         self._monitoring = monitoring
         self._max_age = max_age
         self._close_stores = close_stores
+        self._passive = passive
         self._shared = unnamed_member(outboxes.settings, outboxes.brokers)
         self._slots = self._new_slots()
         self._readings: dict[Member, SharedReading[Status | str]] = {}
@@ -153,7 +156,11 @@ class Overviews:
         shared = await self._shared_status(
             loose, dict(zip(stored, inboxes, strict=True)), [part(None) for part in parts]
         )
-        warnings = (*self._implicit_broker(members), *broker_warnings(self._shared, brokers))
+        warnings = (
+            *self._implicit_broker(members),
+            *broker_warnings(self._shared, brokers),
+            *(untested_brokers(self._shared) if self._passive else ()),
+        )
         return Overview(
             outboxes=statuses,
             shared=replace(shared, warnings=warnings),
@@ -252,7 +259,7 @@ class Overviews:
         shared = self._shared
         shared.know(one.group for one in consumers)
         read: Callable[[str], Awaitable[BrokerStatus]] = (
-            partial(monitored_broker, shared, consumers=consumers)
+            partial(monitored_broker, shared, consumers=consumers, passive=self._passive)
             if self._monitoring
             else partial(broker_status, shared, probe=True)
         )

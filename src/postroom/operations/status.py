@@ -210,7 +210,7 @@ async def build_status(
         warnings=(
             *default_broker_warning(postroom.implicit_broker()),
             *broker_warnings(postroom, brokers),
-            *(_untested(postroom) if passive else ()),
+            *(untested_brokers(postroom) if passive else ()),
         ),
         consumer_databases=consumer_databases,
     )
@@ -355,7 +355,7 @@ async def broker_status(
     )
 
 
-def _untested(postroom: Postroom) -> Iterator[Notice]:
+def untested_brokers(postroom: Postroom) -> Iterator[Notice]:
     """Name the brokers that a passive status does not contact."""
     for name, broker in postroom.brokers.items():
         if not can_ping(broker) and not isinstance(broker, Keeper):

@@ -108,6 +108,10 @@ class Console:
             case _:
                 await send({"type": "websocket.close"})
 
+    async def routes(self, scope: Any, receive: Any, send: Any) -> None:
+        """Do the same as a method, which Litestar needs for a mount."""
+        await self(scope, receive, send)
+
     @asynccontextmanager
     async def _lifespan(self, _app: object) -> AsyncIterator[None]:
         async with self._postroom, self.running():

@@ -23,6 +23,7 @@ function switchTheme() {
 
 const FOCUSABLE = "a, button, summary, pre";
 const MAX_SILENT_FAILURES = 2;
+const STALE = "This page shows old data: the console does not answer, or you are signed out.";
 let paused = false;
 
 function replaceState(fresh) {
@@ -71,6 +72,7 @@ async function keepUpdated() {
       failures += 1;
     }
     took = performance.now() - start;
+    byId("stale").textContent ||= STALE;
     byId("stale").hidden = failures <= MAX_SILENT_FAILURES;
   }
 }
