@@ -7,10 +7,12 @@ from inspect import isawaitable
 
 from starlette.responses import Response
 
+from postroom.broker import Keeper
 from postroom.connections.redaction import redact_error
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message, State
 from postroom.operations import Search, Timeline
+from postroom.operations.passive import can_browse
 from postroom.operations.payloads import Payload
 from postroom.web.access import User
 from postroom.web.context import Context
@@ -42,8 +44,10 @@ async def message(redact: Redact | None, context: Context) -> Response:
     try:
         timeline = await context.operations(target).timeline(message_id, *target.consumers)
     except MessageNotFound as error:
-        # Its notes say where the message was not looked for.
-        unread = hasattr(error, "__notes__") and not context.posted
+        unread = not context.posted and any(
+            isinstance(one, Keeper) and not can_browse(one)
+            for one in target.postroom.brokers.values()
+        )
         return context.render("missing.html", error=page_error(error), unread=unread, status=404)
     found = timeline.message
     held = await _held_behind(context, target, timeline)

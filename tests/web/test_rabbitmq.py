@@ -1,0 +1,35 @@
+"""RabbitMQ's dead letters, which cannot be read without moving them."""
+
+import pytest
+
+from postroom.brokers.rabbitmq import frames
+from postroom.web.pages import actions
+from tests import rabbitmq
+from tests.brokers import rabbit
+from tests.operations.test_passive import GROUP, RABBITMQ, opened, reject
+from tests.web.visitor import LISTS, console_of, visiting
+
+
+@pytest.mark.parametrize("server", RABBITMQ)
+async def test_only_a_post_reads_them(server, tmp_path, monkeypatch):
+    monkeypatch.setattr(actions, "_FIRST_WAIT", 60)
+    with rabbitmq.ground(server.url) as ground:
+        async with (
+            opened(tmp_path, f"{ground.url}?declare=true", "bill") as (postroom, consumer),
+            visiting(console_of(postroom, consumer)) as visitor,
+        ):
+            _, second, third = await reject(postroom.broker, "bill", 3)
+            with monkeypatch.context() as patch:
+                patch.setattr(frames, "publish_method", None)  # neither a probe nor a copy
+                pages = {url: await visitor.get(url) for url in LISTS}
+                missing = await visitor.get("message", id=second, status=404)
+                await visitor.get("preview", action="replay")
+            queue = postroom.broker._names.dead(GROUP)
+            assert not (await rabbit.get(ground.url, queue)).redelivered
+            assert "Degraded Group billing: 3 dead letters" in pages[""].text
+            assert not pages["dead"].picks
+
+            assert len((await visitor.submit(pages["dead"])).picks) == 2
+            unread = await visitor.follow(await visitor.submit(missing), "Discard")
+            assert "Discarded 1 of 1" in (await visitor.submit(await visitor.submit(unread))).text
+            assert [one.message.id for one in await postroom.broker.dead_letters(GROUP)] == [third]
