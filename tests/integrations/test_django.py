@@ -16,6 +16,7 @@ import psycopg
 import pytest
 
 from postroom.drivers import open_store
+from postroom.integrations.django.operations import UpgradeTables
 from postroom.integrations.django.store_url import IN_MEMORY, store_url
 from postroom.stores.ddl import LATEST, table_names, tables_for
 from tests import mysql
@@ -181,9 +182,10 @@ def test_example(tmp_path):
 
 def test_last_migration_has_the_latest_tables():
     package = "postroom.integrations.django.migrations"
-    last = max(Path(import_module(package).__file__).parent.glob("0*.py"))
+    files = sorted(Path(import_module(package).__file__).parent.glob("0*.py"))
 
-    migration = import_module(f"{package}.{last.stem}").Migration
+    migrations = [import_module(f"{package}.{file.stem}").Migration for file in files]
+    *_, migration = (one for one in migrations if isinstance(one.operations[-1], UpgradeTables))
 
     assert (migration.operations[-1].version, migration.atomic) == (LATEST, False)
 

@@ -1,0 +1,276 @@
+"""The admin's pages and permissions for dead letters."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+import django
+from django.contrib import admin, messages
+from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
+from django.contrib.admin.utils import unquote
+from django.contrib.admin.views.main import PAGE_VAR
+from django.core.exceptions import PermissionDenied
+from django.db import connections, transaction
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect, QueryDict
+from django.template.response import TemplateResponse
+from django.urls import URLPattern, path, reverse, reverse_lazy
+from django.views.decorators.http import require_POST, require_safe
+
+from postroom.errors import DuplicateRisk, InvalidOperation, OperationError, PostroomError
+from postroom.integrations.django.admin import queries
+from postroom.integrations.django.admin.changelist import DeadLetterList
+from postroom.integrations.django.admin.columns import Columns
+from postroom.integrations.django.admin.confirmation import Confirmation
+from postroom.integrations.django.admin.outboxes import OutboxChoice
+from postroom.integrations.django.admin.queries import Action, Filters
+from postroom.integrations.django.admin.references import Reference, instance_of
+from postroom.integrations.django.admin.text import encodable, explanation, place_of
+from postroom.integrations.django.models import DeadLetter
+from postroom.message import Message
+from postroom.operations import Operations
+from postroom.operations.notices import counted
+from postroom.operations.previews import MAX_PREVIEWED, Applied, Preview
+
+if TYPE_CHECKING:
+    _ModelAdmin = admin.ModelAdmin[DeadLetter]
+else:
+    _ModelAdmin = admin.ModelAdmin
+
+_SHOWN = 100
+"""How many messages a confirmation page lists."""
+_DONE = {"replay": "Replayed", "discard": "Discarded"}
+
+
+class DeadLetterAdmin(Columns, _ModelAdmin):
+    """Lists, shows, replays and discards dead letters. Override `redact` to hide their data."""
+
+    list_display = ("message_id", "message_type", "key", "place", "short_error", "died")
+    list_per_page = 50
+    sortable_by = ()
+    show_facets = admin.ShowFacets.NEVER
+    search_fields = ("reference",)  # only shows the box
+    search_help_text = "A whole message id or key."
+    actions = ("replay", "discard")
+    fieldsets = (
+        (None, {"fields": ("message_type", "key", "place", "kept_in", "parks")}),
+        ("Failure", {"fields": ("died", "attempts", "error", "traceback")}),
+        ("Message", {"fields": ("headers", "content_type", "payload")}),
+    )
+
+    def redact(self, request: HttpRequest, message: Message) -> Message:  # noqa: ARG002
+        """Return the message as this user may see it on the detail page."""
+        return message
+
+    # Permissions
+
+    def has_view_permission(self, request: HttpRequest, obj: DeadLetter | None = None) -> bool:  # noqa: ARG002
+        """Return whether the user has `postroom.view_deadletter`."""
+        return _may(request, "view")
+
+    def has_replay_permission(self, request: HttpRequest) -> bool:
+        """Return whether the user has `postroom.replay_deadletter`."""
+        return _may(request, "replay")
+
+    def has_discard_permission(self, request: HttpRequest) -> bool:
+        """Return whether the user has `postroom.discard_deadletter`."""
+        return _may(request, "discard")
+
+    def has_add_permission(self, request: HttpRequest) -> bool:  # noqa: ARG002
+        """Return False, also for superusers."""
+        return False
+
+    def has_change_permission(self, request: HttpRequest, obj: DeadLetter | None = None) -> bool:  # noqa: ARG002
+        """Return False, also for superusers."""
+        return False
+
+    def has_delete_permission(self, request: HttpRequest, obj: DeadLetter | None = None) -> bool:  # noqa: ARG002
+        """Return False: discarding has its own permission and confirmation."""
+        return False
+
+    def get_actions(self, request: HttpRequest, action_location: Any = None) -> dict[str, Any]:
+        """Leave out the site's own actions, which would get an empty queryset."""
+        location = [] if action_location is None else [action_location]  # Django 6.1 passes it
+        actions = super().get_actions(request, *location)
+        return {name: action for name, action in actions.items() if name in _DONE}
+
+    # Pages
+
+    def get_urls(self) -> list[URLPattern]:
+        """Return the list, the view that applies a change, and the detail page."""
+        views: dict[str, tuple[str, Callable[..., HttpResponse]]] = {
+            "changelist": ("", self.changelist_view),
+            "apply": ("apply/", require_POST(self.apply_view)),
+            "change": ("<str:object_id>/change/", require_safe(self.change_view)),
+        }
+        return [
+            path(route, self._protected(view), name=f"postroom_deadletter_{name}")
+            for name, (route, view) in views.items()
+        ]
+
+    def _protected(self, view: Callable[..., HttpResponse]) -> Callable[..., HttpResponse]:
+        protected = self.admin_site.admin_view(view)
+        # LoginRequiredMiddleware reads `login_url`.
+        login_url = reverse_lazy("admin:login", current_app=self.admin_site.name)
+        vars(protected).update(model_admin=self, login_url=login_url)
+        # On SQLite, the request's transaction would hold the lock that a change waits for.
+        for alias in connections:
+            protected = transaction.non_atomic_requests(alias)(protected)
+        return protected
+
+    def get_changelist(self, request: HttpRequest, **_: Any) -> type[DeadLetterList]:  # noqa: ARG002
+        """Return the list that reads from Postroom."""
+        return DeadLetterList
+
+    def change_view(
+        self,
+        request: HttpRequest,
+        object_id: str,
+        form_url: str = "",
+        extra_context: dict[str, Any] | None = None,
+    ) -> HttpResponse:
+        """Show one dead letter, or return to the list with the reason why that failed."""
+        if not self.has_view_permission(request):
+            raise PermissionDenied
+        query = QueryDict(request.GET.get("_changelist_filters"), mutable=True)
+        try:
+            outbox = Reference.decoded(unquote(object_id)).outbox
+            query[queries.OUTBOX] = outbox
+            context = {
+                "list_url": self._url("changelist", query),
+                "offered": list(self.get_actions(request)),
+                **(extra_context or {}),
+            }
+            return super().change_view(request, object_id, form_url, context)
+        except PostroomError as error:
+            return self._back(request, query, explanation(error), messages.ERROR)
+
+    def get_object(
+        self,
+        request: HttpRequest,
+        object_id: str,
+        from_field: str | None = None,  # noqa: ARG002
+    ) -> DeadLetter:
+        """Return the redacted dead letter; raises PostroomError."""
+        reference = Reference.decoded(object_id)
+        outbox = OutboxChoice(reference.outbox)
+        dead = outbox.run(lambda postroom: queries.read_one(postroom, reference))
+        letter = instance_of(outbox.name, dead)
+        letter.dead = replace(dead, message=self.redact(request, dead.message))
+        return letter
+
+    # Actions
+
+    @admin.action(description="Replay selected dead letters", permissions=["replay"])
+    def replay(self, request: HttpRequest, _queryset: object) -> HttpResponse:
+        """Ask to confirm a replay."""
+        return self._confirm(request, "replay")
+
+    @admin.action(description="Discard selected dead letters", permissions=["discard"])
+    def discard(self, request: HttpRequest, _queryset: object) -> HttpResponse:
+        """Ask to confirm a discard."""
+        return self._confirm(request, "discard")
+
+    def _confirm(self, request: HttpRequest, action: Action) -> HttpResponse:
+        outbox = OutboxChoice(Filters.of(request).outbox)
+        try:
+            preview = _preview(request, action, outbox)
+        except PostroomError as error:
+            return self._back(request, request.GET, explanation(error), messages.ERROR)
+        warnings = [explanation(one.message) for one in preview.warnings]
+        if not preview.messages:
+            for warning in warnings:
+                self.message_user(request, warning, messages.WARNING)
+            text = "None of the selected messages is among the dead letters now."
+            return self._back(request, request.GET, text, messages.WARNING)
+        request.current_app = self.admin_site.name
+        context = {
+            **self.admin_site.each_context(request),
+            "opts": self.opts,
+            "breadcrumb_list": django.VERSION >= (6, 1),
+            "title": f"{action.capitalize()} {counted(len(preview.messages), 'dead letter')}?",
+            "subtitle": f"Outbox {outbox.name}" if len(outbox.names) > 1 else None,
+            "preview": preview,
+            "rows": [
+                [
+                    *map(encodable, (one.id, one.type, one.key or "-", one.error)),
+                    place_of(one.route),
+                ]
+                for one in preview.messages[:_SHOWN]
+            ],
+            "unlisted": max(len(preview.messages) - _SHOWN, 0),
+            "warnings": warnings,
+            "duplicate_risk": explanation(preview.duplicate_risk or ""),
+            "confirmation": Confirmation(action, outbox.name, preview.token).signed(
+                _actor(request)
+            ),
+            "apply_url": self._url("apply", request.GET),
+            "list_url": self._url("changelist", request.GET),
+        }
+        return TemplateResponse(request, "admin/postroom/deadletter/confirmation.html", context)
+
+    def apply_view(self, request: HttpRequest) -> HttpResponse:
+        """Apply a confirmed change to those of its messages that have not changed since."""
+        if not self.has_view_permission(request):
+            raise PermissionDenied
+        actor, query = _actor(request), request.GET.copy()
+        query.pop(PAGE_VAR, None)
+        allowed = "allow_duplicates" in request.POST
+        try:
+            change = Confirmation.verified(request.POST.get("confirmation", ""), actor)
+            if change.action not in self.get_actions(request):
+                raise PermissionDenied
+            applied = OutboxChoice(change.outbox).run(
+                lambda one: Operations(one).apply(
+                    change.token, actor=actor, allow_duplicates=allowed
+                )
+            )
+        except DuplicateRisk as error:
+            text = f"Nothing was changed: {error.problem}. Tick the box to accept that."
+            return self._back(request, query, explanation(text), messages.ERROR)
+        except OperationError as error:
+            return self._back(
+                request, query, f"Nothing was changed: {explanation(error)}", messages.ERROR
+            )
+        except PostroomError as error:
+            text = (
+                f"The change did not finish, and the list shows what is left: {explanation(error)}"
+            )
+            return self._back(request, query, text, messages.ERROR)
+        for warning in applied.warnings:
+            self.message_user(request, explanation(warning.message), messages.WARNING)
+        level = messages.SUCCESS if applied.changed == applied.total else messages.WARNING
+        return self._back(request, query, _result(change.action, applied), level)
+
+    def _back(self, request: HttpRequest, query: QueryDict, text: str, level: int) -> HttpResponse:
+        self.message_user(request, text, level)
+        return HttpResponseRedirect(self._url("changelist", query))
+
+    def _url(self, name: str, query: QueryDict) -> str:
+        view = f"admin:postroom_deadletter_{name}"
+        return reverse(view, current_app=self.admin_site.name, query=query)
+
+
+def _may(request: Any, action: str) -> bool:
+    return bool(request.user.has_perm(f"postroom.{action}_deadletter"))
+
+
+def _actor(request: HttpRequest) -> str:
+    return f"django:{request.user.get_username()}"
+
+
+def _preview(request: HttpRequest, action: Action, outbox: OutboxChoice) -> Preview:
+    if request.POST.get("select_across") == "1":
+        filters = Filters.of(request)
+        return outbox.run(lambda one: queries.preview_all(one, action, filters, MAX_PREVIEWED))
+    picked = [Reference.decoded(one) for one in request.POST.getlist(ACTION_CHECKBOX_NAME)]
+    preview = outbox.run(lambda one: queries.preview_picked(one, action, picked))
+    if any(one.outbox != outbox.name for one in picked):
+        raise InvalidOperation("the selection is from another outbox", fix="reload the list")
+    return preview
+
+
+def _result(action: Action, applied: Applied) -> str:
+    text = f"{_DONE[action]} {counted(applied.changed, 'dead letter')}."
+    if applied.skipped:
+        text += f" Skipped {applied.skipped} that had changed since the confirmation page."
+    return text

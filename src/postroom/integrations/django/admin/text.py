@@ -1,0 +1,27 @@
+"""Prepare the text of messages and errors for a page; the templates escape it."""
+
+import re
+
+from postroom._redact import redacted
+from postroom.errors import PostroomError
+from postroom.store import consumer_of
+
+_INIT = re.compile(r"`postroom (?:--outbox (\S+) )?init`")
+
+
+def encodable(text: str) -> str:
+    """Escape NUL and lone surrogates, which a response cannot carry."""
+    return text.replace("\0", "\\x00").encode(errors="backslashreplace").decode()
+
+
+def explanation(problem: PostroomError | str) -> str:
+    """Return an error or a notice without passwords, and with Django's commands."""
+    text = redacted(encodable(str(problem)))
+    text = _INIT.sub("`python manage.py migrate`", text)
+    return text.replace("`postroom ", "`python manage.py postroom ")
+
+
+def place_of(route: str) -> str:
+    """Return the name of the consumer or route where a message died."""
+    consumer = consumer_of(route)
+    return encodable(f"route {route}" if consumer is None else consumer)

@@ -1,0 +1,53 @@
+"""Runs the cases of `django_site/shop/admin_cases.py`, with ATOMIC_REQUESTS on each database."""
+
+import re
+
+import pytest
+
+from tests import mysql, rabbitmq
+from tests.connections.mysql import on_servers
+from tests.integrations.test_django import SQLITE, Site, on_mysql, on_server
+from tests.postgresql import database
+from tests.servers import needed, postgresql_servers, rabbitmq_servers
+
+soak = pytest.mark.soak
+pytestmark = pytest.mark.slow
+
+
+def run_cases(folder, default=None, *options, **settings):
+    site = Site(folder, default, admin=True, **settings)
+    for alias, one in site.settings["DATABASES"].items():
+        one["ATOMIC_REQUESTS"] = True
+        if one["ENGINE"] == SQLITE["ENGINE"]:
+            one["TEST"] = {"NAME": f"test_{alias}.db"}
+    site.settings["POSTROOM"] = {"databases": ["default", "other"], "broker": "memory:"}
+
+    printed = site.manage("test", "shop.admin_cases", "--noinput", *options)
+
+    assert int(re.search(r"Ran (\d+) test", printed)[1]) > 0
+
+
+@pytest.mark.parametrize("option", ["--exclude-tag", pytest.param("--tag", marks=soak)])
+def test_on_sqlite(tmp_path, option):
+    run_cases(tmp_path, None, option, "soak")
+
+
+@soak
+@pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
+def test_on_postgresql(tmp_path, server):
+    with database(server.url) as url:
+        run_cases(tmp_path, on_server(url))
+
+
+@soak
+@pytest.mark.parametrize("case", on_servers(["mysqlclient"]))
+def test_on_mysql(tmp_path, case):
+    with mysql.database(case[1].url) as url:
+        run_cases(tmp_path, on_mysql(url))
+
+
+@soak
+@pytest.mark.parametrize("server", needed(rabbitmq_servers(), "RabbitMQ"))
+def test_on_rabbitmq(tmp_path, server):
+    with rabbitmq.ground(server.url) as ground:
+        run_cases(tmp_path, None, "-k", "rabbitmq", RABBITMQ=ground.url)
