@@ -387,6 +387,7 @@ class FurtherTests(AdminCase):
     def test_dead_letters_in_rabbitmq_are_counted_but_not_taken(self):
         self.configure(broker=settings.RABBITMQ)
         call_command("postroom", "topology", "shop.failing:audit", "--apply", stdout=StringIO())
+        send(message("6", "shop.audited"))  # RabbitMQ cannot list groups; the inbox names this one
         fail(message("7", "shop.audited"), message("8", "shop.audited"))
 
         listed = self.client.get(LIST)
