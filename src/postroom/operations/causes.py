@@ -40,6 +40,20 @@ _ABOUT_NAMES = re.compile(r"(?:Key|Attribute|Name|Type|Import|ModuleNotFound)Err
 _BEFORE_NAME = re.compile(
     r"\b(?:argument|attribute|column|constraint|field|header|queue|relation|table|topic|type):? $"
 )
+_IDS = re.compile(
+    r"""[0-9a-f](?:  # starting with a class of characters is much faster
+    (?<!\w.)[0-9a-f]{7}(?:
+        (?P<dashed>-[0-9a-f]{4}-[0-9][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12})
+        |(?P<plain>[0-9a-f]{4}[0-9][0-9a-f]{19})
+    )(?!\w)
+    |(?<=[0-9])[0-9]{3,}
+    )""",
+    re.VERBOSE,
+)
+"""UUIDs with and without dashes, and numbers that are too long to be a status code."""
+_ZERO_UUID = "00000000-0000-0000-0000-000000000000"
+_OTHER_UUID = "ffffffff-ffff-1fff-ffff-ffffffffffff"
+_MAX_SHAPES = 10_000
 
 
 def cause_of(error: str | None) -> str:
@@ -58,6 +72,45 @@ def cause_id(route: str, cause: str) -> str:
     """Return the id of a cause in one route or inbox, which is the same in every process."""
     text = f"{route}\0{cause}".encode(errors="backslashreplace")
     return sha256(text).hexdigest()[:ID_LENGTH]
+
+
+class CauseCache:
+    """Gives the results of `cause_of`, much faster for errors that differ only in their ids."""
+
+    def __init__(self) -> None:
+        self._causes: dict[str, str | None] = {}
+        """By line with zeros for its ids; None if the cause depends on them."""
+        self._seen_once: set[str] = set()
+
+    def cause_of(self, first_line: str) -> str:
+        """Return the cause of an error with this first line."""
+        line = first_line[:_MAX_READ]
+        shape = _IDS.sub(_zeros, line)
+        return self._causes.get(shape) or self._learn(shape, line)
+
+    def _learn(self, shape: str, line: str) -> str:
+        cause = _normalized(line)
+        if len(self._seen_once) >= _MAX_SHAPES:
+            self._seen_once.clear()
+            self._causes.clear()
+        if shape not in self._seen_once:
+            self._seen_once.add(shape)
+        elif shape not in self._causes:
+            # Some places keep an id, such as a host name; in `%40`, digits decide what is redacted.
+            others = (shape, _IDS.sub(_other_id, line))
+            general = "%" not in line and all(_normalized(one) == cause for one in others)
+            self._causes[shape] = cause if general else None
+        return cause
+
+
+def _zeros(found: re.Match[str]) -> str:
+    return _ZERO_UUID if found["dashed"] else "0" * len(found[0])
+
+
+def _other_id(found: re.Match[str]) -> str:
+    if found["dashed"]:
+        return _OTHER_UUID
+    return _OTHER_UUID.replace("-", "") if found["plain"] else "1" * len(found[0])
 
 
 @lru_cache(maxsize=1000)

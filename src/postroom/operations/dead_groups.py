@@ -1,7 +1,7 @@
 """Group dead messages by where they died and why."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 
 from postroom.app import Postroom
@@ -13,7 +13,7 @@ from postroom.store import consumer_of
 
 _MAX_GROUPS = 10_000
 """Bounds the memory if the errors contain values that `cause_of` does not recognize."""
-_MAX_TYPES = 5
+MAX_TYPES = 5
 _MAX_TEXT = 500
 
 
@@ -59,38 +59,47 @@ class DeadGroups:
     """The drivers, such as `kafka`, whose dead letters cannot be listed."""
 
 
+def group_of(route: str, cause: str, example: DeadMessage) -> DeadGroup:
+    """Return the group that has only this message."""
+    consumer, message = consumer_of(route), example.message
+    return DeadGroup(
+        id=cause_id(route, cause),
+        cause=cause,
+        consumer=consumer,
+        route=route if consumer is None else None,
+        count=1,
+        first_at=example.dead_at,
+        last_at=example.dead_at,
+        types=(message.type,),
+        example_id=message.id,
+        example_key=message.key and message.key[:_MAX_TEXT],
+        example_error=first_line(example.error)[:_MAX_TEXT],
+    )
+
+
 class _Tally:
     """A group while it is counted; it keeps no payload."""
 
-    def __init__(self, example: DeadMessage) -> None:
+    def __init__(self, start: DeadGroup) -> None:
         self.count = 0
-        self._first = self._last = example.dead_at
+        self._start = start
+        self._first = self._last = start.first_at
         self._types: set[str] = set()
-        self._id = example.message.id
-        self._key = example.message.key and example.message.key[:_MAX_TEXT]
-        self._error = first_line(example.error)[:_MAX_TEXT]
 
     def add(self, dead: DeadMessage) -> None:
         self.count += 1
         if (at := dead.dead_at) is not None:
             self._first, self._last = min(self._first or at, at), max(self._last or at, at)
-        if len(self._types) < _MAX_TYPES:
+        if len(self._types) < MAX_TYPES:
             self._types.add(dead.message.type)
 
-    def group(self, route: str, cause: str) -> DeadGroup:
-        consumer = consumer_of(route)
-        return DeadGroup(
-            id=cause_id(route, cause),
-            cause=cause,
-            consumer=consumer,
-            route=route if consumer is None else None,
+    def group(self) -> DeadGroup:
+        return replace(
+            self._start,
             count=self.count,
             first_at=self._first,
             last_at=self._last,
             types=tuple(sorted(self._types)),
-            example_id=self._id,
-            example_key=self._key,
-            example_error=self._error,
         )
 
 
@@ -106,7 +115,7 @@ async def find_groups(postroom: Postroom, scope: Scope, limit: int) -> DeadGroup
             if len(tallies) == _MAX_GROUPS:
                 ungrouped += 1
                 continue
-            tallies[name] = _Tally(dead)
+            tallies[name] = _Tally(group_of(*name, dead))
         tallies[name].add(dead)
     warnings = list(search.warnings)
     if ungrouped:
@@ -117,7 +126,7 @@ async def find_groups(postroom: Postroom, scope: Scope, limit: int) -> DeadGroup
         warnings.append(Notice(code="too_many_causes", message=message))
     largest = sorted(tallies, key=lambda name: (-tallies[name].count, name))[:limit]
     return DeadGroups(
-        groups=tuple(tallies[name].group(*name) for name in largest),
+        groups=tuple(tallies[name].group() for name in largest),
         total=len(tallies),
         messages=messages,
         warnings=tuple(warnings),

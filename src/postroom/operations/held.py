@@ -18,7 +18,7 @@ from postroom.operations.selection import (
     with_spellings,
     with_stored_ids,
 )
-from postroom.store import Query
+from postroom.store import Query, Store
 
 _PAGE = 500
 
@@ -46,16 +46,26 @@ async def find_blocked(
         query = query_of(selection, State.WAITING, State.DEAD, after_seq=after)
         page = await postroom.store.find(query, limit=_PAGE)
         for head in page:
-            key = head.message.key
-            if key is not None and (head.blocks or head.state is State.WAITING):
-                behind = Query(states=(State.HELD,), route=head.route, key=key)
-                held = await count_rows(postroom.store, behind)
+            if (key := head.message.key) is not None and is_head(head):
+                held = await count_held(postroom.store, head)
                 found.append(BlockedKey(key=key, head=head, held=held))
                 if len(found) == limit:
                     return found
         if len(page) < _PAGE:
             return found
         after = page[-1].seq
+
+
+def is_head(row: Entry) -> bool:
+    """Return whether the row has a key, and waits or is parked."""
+    parked = row.state is State.DEAD and row.blocks
+    return row.message.key is not None and (parked or row.state is State.WAITING)
+
+
+async def count_held(store: Store, head: Entry) -> int:
+    """Count the held rows with the head's route and key."""
+    behind = Query(states=(State.HELD,), route=head.route, key=head.message.key)
+    return await count_rows(store, behind)
 
 
 async def plan_release(postroom: Postroom, selection: Selection) -> Plan:

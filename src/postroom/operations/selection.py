@@ -124,10 +124,14 @@ async def require_consumer(
 
     If only a broker has it, return a note that its inbox is in another database.
     """
-    if consumer is None or await postroom.store.find(Query(route=inbox_route(consumer)), limit=1):
+    if consumer is None:
         return []
-    known = known_consumers(await postroom.store.stats())
-    if consumer in known:
+    rows = Query(route=inbox_route(consumer))
+    if await postroom.store.find(replace(rows, states=(State.DEAD,)), limit=1):
+        return []
+    known = known_consumers(await quick_stats(postroom.store))
+    # Last, because it may read all sent rows.
+    if consumer in known or await postroom.store.find(rows, limit=1):
         return []
     store = redacted(postroom.settings.store)
     if consumer in (groups or ()):

@@ -103,6 +103,11 @@ def marked_error(entry: Entry, error: str) -> str:
     return f"{_REPLAY_MARK} {error}" if entry.replayed else error
 
 
+def unmarked_error(stored: str) -> str:
+    """Return the text of an `error` column, without the mark of a replayed row."""
+    return stored[len(_REPLAY_MARK) + 1 :] if stored.startswith(_REPLAY_MARK) else stored
+
+
 def digest(text: str) -> bytes:
     """Return the text's SHA-256 hash, a fixed-size key for exact comparison."""
     return sha256(text.encode("utf-8", "surrogatepass")).digest()

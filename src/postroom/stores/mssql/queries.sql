@@ -479,6 +479,11 @@ and entry.seq < :before_seq order by entry.seq desc;
 -- `+ 0` rules out the primary key, which would lead through all sent rows.
 and entry.seq + 0 < :before_seq order by entry.seq + 0 desc;
 
+-- name: count-sent-since
+select count(*) from (
+    select top (:limit) 1 as one from {by-state} where state = 'sent' and settled_at >= :since
+) as sent;
+
 -- name: where-states
 entry.state in (
     select cast(convert(varbinary(9), hex, 2) as varchar(9))
@@ -556,8 +561,25 @@ order by named.consumer;
 select top (1) handled_at from postroom_inbox with (index(by_time))
 where consumer = :consumer and handled_at < :before order by handled_at desc;
 
--- name: sent-by-time
+-- name: by-state
 postroom_outbox with (index(by_state));
+
+-- name: start-of-error
+-- Bytes: a character has up to four.
+coalesce(substring(error, 1, 4400), 0x);
+
+-- name: due-places
+select top (:limit) entry.seq, entry.route, entry.created_at, entry.due_at
+from postroom_outbox as entry;
+
+-- name: dead-places
+select top (:limit) entry.seq, entry.route, entry.created_at, 0 from postroom_outbox as entry;
+
+-- name: first-waiting
+and entry.[key] is not null order by entry.seq + 0;
+
+-- name: first-scheduled
+order by entry.due_at, entry.seq;
 
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;

@@ -494,7 +494,7 @@ where consumer = :consumer and handled_at < :before order by handled_at desc lim
 -- name: divided-by
 div;
 
--- name: sent-by-time
+-- name: by-state
 postroom_outbox force index (by_state);
 
 -- name: handled-by

@@ -725,6 +725,12 @@ entry.id = any (cast(:ids as text[]));
 entry.seq / 4096 = any (cast(:ranges as bigint[]))
     and hashtextextended(entry.key, 0) = hashtextextended(cast(:key as text), 0);
 
+-- name: newest-dead
+{newest};
+
+-- name: where-held-key
+hashtextextended(entry.key, 0) = hashtextextended(cast(:key as text), 0);
+
 -- name: where-header_text
 strpos(entry.headers, :header_text) > 0;
 
@@ -734,6 +740,56 @@ where indrelid = to_regclass('postroom_outbox') and relname = 'postroom_outbox_s
 
 -- name: handled-by
 select consumer, handled_at from postroom_inbox where message_key = :message_key;
+
+-- name: count-rows
+select route, 'ready', count(*), min(created_at)
+from postroom_outbox where state = 'ready' group by route
+union all
+select route, state, count(*), case state when 'waiting' then min(created_at) end
+from postroom_outbox where due_at is not null group by route, state;
+
+-- name: due-since
+-- Only the first row of each lane is read: rows are numbered in the order in which they became due.
+select route, min(greatest(deliver_at, created_at))
+from postroom_outbox where seq in (
+    select min(seq) from postroom_outbox where state = 'ready' group by route, lane
+    union all
+    select min(seq) from postroom_outbox
+    where due_at is not null and state = 'waiting' group by route, lane
+) group by route
+union all
+select route, min(greatest(due_at, created_at))
+from postroom_outbox where due_at < {now} and state = 'scheduled' group by route;
+
+-- name: allow-bitmaps
+set local enable_bitmapscan = on;
+
+-- name: count-stuck
+-- No index has the route of a dead row or the state of a blocking one, and such rows may lie on a
+-- page each. A bitmap of both indexes reads each page once.
+select route || '',
+    count(*) filter (where state = 'dead'),
+    min(settled_at) filter (where state = 'dead'),
+    count(*) filter (where state = 'held'),
+    min(created_at) filter (where state = 'held'),
+    min(greatest(deliver_at, created_at)) filter (where state = 'held'),
+    count(distinct key) filter (where blocks and state in ('waiting', 'dead'))
+from postroom_outbox where state = 'dead' or (blocks and key is not null)
+group by route || '';
+
+-- name: dead-columns
+select json_agg(seq), json_agg({dead-time}), json_agg(cast(route as text)), json_agg(type),
+    json_agg(coalesce(left(split_part(error, chr(10), 1), 1100), ''))
+from {dead-in-range};
+
+-- name: first-parked
+-- The index of dead rows has this order. The planner takes that of blocking rows if they are few.
+and entry.blocks and entry.key is not null {page};
+
+-- name: blockers-of-entry
+postroom_outbox as blocker
+where {blocking} and {hash-of-blocker} = hashtextextended(entry.key, 0)
+    and blocker.route || '' = entry.route and blocker.key || '' = entry.key;
 
 -- name: has-failures
 select exists (select from pg_class where oid = to_regclass('postroom_failure'));

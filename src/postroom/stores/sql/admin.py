@@ -18,7 +18,7 @@ from postroom.stores.sql.migrations import schema_version
 async def stats(tx: Transaction, *, quick: bool = False) -> Stats:
     """Return counts and ages; with `quick`, sent rows and inbox rows are not counted."""
     counts: dict[str, dict[State, int]] = defaultdict(dict)
-    rows = await tx.rows("count-rows")
+    rows, blocked, due_since, dead_since = await _backlog(tx)
     for route, state, count, _ in rows:
         counts[route][State(state)] = count
     if quick:
@@ -27,7 +27,6 @@ async def stats(tx: Transaction, *, quick: bool = False) -> Stats:
         inbox = dict(await tx.rows("count-inbox"))
         for route, count in await tx.rows("count-sent"):
             counts[route][State.SENT] = count
-    blocked = dict(await tx.rows("count-blocked"))
     return Stats(
         counts=dict(counts),
         oldest_unsent_at=_earliest((route, created) for route, _, _, created in rows),
@@ -35,10 +34,30 @@ async def stats(tx: Transaction, *, quick: bool = False) -> Stats:
         relays=await _relays(tx),
         inbox=inbox,
         schema_version=await schema_version(tx),
-        due_since=_earliest(await tx.rows("due-since")),
-        dead_since=_earliest(await tx.rows("dead-since")),
+        due_since=_earliest(due_since),
+        dead_since=_earliest(dead_since),
         blocked_by_route=blocked,
     )
+
+
+async def _backlog(tx: Transaction) -> tuple[list[Any], dict[str, int], list[Any], list[Any]]:
+    """Return the rows of `count-rows`, `count-blocked`, `due-since` and `dead-since`.
+
+    If the dialect has `count-stuck`, only that reads the dead and held rows.
+    """
+    rows, due_since = list(await tx.rows("count-rows")), list(await tx.rows("due-since"))
+    if "count-stuck" not in tx.sql:
+        blocked = dict(await tx.rows("count-blocked"))
+        return rows, blocked, due_since, list(await tx.rows("dead-since"))
+    await tx.script(tx.sql["allow-bitmaps"])
+    blocked, dead_since = {}, []
+    for route, dead, died, held, created, due, keys in await tx.rows("count-stuck"):
+        stuck = ((route, "held", held, created), (route, "dead", dead, None))
+        rows += [row for row in stuck if row[2]]
+        due_since.append((route, due))
+        dead_since.append((route, died))
+        blocked |= {route: keys} if keys else {}
+    return rows, blocked, due_since, dead_since
 
 
 def _earliest(rows: Iterable[tuple[str, object]]) -> dict[str, datetime]:
@@ -170,6 +189,8 @@ def filtered(
     if len(states) == 1:
         (state,) = states
         conditions.append(state)
+        if query.key is not None and f"where-{state}-key" in sql:
+            conditions.append(f"{state}-key")
         hint = sql.get(f"index-{state}", hint)
     if query.ids or seqs:
         hint = ""

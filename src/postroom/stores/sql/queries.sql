@@ -24,6 +24,19 @@ and entry.seq < :before_seq order by entry.seq desc limit :limit;
 -- `+ 0` rules out the primary key, which would lead through all sent rows.
 and entry.seq + 0 < :before_seq order by entry.seq + 0 desc limit :limit;
 
+-- name: newest-dead
+-- A dialect whose index of dead rows is ordered by seq need not sort.
+{newest-sorted};
+
+-- name: last-seq-before
+select max(seq) from postroom_outbox where seq < :before_seq;
+
+-- name: count-sent-since
+select count(*) from (
+    select 1 as one from {by-state} where state = 'sent' and settled_at >= :since
+    order by settled_at limit :limit
+) as sent;
+
 -- name: key-range
 -- The highest range up to :top that has rows in the index of sent keys.
 select seq / 4096 from postroom_outbox
@@ -200,11 +213,12 @@ where message_key = :message_key order by number + 0;
 
 -- name: activity-sent
 select slot, route, count(*) from (
-    select (settled_at - :since) {divided-by} :step as slot, route from {sent-by-time}
+    select (settled_at - :since) {divided-by} :step as slot, route from {by-state}
     where state = 'sent' and settled_at >= :since and settled_at < :until
 ) as sent group by slot, route;
 
--- name: sent-by-time
+-- name: by-state
+-- The table, with the hint that a dialect needs for a condition on the state.
 postroom_outbox;
 
 -- name: activity-handled
@@ -218,6 +232,53 @@ select slot, count(*) from (
     select (failed_at - :since) {divided-by} :step as slot from postroom_failure
     where failed_at >= :since and failed_at < :until
 ) as failed group by slot;
+
+-- name: audit-version
+-- Records may commit in another order than that of their numbers.
+select max(number), count(*) from postroom_audit
+where number > (select max(number) from postroom_audit) - 1000;
+
+-- name: dead-time
+coalesce(settled_at, 0);
+
+-- name: dead-seqs
+-- The numbers are those of `postroom.browsing`.
+select seq {divided-by} 4096, count(*), sum(seq % 4096)
+from {by-state} where state = 'dead' group by seq {divided-by} 4096;
+
+-- name: dead-times
+select seq {divided-by} 4096, count(*), sum(seq % 4096), sum({dead-time} % 1000000007)
+from {by-state} where state = 'dead' group by seq {divided-by} 4096;
+
+-- name: dead-in-range
+{by-state} where state = 'dead' and seq >= :first_seq and seq <= :last_seq;
+
+-- name: dead-rows
+-- 1100 characters leave 1000 after the mark of a replayed row.
+select seq, {dead-time}, route, type, {start-of-error} from {dead-in-range};
+
+-- name: start-of-error
+coalesce(substr(error, 1, 1100), '');
+
+-- name: due-places
+select entry.seq, entry.route, entry.created_at, entry.due_at from postroom_outbox as entry;
+
+-- name: dead-places
+select entry.seq, entry.route, entry.created_at, 0 from postroom_outbox as entry;
+
+-- name: first-waiting
+-- `+ 0` rules out the primary key, which would lead through all sent rows.
+and entry.key is not null order by entry.seq + 0 limit :limit;
+
+-- name: first-parked
+and entry.{blocks} {first-waiting};
+
+-- name: first-scheduled
+order by entry.due_at, entry.seq limit :limit;
+
+-- name: held-behind
+select entry.seq, (select count(*) from {blockers-of-entry} and blocker.state = 'held')
+from postroom_outbox as entry where {where-seqs};
 
 -- name: record-more
 update postroom_audit set count = count + :count where number = :number;

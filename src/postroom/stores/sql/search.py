@@ -13,6 +13,12 @@ _RANGE = 4096
 """The seqs in one range of the index of sent keys, as in its migration."""
 _MAX_RANGES = 1024
 """The most ranges that one statement reads."""
+_WINDOW = 2000
+"""The newest seqs, which are tried first: they fill most pages."""
+_FEW_SENT = 100_000
+"""Up to so many rows since a time are read through the index of times, and sorted."""
+_SKEW = 300 * 10**6
+"""Microseconds by which a row may seem to be sent before it was put."""
 _MAX_SEQ = 2**63 - 1
 
 
@@ -24,11 +30,14 @@ async def search(
     states = list(dict.fromkeys(query.states or State))
     if query.ids:
         return await scan.run([scan.select(states, "newest-sorted")])
+    unindexed = not (query.states or header_text) and query.key is None
+    if unindexed and len(found := await _in_window(scan)) == limit:
+        return found
     # One statement, so that a row that changes between these states is not missed.
-    unsent = [scan.select([one], "newest-sorted") for one in states if one != State.SENT]
-    found = await scan.run(unsent)
+    found = await scan.run([_unsent(scan, one) for one in states if one != State.SENT])
     if State.SENT in states:
-        found += await _sent(scan)
+        seqs = sorted((one.seq for one in found), reverse=True)
+        found += await _sent(scan, floor=seqs[limit - 1] if 0 < limit <= len(seqs) else 0)
     # A row that was sent between the statements is in both results.
     latest = {(one.route, one.message.id): one for one in found}
     return sorted(latest.values(), key=lambda one: -one.seq)[:limit]
@@ -49,7 +58,7 @@ class _Scan:
         if self.header_text:
             conditions["header_text"] = self.header_text
         # Even `seq > 0` would let the planner choose the primary key.
-        conditions["after_seq"] = self.query.after_seq or None
+        conditions.setdefault("after_seq", self.query.after_seq or None)
         conditions |= {"route": None, "route_filter": self.query.route}
         sql, values = filtered(self.tx.sql, "find", self.query, states, page=page, more=conditions)
         return sql, {**values, "before_seq": self.before_seq, "limit": self.limit}
@@ -63,7 +72,19 @@ class _Scan:
         return [entry_of(row) for row in await self.tx.fetch(" union all ".join(parts), values)]
 
 
-async def _sent(scan: _Scan) -> list[Entry]:
+async def _in_window(scan: _Scan) -> list[Entry]:
+    top = await scan.tx.value("last-seq-before", before_seq=scan.before_seq) or 0
+    after = max(top - _WINDOW, scan.query.after_seq)
+    found = await scan.run([scan.select((), "newest", after_seq=after)])
+    return sorted(found, key=lambda one: -one.seq)
+
+
+def _unsent(scan: _Scan, state: State) -> _Select:
+    return scan.select([state], "newest-dead" if state == State.DEAD else "newest-sorted")
+
+
+async def _sent(scan: _Scan, floor: int) -> list[Entry]:
+    """Return sent rows; those up to the seq `floor` are not needed."""
     query, sent = scan.query, [State.SENT]
     if query.key is not None and await scan.tx.value("has-key-index"):
         return await _sent_by_key(scan)
@@ -72,7 +93,14 @@ async def _sent(scan: _Scan) -> list[Entry]:
         return await scan.run(
             [scan.select(sent, "newest-sorted", sent_from=micros(query.created_from))]
         )
-    return await scan.run([scan.select((), "newest", state_filter=str(State.SENT))])
+    if (since := micros(query.created_from)) is not None:
+        since -= _SKEW
+        if await scan.tx.value("count-sent-since", since=since, limit=_FEW_SENT) < _FEW_SENT:
+            return await scan.run([scan.select(sent, "newest-sorted", sent_from=since)])
+    after = max(floor, query.after_seq) or None
+    return await scan.run(
+        [scan.select((), "newest", state_filter=str(State.SENT), after_seq=after)]
+    )
 
 
 async def _sent_by_key(scan: _Scan) -> list[Entry]:

@@ -4,12 +4,13 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 
+from postroom.browsing import Checksum, DeadRows, Place
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.store import Activity, AuditRecord, Failure, InboxStatus, Query, Stats
 from postroom.stores.actions import RELEASE, Action, Cutoffs, discard_of, replay_of
 from postroom.stores.intervals import Intervals
-from postroom.stores.sql import admin, history, leases, migrations, retention, search
+from postroom.stores.sql import admin, browsing, history, leases, migrations, retention, search
 from postroom.stores.sql.dialect import Dialect, Procedure
 from postroom.stores.sql.queries import Migration
 from postroom.stores.sql.statements import SqlWriter
@@ -195,6 +196,39 @@ class SqlStore(SqlWriter):
         await self._dialect.write(
             lambda tx: admin.record(tx, action, actor, detail, count), admin=True
         )
+
+    # The methods of `Browsable`
+
+    async def audit_version(self) -> object:
+        """Return a value that changes with every record that is added to the audit log."""
+        return await self._dialect.read(browsing.audit_version)
+
+    async def dead_checksums(self, *, times: bool) -> Mapping[int, Checksum]:
+        """Return the checksum of each block with dead rows."""
+        return await self._dialect.read(partial(browsing.dead_checksums, times=times), admin=True)
+
+    async def dead_rows(self, first_seq: int, last_seq: int) -> DeadRows:
+        """Return the dead rows in this inclusive range."""
+        read = partial(browsing.dead_rows, first_seq=first_seq, last_seq=last_seq)
+        return await self._dialect.read(read, admin=True)
+
+    async def blocked_heads(self, query: Query, *, limit: int) -> Sequence[Place]:
+        """Return the first matching rows with a key that wait, or are dead and block it."""
+        read = partial(browsing.blocked_heads, query=query, limit=limit)
+        return await self._dialect.read(read, admin=True)
+
+    async def next_scheduled(self, query: Query, *, limit: int) -> Sequence[Place]:
+        """Return the matching scheduled rows that are due first."""
+        read = partial(browsing.next_scheduled, query=query, limit=limit)
+        return await self._dialect.read(read, admin=True)
+
+    async def entries_at(self, seqs: Sequence[int]) -> Sequence[Entry]:
+        """Return the rows that have these seqs."""
+        return await self._dialect.read(partial(browsing.entries_at, seqs=seqs), admin=True)
+
+    async def held_behind(self, seqs: Sequence[int]) -> Mapping[int, int]:
+        """Return, for each of these rows, the number of held rows with its route and key."""
+        return await self._dialect.read(partial(browsing.held_behind, seqs=seqs), admin=True)
 
     async def _apply_to(
         self, seqs: Sequence[int], action: Action, query: Query, *, actor: str, size: int

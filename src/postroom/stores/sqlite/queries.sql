@@ -295,6 +295,9 @@ entry.id in (select value from json_each(:ids));
 -- name: where-ranges
 entry.seq / 4096 in (select value from json_each(:ranges));
 
+-- name: newest-dead
+{newest};
+
 -- name: where-header_text
 instr(entry.headers, :header_text) > 0;
 
@@ -314,6 +317,27 @@ select consumer, (
     select handled_at from postroom_inbox
     where consumer = named.consumer and message_key = :message_key
 ) from named;
+
+-- name: dead-time
+coalesce(cast(settled_at as integer), 0);
+
+-- name: dead-columns
+-- The casts allow for blobs that another program has stored. Without a line break, `instr` is 0.
+select json_group_array(seq), json_group_array({dead-time}),
+    json_group_array(cast(route as text)), json_group_array(cast(type as text)),
+    json_group_array(coalesce(substr(
+        cast(error as text), 1, min(coalesce(nullif(instr(error, char(10)), 0) - 1, 1100), 1100)
+    ), ''))
+from {dead-in-range};
+
+-- name: dead-places
+select entry.seq, entry.route, entry.created_at, 0
+from postroom_outbox as entry indexed by postroom_outbox_blockers;
+
+-- name: blockers-of-entry
+postroom_outbox as blocker indexed by postroom_outbox_blockers
+where blocker.blocks = 1 and blocker.key is not null
+    and blocker.route = entry.route and blocker.key = entry.key;
 
 -- name: has-failures
 select count(*) from sqlite_master where type = 'table' and name = 'postroom_failure';
