@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-from bench import backlog, held, latency, memory, put, rate, report, search, telemetry
+from bench import backlog, console, held, latency, memory, put, rate, report, search, telemetry
 from bench.brokers import servicebus
 from bench.brokers import suite as brokers
 from bench.mysql import suite as mysql
@@ -27,6 +27,7 @@ SQLITE = {
     "memory": memory.measure,
     "telemetry": telemetry.measure,
     "search": search.measure_sqlite,
+    "console": console.measure_sqlite,
 }
 SUITES = {"postgresql": suite, "postgres": suite, "mysql": mysql, "mariadb": mysql}
 

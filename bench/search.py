@@ -25,10 +25,10 @@ from postroom.outcome import sent
 from postroom.store import Store
 from postroom.stores.sqlite import SqliteStore
 
-_PER_KEY = 4
+PER_KEY = 4
 """The messages of one order; they share its key and correlation id."""
-_DAYS = 6
-_PAYLOAD = b'{"lines":[%s]}' % b",".join(
+DAYS = 6
+PAYLOAD = b'{"lines":[%s]}' % b",".join(
     b'{"product":"article-%04d","quantity":1,"price":"19.90","currency":"EUR"}' % number
     for number in range(7)
 )
@@ -66,7 +66,7 @@ def fill_sqlite(path: Path, count: int) -> None:
     sql = _fill(count, digits="printf('%012x', n)", payload="?", numbers=numbers)
     with closing(sqlite3.connect(path, isolation_level=None)) as connection:
         connection.execute("pragma journal_mode = off")
-        connection.execute(sql, [_PAYLOAD])
+        connection.execute(sql, [PAYLOAD])
         connection.execute("pragma journal_mode = wal")
 
 
@@ -75,17 +75,17 @@ async def fill_postgresql(ground: Ground, count: int) -> None:
     numbers = f"generate_series(0, cast({count - 1} as bigint)) as n"
     async with ground.connected() as connection:
         await connection.execute(
-            _fill(count, digits="lpad(to_hex(n), 12, '0')", payload="$1", numbers=numbers), _PAYLOAD
+            _fill(count, digits="lpad(to_hex(n), 12, '0')", payload="$1", numbers=numbers), PAYLOAD
         )
     await ground.sql("vacuum analyze postroom_outbox")
     await ground.settled_down()
 
 
 def _fill(count: int, **parts: str) -> str:
-    span = _DAYS * 86_400 * 10**6
+    span = DAYS * 86_400 * 10**6
     start = time.time_ns() // 1000 - span
     return _COLUMNS.format(
-        start=start, step=span // count, per_key=_PER_KEY, topic=stage.topic(), **parts
+        start=start, step=span // count, per_key=PER_KEY, topic=stage.topic(), **parts
     )
 
 
@@ -121,7 +121,7 @@ async def _searches(store: Store, count: int, suffix: str) -> list[Result]:
         operations = Operations(postroom)
 
         async def find(search: Search) -> None:
-            assert len((await operations.find(search)).entries) == _PER_KEY
+            assert len((await operations.find(search)).entries) == PER_KEY
 
         def show(number: int) -> Callable[[int], Awaitable[object]]:
             return lambda _: operations.timeline(f"01950000-0000-7000-8000-{number:012x}")
@@ -133,7 +133,7 @@ async def _searches(store: Store, count: int, suffix: str) -> list[Result]:
                 lambda n: find(Search(correlation_id=f"checkout-{n}")),
                 None,
             ),
-            ("show, an hour old", show(count - count // (_DAYS * 24)), None),
+            ("show, an hour old", show(count - count // (DAYS * 24)), None),
             ("show, six days old", show(0), None),
         )
         scrape = Result(
@@ -145,7 +145,7 @@ async def _searches(store: Store, count: int, suffix: str) -> list[Result]:
         return [scrape] + [
             Result(
                 name=f"{name}, {count:,} sent rows{suffix}",
-                value=statistics.median([await _seconds(look(n)) for n in range(_LOOKS)]) * 1000,
+                value=statistics.median([await seconds(look(n)) for n in range(_LOOKS)]) * 1000,
                 unit="ms",
                 goal=goal,
             )
@@ -164,7 +164,7 @@ async def _scrape_seconds(postroom: Postroom) -> float:
     async with Monitor(postroom).running("127.0.0.1:0") as url:
         for _ in range(_LOOKS):
             await asyncio.sleep(1.1)  # a reading is reused for one second
-            times.append(await _seconds(asyncio.to_thread(scrape)))
+            times.append(await seconds(asyncio.to_thread(scrape)))
     return statistics.median(times)
 
 
@@ -198,7 +198,7 @@ async def _alternating(
 
 
 async def _put_micros(outbox: _Outbox) -> float:
-    return sum([await _seconds(outbox.put([one])) for one in _messages(_PUTS)]) / _PUTS * 1e6
+    return sum([await seconds(outbox.put([one])) for one in _messages(_PUTS)]) / _PUTS * 1e6
 
 
 async def _settle_micros(outbox: _Outbox) -> float:
@@ -207,16 +207,17 @@ async def _settle_micros(outbox: _Outbox) -> float:
     lanes = await store.lease("bench", routes={"default": True}, lease=hour, renewal=hour)
     entries = await store.read(lanes, limit=_BATCH, per_lane=_BATCH, max_bytes=2**30)
     settled = [sent(one) for one in entries]
-    return await _seconds(store.settle(lanes, settled, keep=True)) / len(settled) * 1e6
+    return await seconds(store.settle(lanes, settled, keep=True)) / len(settled) * 1e6
 
 
 def _messages(count: int) -> list[Message]:
     """Return messages with random keys, which scatter an index most."""
-    template = partial(Message, type=stage.topic(), payload=_PAYLOAD)
+    template = partial(Message, type=stage.topic(), payload=PAYLOAD)
     return [template(key=uuid4().hex) for _ in range(count)]
 
 
-async def _seconds(work: Awaitable[object]) -> float:
+async def seconds(work: Awaitable[object]) -> float:
+    """Return how long the work takes."""
     began = time.perf_counter()
     await work
     return time.perf_counter() - began

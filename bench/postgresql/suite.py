@@ -9,7 +9,7 @@ from pathlib import Path
 
 import asyncpg
 
-from bench import search, telemetry
+from bench import console, search, telemetry
 from bench.postgresql import (
     full,
     held,
@@ -45,6 +45,7 @@ MEASUREMENTS: Mapping[str, Callable[[Ground, Scale], Iterator[Result]]] = {
     "tenants": tenants.measure,
     "telemetry": telemetry.measure_postgresql,
     "search": search.measure_postgresql,
+    "console": console.measure_postgresql,
 }
 _SETTINGS = {
     # As in production: a commit waits for the disk, and checkpoints are seldom.

@@ -8,7 +8,7 @@ from postroom.store import Query
 
 BLOCK = 4096
 """The seqs that share a checksum; the number of a row's block is `seq // BLOCK`."""
-TIME_MODULUS = 1_000_000_007
+TIME_MODULUS = 2**30
 """Keeps a sum of times within 64 bits."""
 
 

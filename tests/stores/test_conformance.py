@@ -13,11 +13,14 @@ from postroom.stores.sqlite import SqliteStore
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
 from tests.stores.backlog_ages import BacklogAgeTests
+from tests.stores.listing import ListTests
 from tests.stores.replay_marks import ReplayMarkTests
 from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
 
 
-class TestSqliteStore(BacklogAgeTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite):
+class TestSqliteStore(
+    BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite
+):
     """On a file of its own for every test."""
 
     def make_store(self, clock: Clock, directory: Path) -> Store:
@@ -39,7 +42,9 @@ class TestSqliteStore(BacklogAgeTests, ReplayMarkTests, ResolvedDeadRowTests, St
             connection.execute("commit")
 
 
-class TestMemoryStore(BacklogAgeTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite):
+class TestMemoryStore(
+    BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite
+):
     """The rules in plain Python."""
 
     def make_store(self, clock: Clock, directory: Path) -> Store:

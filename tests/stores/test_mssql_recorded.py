@@ -16,6 +16,7 @@ from postroom.testing.conformance.store_suite import StoreSuite
 from tests.mysql import database
 from tests.servers import mysql_servers, needed
 from tests.stores.backlog_ages import BacklogAgeTests
+from tests.stores.listing import ListTests
 from tests.stores.mssql import MYSQL, SQL, schema_checker, sent
 from tests.stores.mysql import transaction
 from tests.stores.replay_marks import ReplayMarkTests
@@ -94,7 +95,7 @@ def _check_statements(checker, monkeypatch):
         assert width in {None, len(checker.check(sent(sql, values))[0])}, sql
 
 
-class TestRecorded(BacklogAgeTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite):
+class TestRecorded(BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite):
     @pytest.fixture(autouse=True, params=needed(mysql_servers()[:1], "MySQL"))
     def _database(self, request):
         with database(request.param.url) as self.url:

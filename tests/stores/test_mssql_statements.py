@@ -19,7 +19,7 @@ from postroom.stores.mssql.binding import COUNTED, call
 from postroom.stores.mssql.drift import find_drift
 from postroom.stores.mssql.server import require_options
 from postroom.stores.polling.transaction import repeated
-from postroom.stores.sql import admin, search
+from postroom.stores.sql import admin, browsing, search
 from postroom.stores.sql.queries import load_migrations
 from postroom.testing.conformance.own_server import drops
 from tests.stores.mssql import MYSQL, SQL, URL, parameters, schema_checker, sent
@@ -57,6 +57,10 @@ NOT_RUN = {
     "insert-into": "rows are inserted one at a time",
     "insert-row": "the same",
 }
+PARTS = {"find", "match", "due-places", "dead-places", "page"} | {
+    *("newest", "newest-sorted", "newest-dead", "first-waiting", "first-parked", "first-scheduled")
+}
+"""The starts and ends of the queries that are assembled from a filter."""
 STATEMENTS = sorted(
     name
     for name, sql in SQL.items()
@@ -104,7 +108,7 @@ def test_every_query_of_the_shared_procedures_exists_and_needs_no_more_than_on_m
             parameters(sql[name] + " " + sql.get(f"find-{name}", "")) for sql in (SQL, MYSQL)
         )
         # TOP comes at the start of a query, and LIMIT at its end.
-        moved = {"limit"} if name in {"find", "match", "page", "newest", "newest-sorted"} else set()
+        moved = {"limit"} if name in PARTS else set()
         assert ours ^ theirs <= {"found", *moved}, name
         assert ("found" in ours) <= (f"find-{name}" in SQL), name
 
@@ -172,8 +176,8 @@ class Collected:
         self.batches.append(sent(sql, values))
         return []
 
-    async def value(self, name):
-        return int(SQL[name].removeprefix("select "))
+    async def value(self, name, **values):
+        return 0 if values else int(SQL[name].removeprefix("select "))
 
 
 async def test_every_filter_and_search_is_valid(checker):
@@ -194,8 +198,11 @@ async def test_every_filter_and_search_is_valid(checker):
         (Query(states=sent_rows, created_from=MOMENT), "order_7"),
     ):
         await search.search(tx, one, before_seq=None, header_text=text, limit=10)
+    await browsing.blocked_heads(tx, query, 10)
+    await browsing.next_scheduled(tx, query, 10)
+    await browsing.entries_at(tx, [1])
 
-    assert {len(checker.check(batch)[0]) for batch in tx.batches} == {5, 21}
+    assert {len(checker.check(batch)[0]) for batch in tx.batches} == {4, 5, 21}
     everything = "".join(tx.batches).replace("''", "'").replace("@", ":")
     assert [n for n in SQL if n.startswith("where-") and SQL[n] not in everything] == []
 

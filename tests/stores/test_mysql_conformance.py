@@ -5,12 +5,15 @@ import pytest
 from postroom.testing.conformance.store_suite import StoreSuite
 from tests.mysql import database
 from tests.stores.backlog_ages import BacklogAgeTests
+from tests.stores.listing import ListTests
 from tests.stores.mysql import SERVERS, Hooks
 from tests.stores.replay_marks import ReplayMarkTests
 from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
 
 
-class TestMysqlStore(Hooks, BacklogAgeTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite):
+class TestMysqlStore(
+    Hooks, BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite
+):
     @pytest.fixture(autouse=True, params=SERVERS)
     def _database(self, request, empty_tables):
         if "stage" in request.fixturenames:

@@ -95,6 +95,9 @@ async def test_no_step_reads_a_whole_state(server, analyzed):
             await measured("newest", store.search(Query(states=[State.READY], key="x"), limit=20))
             await measured("inboxes", store.inboxes(window=timedelta(milliseconds=1)))
             await measured("handled", store.handled("7"))
+            later, step = now + timedelta(seconds=1), timedelta(seconds=5)
+            await measured("activity", store.activity(since=later, until=later + step, step=step))
+            await measured("held behind", store.held_behind([second.seq]))
             cutoff = now + timedelta(microseconds=50)
             pruned = await measured(
                 "prune",
@@ -104,7 +107,15 @@ async def test_no_step_reads_a_whole_state(server, analyzed):
             )
             script(url, "delete from postroom_outbox where state = 'dead' and lane = 1")
             await measured("dead", store.find(Query(states=[State.DEAD]), limit=20))
+            await measured("dead seqs", store.dead_checksums(times=True))
+            await measured("dead rows", store.dead_rows(0, 2**40))
+            await measured("heads", store.blocked_heads(Query(), limit=20))
+            await measured("scheduled", store.next_scheduled(Query(), limit=20))
 
+    # Each of these reads the rows of its states, and no others.
+    for name in ("dead seqs", "dead rows", "scheduled"):
+        assert work.pop(name) < ROWS * 1.5, name
+    assert work.pop("heads") < ROWS * 3.5
     # All dead rows are sorted, but the sent rows before them are not read.
     assert work.pop("dead") < ROWS * 1.5
     assert (swept.due, swept.scheduled, pruned) == (1, 1, (51, 50))

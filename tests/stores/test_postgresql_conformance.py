@@ -16,12 +16,15 @@ from postroom.testing.conformance.store_suite import StoreSuite
 from tests.postgresql import AWKWARD
 from tests.servers import Server, needed, postgresql_servers
 from tests.stores.backlog_ages import BacklogAgeTests
+from tests.stores.listing import ListTests
 from tests.stores.postgresql import drop, run, unhurried
 from tests.stores.replay_marks import ReplayMarkTests
 from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
 
 
-class TestPostgresqlStore(BacklogAgeTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite):
+class TestPostgresqlStore(
+    BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite
+):
     """In a schema of its own for every test."""
 
     looks_twice = True

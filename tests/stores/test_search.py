@@ -3,11 +3,14 @@
 import json
 import sqlite3
 from contextlib import closing
+from datetime import timedelta
 
 import pytest
 
+from postroom._clock import from_micros
 from postroom.drivers import open_store
 from postroom.errors import SchemaMismatch
+from postroom.message import State
 from postroom.store import Failure, Query
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.transaction import Transaction
@@ -48,6 +51,20 @@ async def search_in_every_way(store, clock):
     assert ids(await store.search(Query(route="default"), limit=1)) == [f"m{ROWS}"]
     assert not await store.search(Query(created_from=clock.now()), limit=9, header_text="x")
     assert not await store.handled("m1")
+    assert not await store.search(Query(created_from=clock.now(), states=[State.SENT]), limit=9)
+    assert not await store.blocked_heads(Query(), limit=9)
+    assert not await store.next_scheduled(Query(), limit=9)
+    assert not await store.dead_checksums(times=True)
+    assert not (await store.dead_rows(0, 2**40)).seqs
+    assert await store.held_behind([7]) == {7: 0}
+    assert not (await store.quick_stats()).counts
+    assert await recent_activity(store, clock) == [(0, 0, 0)]
+
+
+async def recent_activity(store, clock):
+    step = timedelta(seconds=5)
+    found = await store.activity(since=clock.now(), until=clock.now() + step, step=step)
+    return [(one.sent, one.handled, one.failed) for one in found]
 
 
 @pytest.mark.parametrize("statistics", ["select 1", "analyze"])
@@ -87,6 +104,30 @@ async def test_postgresql_does_not_read_all_sent_rows(ground, monkeypatch):
     assert max(map(buffers, plans)) < 40
 
 
+async def test_a_search_finds_rows_beyond_the_newest(sqlite_store, monkeypatch):
+    """Rows that were sent late or replayed lie far from others that were put at their time."""
+    sqlite_sql(
+        sqlite_store,
+        FILL,
+        "update postroom_outbox set created_at = seq * 1000000, settled_at = seq * 1000000",
+        "update postroom_outbox set type = 'rare' where seq % 1000 = 0",
+        "update postroom_outbox set state = 'dead' where seq % 2000 = 0",
+        "update postroom_outbox set created_at = 5001000000 where id in ('m8999', 'm11999')",
+    )
+    since, until = from_micros(5000 * 10**6), from_micros(5003 * 10**6)
+
+    for few in (10, ROWS):
+        monkeypatch.setattr("postroom.stores.sql.search._FEW_SENT", few)
+        for query in (
+            Query(type="rare"),
+            Query(type="rare", created_from=since),
+            Query(created_from=since, created_before=until),
+        ):
+            expected = ids(await sqlite_store.find(query, limit=ROWS))[::-1]
+            for limit in (1, 3, 50):
+                assert ids(await sqlite_store.search(query, limit=limit)) == expected[:limit]
+
+
 async def check_without_migrations(store, clock):
     failure = Failure(message_id="m", route="r", at=clock.now(), outcome="dead", error="e")
     pending = await store.pending_migrations()
@@ -95,6 +136,7 @@ async def check_without_migrations(store, clock):
     assert await store.diagnose() == []
     assert ids(await store.search(Query(key="k7"), limit=9)) == OF_KEY
     assert await store.failures("m") == []
+    assert await recent_activity(store, clock) == [(0, 0, 0)]
     with pytest.raises(SchemaMismatch, match="postroom init"):
         await store.record_failures([failure])
     oldest = (await store.find(Query(), limit=2))[1].settled_at

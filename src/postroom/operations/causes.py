@@ -1,6 +1,7 @@
 """Reduce an error to its cause, by removing what differs from message to message."""
 
 import re
+from collections import Counter
 from functools import lru_cache
 from hashlib import sha256
 from http import HTTPStatus
@@ -53,7 +54,11 @@ _IDS = re.compile(
 """UUIDs with and without dashes, and numbers that are too long to be a status code."""
 _ZERO_UUID = "00000000-0000-0000-0000-000000000000"
 _OTHER_UUID = "ffffffff-ffff-1fff-ffff-ffffffffffff"
+_CLASSES = {"1": "[0-9]", "f": "[0-9a-f]"}
+_HEX_TO_ZERO = bytes.maketrans(b"123456789abcdef", b"0" * 15)
 _MAX_SHAPES = 10_000
+_TEST_AT, _COMPILE_AT = 2, 100
+"""How often a shape must occur to be worth each step."""
 
 
 def cause_of(error: str | None) -> str:
@@ -75,32 +80,53 @@ def cause_id(route: str, cause: str) -> str:
 
 
 class CauseCache:
-    """Gives the results of `cause_of`, much faster for errors that differ only in their ids."""
+    """Gives the results of `cause_of`, much faster for errors that differ only in their ids.
+
+    A line's shape has zeros in place of its ids. Lines of one shape share their cause, unless a
+    test with other ids shows that the cause keeps one of them.
+    """
 
     def __init__(self) -> None:
+        self._counts: Counter[str] = Counter()
         self._causes: dict[str, str | None] = {}
-        """By line with zeros for its ids; None if the cause depends on them."""
-        self._seen_once: set[str] = set()
+        """By shape; None if the cause depends on the ids."""
+        self._frequent: dict[bytes, tuple[re.Pattern[str], str]] = {}
+        """The pattern and cause of a frequent shape, by a key that is faster to compute."""
 
     def cause_of(self, first_line: str) -> str:
         """Return the cause of an error with this first line."""
         line = first_line[:_MAX_READ]
+        key = line.encode("utf-8", "replace").translate(_HEX_TO_ZERO)
+        if (known := self._frequent.get(key)) and known[0].fullmatch(line):
+            return known[1]
+        if len(self._counts) >= _MAX_SHAPES:
+            for cache in (self._counts, self._causes, self._frequent):
+                cache.clear()
         shape = _IDS.sub(_zeros, line)
-        return self._causes.get(shape) or self._learn(shape, line)
-
-    def _learn(self, shape: str, line: str) -> str:
-        cause = _normalized(line)
-        if len(self._seen_once) >= _MAX_SHAPES:
-            self._seen_once.clear()
-            self._causes.clear()
-        if shape not in self._seen_once:
-            self._seen_once.add(shape)
-        elif shape not in self._causes:
-            # Some places keep an id, such as a host name; in `%40`, digits decide what is redacted.
-            others = (shape, _IDS.sub(_other_id, line))
-            general = "%" not in line and all(_normalized(one) == cause for one in others)
-            self._causes[shape] = cause if general else None
+        self._counts[shape] += 1
+        if self._counts[shape] == _TEST_AT:
+            self._causes[shape] = _general_cause(line, shape)
+        if (cause := self._causes.get(shape)) is None:
+            return _normalized(line)
+        if known is None and self._counts[shape] == _COMPILE_AT:
+            self._frequent[key] = _pattern_of(line), cause
         return cause
+
+
+def _general_cause(line: str, shape: str) -> str | None:
+    """Some places keep an id, such as a host name; in `%40`, digits decide what is redacted."""
+    causes = {_normalized(one) for one in (line, shape, _IDS.sub(_other_id, line))}
+    return causes.pop() if len(causes) == 1 and "%" not in line else None
+
+
+def _pattern_of(line: str) -> re.Pattern[str]:
+    """Return the pattern of the lines that differ from this one only in their ids."""
+    parts, end = [], 0
+    for found in _IDS.finditer(line):
+        digits = (_CLASSES.get(one, one) for one in _other_id(found))
+        parts += [re.escape(line[end : found.start()]), *digits]
+        end = found.end()
+    return re.compile("".join(parts) + re.escape(line[end:]))
 
 
 def _zeros(found: re.Match[str]) -> str:

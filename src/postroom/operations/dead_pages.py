@@ -166,7 +166,7 @@ def _first(share: _Share) -> _Address:
 
 
 async def _load(parts: Sequence[Part], wanted: Sequence[_Address]) -> dict[_Address, DeadMessage]:
-    loaded = {}
+    loaded: dict[_Address, DeadMessage] = {}
     for place, part in enumerate(parts):
         if numbers := {number for one, number in wanted if one == place}:
             loaded |= {(place, number): dead for number, dead in (await part.load(numbers)).items()}

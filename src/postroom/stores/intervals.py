@@ -20,7 +20,7 @@ class Intervals:
 
     @classmethod
     def of(cls, since: datetime, until: datetime, step: timedelta) -> Self:
-        """Return the intervals; raises ValueError for a naive time or a step that is not positive."""
+        """Return the intervals; raises ValueError for a naive time or an invalid step."""
         if since.utcoffset() is None or until.utcoffset() is None:
             raise ValueError("since and until need a time zone")
         if step <= timedelta(0):

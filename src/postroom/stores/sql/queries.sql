@@ -242,12 +242,12 @@ where number > (select max(number) from postroom_audit) - 1000;
 coalesce(settled_at, 0);
 
 -- name: dead-seqs
--- The numbers are those of `postroom.browsing`.
-select seq {divided-by} 4096, count(*), sum(seq % 4096)
+-- The numbers are those of `postroom.browsing`. Masks, because pymssql mishandles a percent sign.
+select seq {divided-by} 4096, count(*), sum(seq & 4095)
 from {by-state} where state = 'dead' group by seq {divided-by} 4096;
 
 -- name: dead-times
-select seq {divided-by} 4096, count(*), sum(seq % 4096), sum({dead-time} % 1000000007)
+select seq {divided-by} 4096, count(*), sum(seq & 4095), sum({dead-time} & 1073741823)
 from {by-state} where state = 'dead' group by seq {divided-by} 4096;
 
 -- name: dead-in-range

@@ -1,4 +1,4 @@
-"""Tests of the optional protocols `Searchable`, `InboxLookup` and `FailureLog`."""
+"""Tests of `Searchable`, `InboxLookup`, `FailureLog` and `ActivityReader`, which are optional."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -6,7 +6,15 @@ from datetime import timedelta
 import pytest
 
 from postroom.message import State
-from postroom.store import KEPT_FAILURES, Failure, FailureLog, InboxLookup, Query, Searchable
+from postroom.store import (
+    KEPT_FAILURES,
+    ActivityReader,
+    Failure,
+    FailureLog,
+    InboxLookup,
+    Query,
+    Searchable,
+)
 from postroom.testing.conformance.stage import (
     ALL,
     SECOND,
@@ -110,3 +118,33 @@ class SearchingTests(StoreHooks):
                 sent_before=now, inbox_before=None, limit=2, actor="ada", dry_run=dry_run
             )
             assert (counts, list(await store.failures("a"))) == ((0, 0), left)
+
+    async def test_activity_counts_each_interval(self, stage: Stage) -> None:
+        """An interval includes its start; a consumer's handled rows do not count as sent."""
+        if not isinstance(store := stage.store, ActivityReader):
+            pytest.skip("the store lacks the optional protocol ActivityReader")
+        start = stage.clock.now().replace(microsecond=0) + 2 * SECOND
+        for number, second in enumerate((-1, 0, 4, 10, 12)):
+            now = start + second * SECOND
+            stage.clock.advance((now - stage.clock.now()).total_seconds())
+            name = f"m{number}"
+            await stage.put(message(name))
+            await stage.put(message(name), route="inbox:mail")
+            await stage.send_all(await stage.lease(routes={"default": True, "inbox:mail": True}))
+            for consumer in ("billing", "shipping"):
+                await stage.mark(consumer, name)
+            if isinstance(store, FailureLog):
+                failure = Failure(message_id=name, route="r", at=now, outcome="retry", error="")
+                await store.record_failures([failure] * 3)
+        failed = 3 if isinstance(store, FailureLog) else 0
+
+        found = await store.activity(since=start, until=start + 12 * SECOND, step=5 * SECOND)
+
+        assert [(one.at, one.sent, one.handled, one.failed) for one in found] == [
+            (start, 2, 4, 2 * failed),
+            (start + 5 * SECOND, 0, 0, 0),
+            (start + 10 * SECOND, 1, 2, failed),
+        ]
+        assert not await store.activity(since=start, until=start, step=SECOND)
+        with pytest.raises(ValueError, match="step"):
+            await store.activity(since=start, until=start, step=timedelta(0))
