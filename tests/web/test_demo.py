@@ -71,6 +71,7 @@ async def test_it_starts_with_failures_that_an_operator_can_resolve(tmp_path, mo
             pass
 
 
+@pytest.mark.soak
 async def test_orders_keep_arriving_and_a_slowdown_does_not_delay_the_stop(tmp_path):
     before = asyncio.all_tasks()
 
