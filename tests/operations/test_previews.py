@@ -358,3 +358,44 @@ async def test_the_largest_preview_fits_into_a_request(system):
     assert (preview.total, applied.changed) == (50_000, 10_000)
     assert len(preview.token) < 500_000
     assert await system.operations.outcome(preview.token) == Outcome(pending=10_000)
+
+
+async def test_a_consumers_database_adds_only_what_the_list_shows(system):
+    billing = await named(system, "billing", "billing.db")
+    dead = Dead("broken", blocks=False)
+    listed = [*await system.dead(), *keep(system, dead, file="billing.db")]
+    (other,) = keep(system, dead, file="billing.db", consumer="other")
+
+    everything = await system.operations.preview("discard", consumers=[billing])
+    picked = await system.operations.preview(
+        "discard", picks=[("inbox:other", other)], consumers=[billing]
+    )
+
+    assert ids(everything) == listed
+    assert (await system.operations.dead_letters(consumers=[billing])).total == len(listed)
+    assert ids(picked) == [other]
+
+
+async def test_a_replay_does_not_overtake_a_message_that_died_again(system):
+    first, _ = await system.dead(2, key="a")
+    (other,) = await system.dead(key="b")
+    preview = await system.operations.preview("replay")
+    await system.operations.replay_dead(Selection(ids=[first])).apply(actor=ACTOR)
+    await system.publish()
+
+    applied = await system.operations.apply(preview.token, actor=ACTOR)
+
+    ready = await system.postroom.store.find(Query(states=[State.READY]), limit=9)
+    assert (applied.changed, applied.skipped) == (1, 2)
+    assert [one.message.id for one in ready] == [other]
+
+
+async def test_a_token_cannot_name_another_tenants_group(system):
+    await system.dead_letter()
+    system.postroom.name = "acme"
+    token = (await system.operations.preview("discard")).token
+    content = zlib.decompress(urlsafe_b64decode(token + "=="))
+    edited = zlib.compress(content.replace(b'"billing"', b'"billing@globex"'))
+
+    with pytest.raises(InvalidOperation, match="dead letters of another outbox"):
+        await system.operations.apply(urlsafe_b64encode(edited).decode().rstrip("="), actor=ACTOR)

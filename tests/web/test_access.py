@@ -50,13 +50,15 @@ async def test_the_token_moves_from_the_url_to_a_cookie(system):
     async with visiting(console) as visitor:
         form = await visitor.get("dead", key="a", status=401)
         assert "wrong" in (await visitor.get("dead?token=é", status=401)).text
-        page = await visitor.get("dead", **form.fields, token=token)
+        page = await visitor.submit(form, token=token)
 
         assert str(page.response.url) == "http://127.0.0.1/dead?key=a"
         cookie = page.response.history[0].headers["set-cookie"]
         assert "HttpOnly" in cookie
         assert "SameSite=lax" in cookie
         assert token not in (await visitor.get("")).response.text
+    async with visiting(console) as visitor:
+        assert "token" not in str((await visitor.get("", token=token)).response.url)
     async with visiting(console, headers={"authorization": f"Bearer {token}"}) as script:
         await script.get("audit")
 

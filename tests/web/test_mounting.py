@@ -74,7 +74,9 @@ async def test_the_application_of_the_guide(system, monkeypatch):
     names = runpy.run_path("ops.py")
     user = {"x-proxy-secret": "secret", "x-user": "alice"}
 
-    async with names["postroom"], visiting(names["app"], "https://ops.example.com") as visitor:
+    app = names["app"]
+
+    async with names["lifespan"](app), visiting(app, "https://ops.example.com") as visitor:
         await visitor.get("console/", status=403)
         visitor.client.headers.update(user)
         page = await visitor.get("console/message", id=dead)

@@ -24,6 +24,10 @@ async def test_only_a_post_reads_them(server, tmp_path, monkeypatch):
                 pages = {url: await visitor.get(url) for url in LISTS}
                 missing = await visitor.get("message", id=second, status=404)
                 await visitor.get("preview", action="replay")
+                await visitor.get("dead", route="inbox:bílling", status=404)
+                await visitor.get("preview", action="replay", pick="inbox:biling=1", status=404)
+            postroom.know(["bílling", "b" * 300])  # no queue can have these names
+            assert postroom.broker._groups == {GROUP}
             queue = postroom.broker._names.dead(GROUP)
             assert not (await rabbit.get(ground.url, queue)).redelivered
             assert "Degraded Group billing: 3 dead letters" in pages[""].text

@@ -27,6 +27,7 @@ from postroom.operations.dead_sources import (
     message_of_row,
     ref_of,
 )
+from postroom.operations.groups import is_own_group
 from postroom.operations.notices import Notice, broker_unreachable, counted, first_line
 from postroom.operations.preview_search import Match, Picks, PreviewSearch, count_held, read_rows
 from postroom.operations.previews import Action, Applied, Preview, PreviewedMessage
@@ -136,7 +137,7 @@ async def apply(
     databases = await open_databases(postroom, consumers)
     change = _ExactChange(postroom, databases, token.action, desk)
     current = await change.read(token)
-    pins = {current[pin].pop(0): pin for pin in token.pins if current.get(pin)}
+    pins = _unchanged(token, current)
     if token.action == "replay":
         risk = dead_letters.replay_risk(list(pins), postroom.settings.retention.inbox)
         databases.warnings += enforce_guard(risk, allow_duplicates=allow_duplicates)
@@ -166,6 +167,21 @@ async def apply(
     return applied
 
 
+def _unchanged(token: Token, current: Mapping[Pin, list[DeadRef]]) -> dict[DeadRef, Pin]:
+    """Return the messages to change; a replay must not overtake one that is dead again."""
+    keys = {(pin.place, pin.id): refs[0].key for pin, refs in current.items()}
+    found: dict[DeadRef, Pin] = {}
+    stopped: set[tuple[str, str]] = set()
+    for pin in token.pins:
+        key = keys.get((pin.place, pin.id))
+        if current.get(pin):
+            if (pin.place.route, key) not in stopped:
+                found[current[pin].pop(0)] = pin
+        elif key is not None and token.action == "replay":
+            stopped.add((pin.place.route, key))
+    return found
+
+
 def database_of(databases: Databases, place: Place) -> Database:
     """Return the database of a token's rows; raises InvalidOperation if it was not given."""
     if place.owner is None:
@@ -180,6 +196,8 @@ def database_of(databases: Databases, place: Place) -> Database:
 
 def keeper_of(postroom: Postroom, place: Place) -> Keeper:
     """Return the broker of a token's dead letters; raises InvalidOperation if there is none."""
+    if not is_own_group(postroom, place.group or ""):
+        raise InvalidOperation("the token has dead letters of another outbox")
     if not isinstance(broker := postroom.brokers.get(place.broker or ""), Keeper):
         raise InvalidOperation(
             f"the preview has dead letters in the broker {place.broker!r:.80}, which these "

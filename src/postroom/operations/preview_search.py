@@ -86,6 +86,8 @@ class PreviewSearch:
         for query in self._queries():
             taken = 0
             async for entry in read_rows(store, query):
+                if not self._covers(database, entry.route):
+                    continue
                 if row_identity(entry) in self._seen:
                     if countable:
                         break  # another store object has reached this database
@@ -99,6 +101,12 @@ class PreviewSearch:
                 if countable and taken == self.limit:
                     self.total += await count_rows(store, replace(query, after_seq=entry.seq))
                     break
+
+    def _covers(self, database: Database, route: str) -> bool:
+        """As in the list of dead letters, a consumer's own database adds only its inbox."""
+        if self.picks is not None or self.action not in {"replay", "discard"}:
+            return True
+        return database is self.databases.homes.get(consumer_of(route) or "", self.databases.all[0])
 
     def _queries(self) -> Iterator[Query]:
         query = query_of(with_spellings(self.scope.selection))

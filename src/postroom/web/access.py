@@ -4,15 +4,14 @@ import re
 import secrets
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
-from inspect import isawaitable, iscoroutinefunction
 from typing import Literal
 
-from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
 from starlette.responses import Response
 
 from postroom.errors import SettingsError
 from postroom.web.errors import PageError
+from postroom.web.hooks import call_hook
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
 CSRF_COOKIE = "postroom_csrf"
@@ -46,13 +45,7 @@ Authorize = Callable[[Request], User | Response | Awaitable[User | Response | No
 
 async def authorized(authorize: Authorize, request: Request) -> User | Response:
     """Return the user, or the callback's own response; raises PageError if it refuses."""
-    found: object
-    if iscoroutinefunction(authorize):
-        found = authorize(request)
-    else:
-        found = await run_in_threadpool(authorize, request)
-    if isawaitable(found):
-        found = await found
+    found = await call_hook(authorize, request)
     if isinstance(found, User | Response):
         return found
     if found is None or found is False:

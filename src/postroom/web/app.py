@@ -134,6 +134,8 @@ class Console:
             if (url := folder_redirect(request.scope, path)) is not None:
                 return RedirectResponse(url, 307, HEADERS)
             user = await access.authorized(self._authorize, request)
+        except ClientDisconnect:
+            return Response(status_code=400)
         except HTTPException as error:  # how Starlette and FastAPI refuse a request
             refusal = _bare_error(PageError(error.status_code, "No access", str(error.detail)))
             refusal.headers.update(error.headers or {})

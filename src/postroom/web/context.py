@@ -21,7 +21,9 @@ from postroom.web.targets import Target, Targets
 
 PAGE_SIZE = 50
 _FILTERS = ("key", "type", "route", "state", "correlation", "cause", "since", "until")
-_PAGE_NUMBER = re.compile(r"[1-9]\d{0,5}", re.ASCII)
+_PAGE_NUMBER = re.compile(r"[1-9]\d{0,3}", re.ASCII)
+_MAX_PAGE = 2000
+"""A list reads the places of all items before its page."""
 _MAX_FORM = 4 * 1024 * 1024
 _MAX_FIELDS = 20
 _YEARS = range(1970, 9999)
@@ -101,8 +103,10 @@ class Context:
     @property
     def page_number(self) -> int:
         """The page of a list, from 1."""
-        if not _PAGE_NUMBER.fullmatch(given := self.text("page") or "1"):
-            raise PageError(400, "Invalid request", "page must be a number from 1 to 999999")
+        given = self.text("page") or "1"
+        if not _PAGE_NUMBER.fullmatch(given) or int(given) > _MAX_PAGE:
+            problem = f"page must be a number from 1 to {_MAX_PAGE}"
+            raise PageError(400, "Invalid request", problem, "Use a filter to reach further items.")
         return int(given)
 
     @property

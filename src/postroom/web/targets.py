@@ -1,10 +1,12 @@
 """Choose the outbox that a request is about, and keep its caches between requests."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 
 from postroom.app import Postroom
 from postroom.consumer import Consumer
+from postroom.errors import ConsumerNotFound
+from postroom.operations.consumer_names import consumer_names
 from postroom.operations.history import History
 from postroom.operations.lists import Lists
 from postroom.operations.members import AnyConsumer, belonging_to, for_reading
@@ -20,6 +22,18 @@ class Target:
     consumers: Sequence[Consumer]
     lists: Lists
     history: History
+    _known: set[str] = field(default_factory=set)
+
+    async def require_consumers(self, names: Iterable[str | None]) -> None:
+        """Raise ConsumerNotFound for a typo, which a broker would add to its listings for good."""
+        wanted = {one for one in names if one is not None}
+        if not wanted <= self._known:
+            self._known.update(await consumer_names(self.postroom, self.consumers))
+        if unknown := wanted - self._known:
+            raise ConsumerNotFound(
+                f"the console knows no consumer {min(unknown)!r:.80}; if it has its own database, "
+                "name it when you start the console"
+            )
 
 
 class Targets:

@@ -242,7 +242,7 @@ class RabbitmqBroker:
 
     def know(self, groups: Iterable[str]) -> None:
         """Include these groups in listings if they have queues, since AMQP cannot list queues."""
-        self._groups.update(groups)
+        self._groups.update(filter(self._names.allows, groups))
 
     async def queues(self) -> Sequence[QueueStatus]:
         """Return the queue status of each known group, with all its topics counted together.

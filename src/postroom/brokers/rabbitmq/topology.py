@@ -32,6 +32,7 @@ _NO_DELIVERY_LIMIT_FROM = (4, 0)
 DELIVERY_LIMIT = "x-delivery-limit"
 MIN_VERSION = {"classic": (3, 8), "quorum": (3, 10)}
 """Single active consumer needs 3.8, and at-least-once dead-lettering needs 3.10."""
+_MAX_QUEUE_NAME = 255
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +54,15 @@ class Names:
     def queues(self, group: str) -> tuple[str, str]:
         """Return the names of a group's queue and of its dead-letter queue."""
         return self.queue(group), self.dead(group)
+
+    def allows(self, group: str) -> bool:
+        """Return whether the group's queues have valid names, so that they can exist."""
+        name = self.dead(group)
+        try:
+            commands.Queue.Declare(queue=name)
+        except ValueError:
+            return False
+        return len(name.encode()) <= _MAX_QUEUE_NAME
 
     def gate(self, routes: Sequence[tuple[str, str]]) -> str:
         """Return the name of the gate exchange for these (queue, topic) bindings.

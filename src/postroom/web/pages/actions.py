@@ -13,6 +13,7 @@ from starlette.responses import Response
 from postroom.errors import PostroomError
 from postroom.operations import Operations
 from postroom.operations.previews import Action, Applied
+from postroom.store import consumer_of
 from postroom.web.context import Context
 from postroom.web.errors import PageError
 from postroom.web.jobs import Job, Jobs
@@ -97,10 +98,11 @@ async def preview(context: Context) -> Response:
         if (route := context.text("route")) is None:
             raise PageError(400, "Invalid request", "id needs route")
         picks = [*picks, (route, message_id)]
-    target = await context.target()
+    target, selection = await context.target(), context.selection()
+    await target.require_consumers([selection.consumer, *(consumer_of(one) for one, _ in picks)])
     found = await context.operations(target).preview(
         wording.action,
-        None if picks else context.selection(),
+        None if picks else selection,
         picks=picks or None,
         causes=None if picks or cause is None else [cause],
         consumers=target.consumers,

@@ -41,8 +41,10 @@ async def dead(context: Context) -> Response:
     """List the causes, and the dead letters of all or one of them."""
     target = await context.target()
     try:
+        selection = context.selection()
+        await target.require_consumers([selection.consumer])
         found = await target.lists.dead(
-            context.selection(),
+            selection,
             cause=context.text("cause"),
             offset=context.offset,
             limit=PAGE_SIZE,

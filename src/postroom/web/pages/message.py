@@ -3,7 +3,6 @@
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from inspect import isawaitable
 
 from starlette.responses import Response
 
@@ -17,6 +16,7 @@ from postroom.operations.payloads import Payload
 from postroom.web.access import User
 from postroom.web.context import Context
 from postroom.web.errors import page_error
+from postroom.web.hooks import call_hook
 from postroom.web.targets import Target
 
 Redact = Callable[[Message, User], Message | str | Awaitable[Message | str]]
@@ -98,8 +98,7 @@ async def _content(original: Message, user: User, redact: Redact | None) -> Cont
 
 
 async def _redacted(original: Message, user: User, redact: Redact) -> Message | str:
-    result = redact(original, user)
-    shown = await result if isawaitable(result) else result
+    shown = await call_hook(redact, original, user)
     if isinstance(shown, str) or (isinstance(shown, Message) and isinstance(shown.payload, bytes)):
         return shown
     raise TypeError("redact must return a str, or a Message whose payload is bytes")
