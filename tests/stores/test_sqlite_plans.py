@@ -225,6 +225,12 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("newest", "newest-sorted", "has-key-index"),
         *("has-failures", "may-prune-failures", "record-failure", "alembic"),
         *("replay-mark", "error-after-replay"),
+        # Searches and lists: test_search.py checks that they do not read the sent rows.
+        *("newest-dead", "last-seq-before", "count-sent-since", "audit-version", "by-state"),
+        *("activity-sent", "activity-handled", "activity-failed", "divided-by", "start-of-error"),
+        *("dead-time", "dead-seqs", "dead-times", "dead-in-range", "dead-rows", "dead-columns"),
+        *("due-places", "dead-places", "first-waiting", "first-parked", "first-scheduled"),
+        *("held-behind", "blockers-of-entry"),
     }
     fragments = {name for name in SQL if name.startswith(("where-", "index-", "catalog-"))}
 

@@ -15,12 +15,12 @@ _KINDS = {
     **dict.fromkeys(("binary", "varbinary"), "binary"),
     **dict.fromkeys(("varchar", "nvarchar"), "text"),
 }
-_AGGREGATES = {"count", "min", "max"}
+_AGGREGATES = {"count", "min", "max", "sum"}
 _FUNCTIONS = {
     **dict.fromkeys(("count", "datalength", "charindex", "datediff_big", "object_id"), "int"),
     **dict.fromkeys(("xact_state", "current_transaction_id"), "int"),
     **dict.fromkeys(("db_name", "quotename", "type_name"), "text"),
-    **dict.fromkeys(("min", "max", "substring"), "as its first argument"),
+    **dict.fromkeys(("min", "max", "sum", "substring"), "as its first argument"),
     "sysutcdatetime": "time",
 }
 _CATALOG = {

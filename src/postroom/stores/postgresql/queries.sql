@@ -766,14 +766,14 @@ set local enable_bitmapscan = on;
 
 -- name: count-stuck
 -- No index has the route of a dead row or the state of a blocking one, and such rows may lie on a
--- page each. A bitmap of both indexes reads each page once.
+-- page each. A bitmap of both indexes reads each page once. Hashes sort faster than keys.
 select route || '',
     count(*) filter (where state = 'dead'),
     min(settled_at) filter (where state = 'dead'),
     count(*) filter (where state = 'held'),
     min(created_at) filter (where state = 'held'),
     min(greatest(deliver_at, created_at)) filter (where state = 'held'),
-    count(distinct key) filter (where blocks and state in ('waiting', 'dead'))
+    count(distinct hashtextextended(key, 0)) filter (where blocks and state in ('waiting', 'dead'))
 from postroom_outbox where state = 'dead' or (blocks and key is not null)
 group by route || '';
 

@@ -243,12 +243,15 @@ coalesce(settled_at, 0);
 
 -- name: dead-seqs
 -- The numbers are those of `postroom.browsing`. Masks, because pymssql mishandles a percent sign.
-select seq {divided-by} 4096, count(*), sum(seq & 4095)
-from {by-state} where state = 'dead' group by seq {divided-by} 4096;
+select slot, count(*), sum(seq & 4095) from (
+    select seq {divided-by} 4096 as slot, seq from {by-state} where state = 'dead'
+) as dead group by slot;
 
 -- name: dead-times
-select seq {divided-by} 4096, count(*), sum(seq & 4095), sum({dead-time} & 1073741823)
-from {by-state} where state = 'dead' group by seq {divided-by} 4096;
+select slot, count(*), sum(seq & 4095), sum(died & 1073741823) from (
+    select seq {divided-by} 4096 as slot, seq, {dead-time} as died
+    from {by-state} where state = 'dead'
+) as dead group by slot;
 
 -- name: dead-in-range
 {by-state} where state = 'dead' and seq >= :first_seq and seq <= :last_seq;
