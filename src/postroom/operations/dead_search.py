@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from postroom._arguments import check_fields
 from postroom.app import Postroom
-from postroom.broker import Broker, Keeper
+from postroom.broker import Broker, Introduced, Keeper
 from postroom.consumer import Consumer
 from postroom.errors import (
     AmbiguousPosition,
@@ -198,7 +198,7 @@ async def _search_all(
     ]
     if selection.route is not None or (groups is not None and not groups):
         return Search(selection, rows)
-    introduce(postroom, known_consumers(await quick_stats(postroom.store)))
+    await _introduce_known(postroom)
     unaudited: list[Notice] = []
     found, warnings, denied = await _groups(postroom, postroom.brokers, unaudited, with_dead=True)
     letters = [one for one in found if groups is None or one.consumer in groups]
@@ -241,12 +241,18 @@ async def broker_sources(
 ) -> list[BrokerSource]:
     """Return the groups with dead letters of these consumers, or of all; adds to `warnings`."""
     if names is None:
-        introduce(postroom, known_consumers(await quick_stats(postroom.store)))
+        await _introduce_known(postroom)
     introduce(postroom, names or (one.name for one in scope.consumers))
     found, skipped, _ = await _groups(postroom, postroom.brokers, warnings, with_dead=True)
     warnings += skipped
     own = [one for one in found if names is None or one.consumer in names or one.group in names]
     return _readable(own, warnings) if scope.passive else own
+
+
+async def _introduce_known(postroom: Postroom) -> None:
+    """Name the database's consumers to the brokers that need it; counting its rows is slow."""
+    if any(isinstance(one, Introduced) for one in postroom.brokers.values()):
+        introduce(postroom, known_consumers(await quick_stats(postroom.store)))
 
 
 def _readable(sources: Sequence[BrokerSource], warnings: list[Notice]) -> list[BrokerSource]:
