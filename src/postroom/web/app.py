@@ -118,6 +118,8 @@ class Console:
             yield
 
     async def _sample(self) -> None:
+        await self._targets.history.read()
+        await self._targets.warm_up()
         while True:
             start = time.monotonic()
             await self._targets.history.read()

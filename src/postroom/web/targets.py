@@ -1,6 +1,8 @@
 """Choose the outbox that a request is about, and keep its caches between requests."""
 
+import asyncio
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from postroom.app import Postroom
@@ -12,6 +14,8 @@ from postroom.operations.lists import Lists
 from postroom.operations.members import AnyConsumer, belonging_to, for_reading
 from postroom.outboxes import Outboxes
 from postroom.web.errors import PageError
+
+_WARM_UP_TIMEOUT = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +83,12 @@ class Targets:
             own += [one for one in loose if isinstance(one, Consumer)]
             self._targets[name] = _target(postroom, own)
         return self._targets[name]
+
+    async def warm_up(self) -> None:
+        """Group a single outbox's dead letters now, so that the first visitor need not wait."""
+        if (target := self._targets.get(None)) is not None:
+            with suppress(Exception):  # the page reports it
+                await asyncio.wait_for(target.lists.dead(), _WARM_UP_TIMEOUT)
 
     async def close(self) -> None:
         """Cancel the readings that are still running."""
