@@ -9,6 +9,8 @@ from postroom.errors import StoreUnavailable
 from postroom.outcome import Dead, Retry
 from postroom.web.pages import actions
 from tests.operations.system import DAY
+from tests.operations.test_dead_groups import named
+from tests.operations.test_previews import keep
 from tests.waiting import until
 from tests.web.visitor import console_of, visiting
 
@@ -41,7 +43,7 @@ async def test_actions_on_a_dead_letter(system, visitor, button, result, state, 
     head, other = await system.parked("a"), await system.parked("b")
 
     preview = await visitor.follow(await visitor.get("message", id=head), button)
-    assert "frees 1 held message" in preview.text
+    assert "Held behind it: 1 message" in preview.text
     assert result in (await visitor.submit(preview)).text
 
     found = await states(system)
@@ -149,3 +151,22 @@ async def test_progress_and_a_failure_on_the_way(system, monkeypatch):
     assert "Discarded 1 of 2 dead letters The disk is full" in stopped.text
     assert "Skipped 1" in resumed.text
     assert not await states(system)
+
+
+async def test_an_outage_is_not_reported_as_done_before(system, monkeypatch):
+    billing = await named(system, "billing", "billing.db")
+    keep(system, Dead("broken", blocks=False), file="billing.db")
+
+    async def down(*_, **__):
+        raise StoreUnavailable("connection refused")
+
+    async with visiting(console_of(system.postroom, billing)) as visitor:
+        preview = await visitor.get("preview", action="discard")
+        with monkeypatch.context() as patch:
+            patch.setattr(billing.store, "find", down)
+            failed, unread = await visitor.submit(preview), await visitor.get(preview.response.url)
+        repeated = await visitor.submit(preview)
+
+    assert "The action is incomplete" in failed.text
+    assert "The messages cannot be read" in unread.text
+    assert "Discarded 1 of 1" in repeated.text

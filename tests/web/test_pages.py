@@ -1,5 +1,6 @@
 """What the pages show."""
 
+import asyncio
 import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -9,11 +10,13 @@ import pytest
 from postroom import Message, Postroom, Settings
 from postroom.connections import run
 from postroom.errors import StoreUnavailable
-from postroom.operations import Selection
+from postroom.operations import Selection, history, snapshot
+from postroom.operations.payloads import Payload
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept
 from postroom.web import charts
 from tests.operations.system import DAY
+from tests.operations.test_dead_groups import named
 from tests.web.visitor import LISTS, console_of, visiting
 
 MARKUP = "\"'><x-bad onx=1>{{7*7}}</textarea>&lt;"
@@ -165,6 +168,7 @@ async def test_filters_and_pages(system, visitor):
         ("dead?key=%00", "NUL"),
         ("held?page=0", "must be a number"),
         ("audit?page=99999999999999999999", "must be a number"),
+        ("preview?action=discard&keys=a", "no filter 'keys'"),
         ("preview?action=delete", "must be one of"),
         ("preview?action=replay&pick=x", "ROUTE=ID"),
         ("preview?action=discard&picked=1", "select at least one"),
@@ -186,6 +190,41 @@ async def test_a_database_that_is_down_is_explained(system, visitor, monkeypatch
     assert "Unhealthy Cannot read the database" in overview.text
     assert "The database cannot be used" in search.text
     assert "hunter2" not in overview.text + search.text
+
+
+async def test_a_consumers_database_that_hangs_is_not_shown_as_empty(system, monkeypatch):
+    billing = await named(system, "billing", "billing.db")
+    monkeypatch.setattr(history, "_REUSE", 0)
+    console = console_of(system.postroom, billing)
+    async with visiting(console) as visitor:
+        assert "leave out" not in (await visitor.get("")).text
+        monkeypatch.setattr(billing.store, "quick_stats", asyncio.Event().wait)
+        monkeypatch.setattr(snapshot, "_DATABASE_TIMEOUT", 0.01)
+        reading = console._targets.history._snapshots._inboxes["billing"]
+        reading._last = (reading._last[0] - 11, reading._last[1])  # eleven seconds later
+        page = await visitor.get("")
+    await console._targets.close()
+
+    assert "Unhealthy" in page.text
+    assert "figures and charts leave out the database of billing" in page.text
+    assert "billing its database cannot be read" in page.text
+
+
+async def test_a_consumers_row_counts_its_dead_letters_in_the_broker(system, visitor):
+    system.stored(Dead("broken", blocks=False))
+    await system.dead_letter()
+
+    assert "billing no heartbeat 0 0 0 0 2" in (await visitor.get("")).text
+
+
+def test_json_is_indented_without_changing_it():
+    usual = {"a": [1, {"b": 'x,"]:é'}, [], {}], "c": None}
+    exact = Payload(b'{"n":12345678901234567890.10,"n":[ ]}', "application/json")
+
+    assert exact.readable() == '{\n  "n": 12345678901234567890.10,\n  "n": []\n}'
+    assert Payload(json.dumps(usual).encode(), "application/json").readable() == json.dumps(
+        usual, indent=2, ensure_ascii=False
+    )
 
 
 async def test_missing_tables_are_explained(tmp_path):

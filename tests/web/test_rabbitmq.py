@@ -1,8 +1,13 @@
 """RabbitMQ's dead letters, which cannot be read without moving them."""
 
+from datetime import timedelta
+
 import pytest
 
+from postroom import Message
 from postroom.brokers.rabbitmq import frames
+from postroom.operations import Operations
+from postroom.operations.totals import ages
 from postroom.web.pages import actions
 from tests import rabbitmq
 from tests.brokers import rabbit
@@ -33,7 +38,12 @@ async def test_only_a_post_reads_them(server, tmp_path, monkeypatch):
             assert "Degraded Group billing: 3 dead letters" in pages[""].text
             assert not pages["dead"].picks
 
+            assert "Nothing in what was read" in pages["dead"].text
             assert len((await visitor.submit(pages["dead"])).picks) == 2
             unread = await visitor.follow(await visitor.submit(missing), "Discard")
             assert "Discarded 1 of 1" in (await visitor.submit(await visitor.submit(unread))).text
             assert [one.message.id for one in await postroom.broker.dead_letters(GROUP)] == [third]
+
+            waiting = Message(type="bill", topic="bill", payload=b"{}")
+            assert not any(await postroom.broker.publish([waiting], timeout=timedelta(seconds=30)))
+            assert "queued" not in ages(await Operations(postroom).status(consumer))

@@ -21,6 +21,8 @@ WINDOW = timedelta(minutes=15)
 _REUSE = 1.0
 """Seconds for which a reading answers further requests."""
 _TIMEOUT = 8.0
+_STALE = 10.0
+"""Seconds for which the previous reading stands in for a database that does not answer."""
 _THROUGHPUT_TIMEOUT = 0.05
 """Seconds that a request waits for the rates; a later request gets them otherwise."""
 
@@ -33,7 +35,7 @@ class Sample:
     counts: Mapping[str, int]
     """By `unsent`, `queued`, `stored`, `dead` and `blocked_keys`."""
     ages: Mapping[str, float]
-    """Seconds, by `unsent`, `queued` and `stored`."""
+    """Seconds, by `unsent`, `queued` and `stored`; an unknown age is missing."""
 
 
 class History:
@@ -41,8 +43,8 @@ class History:
 
     def __init__(self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
         """Also cover the databases and queues of these consumers."""
-        self._snapshots = snapshots_of(postroom, consumers, passive=True)
-        self._reading = SharedReading(self._take)
+        self._snapshots = snapshots_of(postroom, consumers, passive=True, stale=_STALE)
+        self._reading = SharedReading(self._take, _STALE)
         self.throughput = Throughput(postroom, consumers, WINDOW)
         self._counting = SharedReading(self.throughput.update)
         self.samples: deque[Sample] = deque()
@@ -77,9 +79,11 @@ def sample_of(status: Status | Overview) -> Sample:
     """Return the totals; an outbox that cannot be read adds nothing."""
     parts = [status] if isinstance(status, Status) else [status.shared, *status.outboxes.values()]
     counts: Counter[str] = Counter()
-    oldest: dict[str, float] = {}
+    oldest: dict[str, float] = {"unsent": 0, "queued": 0, "stored": 0}
     for one in parts:
         if isinstance(one, Status):
             counts.update(totals(one), blocked_keys=blocked_keys(one))
-            oldest = {name: max(age, oldest.get(name, 0)) for name, age in ages(one).items()}
+            oldest = {
+                name: max(age, oldest[name]) for name, age in ages(one).items() if name in oldest
+            }
     return Sample(at=datetime.now(UTC), counts=counts, ages=oldest)

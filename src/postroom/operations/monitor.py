@@ -242,15 +242,24 @@ def configured_meter_provider() -> "MeterProvider | None":
 
 
 def snapshots_of(
-    postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer], *, passive: bool = False
+    postroom: Postroom | Outboxes,
+    consumers: Sequence[AnyConsumer],
+    *,
+    passive: bool = False,
+    stale: float | None = None,
 ) -> Snapshots | Overviews:
     """Return what reads the status of one outbox or of many; `passive` sends no probes."""
     if isinstance(postroom, Outboxes):
         return Overviews(
-            postroom, consumers, timeout=_OUTBOX_TIMEOUT, monitoring=True, passive=passive
+            postroom,
+            consumers,
+            timeout=_OUTBOX_TIMEOUT,
+            monitoring=True,
+            passive=passive,
+            stale=stale,
         )
     own = [one if isinstance(one, Consumer) else for_reading(postroom, one) for one in consumers]
-    return Snapshots(postroom, own, passive=passive)
+    return Snapshots(postroom, own, passive=passive, stale=stale)
 
 
 def _process_problems(outboxes: Outboxes) -> list[str]:

@@ -1,6 +1,7 @@
 """Warnings that accompany a result, and the phrases that all operations share."""
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal
 
@@ -22,6 +23,11 @@ class Notice:
     message: str
     level: Literal["note", "warning"] = "warning"
     """A note explains the result; a warning reports a risk or missing data."""
+
+
+def has_outage(notices: Iterable[Notice]) -> bool:
+    """Return whether a result leaves out a database or broker that is down."""
+    return any(one.code in {"store_unreachable", "broker_unreachable"} for one in notices)
 
 
 def counted(number: int, noun: str) -> str:

@@ -108,6 +108,7 @@ class Overviews:
         max_age: timedelta | None = None,
         close_stores: bool = False,
         passive: bool = False,
+        stale: float | None = None,
     ) -> None:
         """Wait `timeout` seconds for the databases.
 
@@ -121,6 +122,7 @@ class Overviews:
         self._max_age = max_age
         self._close_stores = close_stores
         self._passive = passive
+        self._stale = stale
         self._shared = unnamed_member(outboxes.settings, outboxes.brokers)
         self._slots = self._new_slots()
         self._readings: dict[Member, SharedReading[Status | str]] = {}
@@ -138,7 +140,9 @@ class Overviews:
         ]
         stored = {one.name: (one, one.store) for one in loose if isinstance(one.store, Store)}
         for name in stored.keys() - self._inboxes.keys():
-            self._inboxes[name] = SharedReading(partial(self._read_inbox, *stored[name]))
+            self._inboxes[name] = SharedReading(
+                partial(self._read_inbox, *stored[name]), self._stale
+            )
         await self._shared.__aenter__()
         found, inboxes = await asyncio.gather(
             asyncio.gather(*(self._await(self._readings[one]) for one in members.values())),
@@ -185,7 +189,9 @@ class Overviews:
         members = members_of(self._outboxes)
         for name, member in members.items():
             if member not in self._readings:
-                self._readings[member] = SharedReading(partial(self._read_outbox, name, member))
+                self._readings[member] = SharedReading(
+                    partial(self._read_outbox, name, member), self._stale
+                )
                 given = belonging_to(self._outboxes, name, self._consumers)
                 self._own[member] = [for_reading(member, one) for one in given]
         for removed in self._readings.keys() - set(members.values()):

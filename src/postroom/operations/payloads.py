@@ -12,6 +12,7 @@ MAX_INDENTED = 65_536
 _MAX_DEPTH = 64
 """Deeper JSON is shown as text, because it would break the parsers that read our output."""
 _NOT_BRACKETS = re.compile(r'"(?:[^"\\]++|\\.)*+"|[^"\[\]{}]++')
+_TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"|\{\s*+\}|\[\s*+\]|[\[\]{},:]|[^\s"\[\]{},:]++')
 _STEPS = {"[": 1, "{": 1, "]": -1, "}": -1}
 
 
@@ -50,8 +51,25 @@ class Payload:
         """Return indented JSON, the text, or base64."""
         fields = self.fields()
         if fields.pop("payload", None) and len(self.data) <= MAX_INDENTED:
-            return json.dumps(self.parsed(), indent=2, ensure_ascii=False)
+            return _indented(self.data.decode())
         return str(fields.popitem()[1])
+
+
+def _indented(text: str) -> str:
+    """Indent valid JSON without parsing it, which would round numbers and drop repeated keys."""
+    parts, depth = [], 0
+    for token in _TOKEN.findall(text):
+        depth += _STEPS.get(token, 0)
+        line = "\n" + "  " * depth
+        if token.startswith('"'):
+            parts.append(json.dumps(json.loads(token), ensure_ascii=False))
+        elif token in {"{", "[", ","}:
+            parts.append(token + line)
+        elif token in {"}", "]"}:
+            parts.append(line + token)
+        else:
+            parts.append(": " if token == ":" else "".join(token.split()))  # noqa: S105
+    return "".join(parts)
 
 
 def _is_portable_json(text: str) -> bool:

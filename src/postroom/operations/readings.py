@@ -14,8 +14,9 @@ STALE = 60.0
 class SharedReading(Generic[T]):
     """A busy database is slow but not down, so a timeout does not cancel the reading."""
 
-    def __init__(self, read: Callable[[], Awaitable[T]]) -> None:
-        """`read` must return its errors as a result."""
+    def __init__(self, read: Callable[[], Awaitable[T]], stale: float | None = None) -> None:
+        """`read` must return its errors as a result, and `stale` replaces `STALE`."""
+        self._stale = stale
         self._read = read
         self._task: asyncio.Task[None] | None = None
         self._last: tuple[float, T] | None = None
@@ -35,7 +36,7 @@ class SharedReading(Generic[T]):
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run(), name="monitor")
         await asyncio.wait((self._task,), timeout=timeout)
-        return self._younger_than(STALE)
+        return self._younger_than(self._stale or STALE)
 
     async def close(self) -> None:
         """Cancel the reading, and forget the last result."""

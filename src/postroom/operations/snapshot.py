@@ -35,14 +35,19 @@ class Snapshots:
     """Reads the status, without counts of sent rows and inbox ids."""
 
     def __init__(
-        self, postroom: Postroom, consumers: Sequence[Consumer], *, passive: bool = False
+        self,
+        postroom: Postroom,
+        consumers: Sequence[Consumer],
+        *,
+        passive: bool = False,
+        stale: float | None = None,
     ) -> None:
         """Also inspect these consumers' databases and queues; `passive` sends no probes."""
         self._postroom = postroom
         self._consumers = consumers
         self._passive = passive
         self._inboxes = {
-            one.name: SharedReading(partial(_inbox, postroom, one.store, one.name))
+            one.name: SharedReading(partial(_inbox, postroom, one.store, one.name), stale)
             for one in consumers
             if isinstance(one.store, Store) and one.store is not postroom.store
         }

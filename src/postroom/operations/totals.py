@@ -21,12 +21,20 @@ def totals(status: Status) -> Mapping[str, int]:
 
 
 def ages(status: Status) -> Mapping[str, float]:
-    """Return the seconds that the oldest unsent, queued and stored message have waited."""
+    """Return the seconds that the oldest unsent, queued and stored message have waited.
+
+    `queued` is missing if messages wait in a broker that does not tell their age.
+    """
     times = {
         "unsent": [one.oldest_at for one in status.routes],
         "queued": [one.oldest_at for broker in status.brokers for one in broker.queues or ()],
         "stored": [one.oldest_at for one in status.consumers],
     }
+    for broker in status.brokers:
+        if any(broker.lag.values()) or any(
+            q.ready and not q.oldest_at for q in broker.queues or ()
+        ):
+            times.pop("queued", None)
     return {
         name: max([0, *((status.at - one).total_seconds() for one in found if one)])
         for name, found in times.items()

@@ -88,12 +88,17 @@ class Console:
 
         At the end, it waits for the actions that are in progress.
         """
-        sampling = asyncio.create_task(self._sample(), name="console samples")
+        # Separate tasks: a driver may swallow a cancellation, and the loop must not outlive it.
+        tasks = [
+            asyncio.create_task(self._sample(), name="console samples"),
+            asyncio.create_task(self._targets.warm_up(), name="console warm-up"),
+        ]
         try:
             yield
         finally:
-            sampling.cancel()
-            await asyncio.wait((sampling,))
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
             await self._jobs.wait()
             await self._targets.close()
 
@@ -118,8 +123,6 @@ class Console:
             yield
 
     async def _sample(self) -> None:
-        await self._targets.history.read()
-        await self._targets.warm_up()
         while True:
             start = time.monotonic()
             await self._targets.history.read()

@@ -52,13 +52,15 @@ def chart(
     ages = [((end - at).total_seconds(), values) for at, values in samples.items()]
     minutes = max((one for one in _WINDOWS if one <= round(ages[0][0] / 60)), default=_WINDOWS[0])
     ages = [one for one in ages if one[0] <= minutes * 60]
-    top = round_up(max(values[name] for _, values in ages for name in labels))
+    top = round_up(max(values.get(name, 0) for _, values in ages for name in labels))
     lines = [
         Line(
             name=name,
             label=label,
-            latest=text(samples[end][name]),
-            path=_path(((age, values[name] / top) for age, values in ages), minutes * 60),
+            latest=text(samples[end][name]) if name in samples[end] else "unknown",
+            path=_path(
+                ((age, values[name] / top) for age, values in ages if name in values), minutes * 60
+            ),
         )
         for name, label in labels.items()
     ]

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from postroom.operations.notices import has_outage
 from postroom.operations.previews import Applied
 from postroom.web.errors import PageError, page_error
 
@@ -23,6 +24,12 @@ class Job:
     error: PageError | None = None
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
+    @property
+    def failed(self) -> bool:
+        """Whether it has ended without reaching all its messages."""
+        outage = self.result is not None and has_outage(self.result.warnings)
+        return self.ended.is_set() and (outage or self.error is not None)
+
     def report(self, result: Applied) -> None:
         """Record the progress."""
         self.result = result
@@ -41,7 +48,7 @@ class Jobs:
 
     def start(self, job_id: str, job: Job, work: Callable[[Job], Awaitable[Applied]]) -> Job:
         """Run the work, or return the job that has this id, unless that has failed."""
-        if (earlier := self._jobs.get(job_id)) is not None and earlier.error is None:
+        if (earlier := self._jobs.get(job_id)) is not None and not earlier.failed:
             return earlier
         for old in [name for name, one in self._jobs.items() if one.ended.is_set()][:-_KEPT]:
             del self._jobs[old]

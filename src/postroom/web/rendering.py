@@ -12,7 +12,7 @@ from starlette.responses import HTMLResponse, Response
 
 from postroom._clock import span
 from postroom._redact import redacted
-from postroom.operations.notices import first_line
+from postroom.operations.notices import first_line, has_outage
 from postroom.store import consumer_of, inbox_route
 
 HEADERS = {
@@ -88,6 +88,7 @@ def _environment() -> Environment:
         "utc": _utc,
         "relative": _relative,
         "first_line": first_line,
+        "has_outage": has_outage,
         "redacted": redacted,
         "consumer": consumer_of,
         "inbox_route": inbox_route,
@@ -107,7 +108,8 @@ def _counted(count: int, noun: str) -> str:
 
 
 def _sentence(text: str) -> str:
-    return text[:1].upper() + text[1:]
+    """Capitalize the first word, unless it is a URL or another name."""
+    return text[:1].upper() + text[1:] if text.partition(" ")[0].rstrip(":,").isalpha() else text
 
 
 def _utc(moment: datetime) -> str:

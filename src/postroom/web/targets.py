@@ -88,7 +88,8 @@ class Targets:
         """Group a single outbox's dead letters now, so that the first visitor need not wait."""
         if (target := self._targets.get(None)) is not None:
             with suppress(Exception):  # the page reports it
-                await asyncio.wait_for(target.lists.dead(), _WARM_UP_TIMEOUT)
+                async with asyncio.timeout(_WARM_UP_TIMEOUT):
+                    await target.lists.dead()
 
     async def close(self) -> None:
         """Cancel the readings that are still running."""

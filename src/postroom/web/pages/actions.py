@@ -18,6 +18,8 @@ from postroom.web.context import Context
 from postroom.web.errors import PageError
 from postroom.web.jobs import Job, Jobs
 
+_SELECTORS = {"key", "type", "route", "since", "until", "cause", "id", "pick", "picked"}
+_PARAMETERS = {"action", "outbox", *_SELECTORS}
 _LISTED = 200
 _FIRST_WAIT = 0.5
 """Seconds that the response to a confirmation waits for the action to end."""
@@ -91,6 +93,9 @@ async def preview(context: Context) -> Response:
     context.require_operator()
     if (wording := _WORDINGS.get(context.text("action") or "")) is None:
         raise PageError(400, "Invalid request", f"action must be one of {', '.join(_WORDINGS)}")
+    if unknown := context.query.keys() - _PARAMETERS:
+        # A mistyped filter must not widen the selection.
+        raise PageError(400, "Invalid request", f"a preview has no filter {min(unknown)!r:.80}")
     picks, cause = context.picks, context.text("cause")
     if "picked" in context.query and not picks:
         raise PageError(400, "Nothing is selected", "Go back, and select at least one message.")

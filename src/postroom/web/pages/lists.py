@@ -15,6 +15,8 @@ from postroom.web.targets import Target
 
 _STATES = [str(one) for one in State]
 _INTERNAL_FILTERS = ("states", "after_seq")
+_PINS = ("settled_before", "due_before")
+"""With ids, these only keep an action to the state that was previewed."""
 
 
 async def search(context: Context) -> Response:
@@ -120,4 +122,5 @@ def _filters(record: AuditRecord) -> Mapping[str, object]:
         given = None
     if not isinstance(given, dict) or not isinstance(given.get("ids", []), list):
         return {"detail": record.detail}
-    return {name: value for name, value in given.items() if name not in _INTERNAL_FILTERS}
+    hidden = (*_INTERNAL_FILTERS, *(_PINS if "ids" in given else ()))
+    return {name: value for name, value in given.items() if name not in hidden}

@@ -2,15 +2,17 @@
 
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from starlette.responses import Response
 
 from postroom._redact import redacted
 from postroom.errors import StoreError
 from postroom.message import State
-from postroom.operations import RouteStatus, Status
+from postroom.operations import ConsumerStatus, RouteStatus, Status
+from postroom.operations.groups import consumer_of_group
 from postroom.operations.history import History, sample_of
+from postroom.operations.notices import broker_title
 from postroom.operations.overview import Overview
 from postroom.operations.totals import totals
 from postroom.store import consumer_of, inbox_route
@@ -53,13 +55,16 @@ async def overview(context: Context) -> Response:
         return context.render(
             "overview.html", health="unhealthy", reasons=[_reason(context, status)], charts=charts
         )
+    parts = status if isinstance(status, Status) else status.shared
     return context.render(
         "overview.html",
         health=status.health,
         reasons=list(_reasons(context, status)),
         sample=sample_of(status),
         charts=charts,
-        parts=status if isinstance(status, Status) else status.shared,
+        parts=parts,
+        unread=list(_unread(status)),
+        consumers=list(_consumer_rows(parts, context.outbox)),
         routes=await _routes(context, status) if isinstance(status, Status) else (),
         outboxes=None if isinstance(status, Status) else list(_outbox_rows(status)),
     )
@@ -101,9 +106,39 @@ async def _routes(context: Context, status: Status) -> Sequence[RouteStatus]:
     return list((idle | {one.name: one for one in status.routes}).values())
 
 
+def _unread(status: Status | Overview) -> Iterator[str]:
+    """Name what cannot be read, so that its zeros are not believed."""
+    if isinstance(status, Overview):
+        yield from _unread(status.shared)
+        yield from (
+            f"outbox {name}" for name, one in status.outboxes.items() if isinstance(one, str)
+        )
+    else:
+        yield from (
+            f"the database of {name}" for name, why in status.consumer_databases.items() if why
+        )
+        yield from (f"the {broker_title(one.name)}" for one in status.brokers if one.error)
+
+
+def _consumer_rows(status: Status, outbox: str | None) -> Iterator[ConsumerStatus]:
+    """Add what only a broker knows: in `broker` mode, its processes and its dead letters."""
+    queues = [queue for broker in status.brokers for queue in broker.queues or ()]
+    for one in status.consumers:
+        own = [queue for queue in queues if consumer_of_group(outbox, queue.group) == one.name]
+        dead = one.counts[State.DEAD] + sum(queue.dead for queue in own)
+        running = one.running or max((queue.consumers or 0 for queue in own), default=0)
+        yield replace(one, counts={**one.counts, State.DEAD: dead}, running=running)
+
+
+def _worst_first(status: Overview) -> Sequence[str]:
+    def rank(name: str) -> tuple[bool, bool]:
+        return isinstance(status.outboxes[name], Status), not status.problems_of(name)
+
+    return sorted(status.outboxes, key=rank)
+
+
 def _outbox_rows(status: Overview) -> Iterator[dict[str, object]]:
-    """Yield the outboxes, those with problems first."""
-    for name in sorted(status.outboxes, key=lambda name: not status.problems_of(name)):
+    for name in _worst_first(status):
         one = status.outboxes[name]
         if isinstance(one, Status):
             yield {"name": name, "health": one.health, "totals": totals(one), "relays": one.relays}
@@ -116,7 +151,7 @@ def _reasons(context: Context, status: Status | Overview) -> Iterator[Reason]:
         yield from (_reason(context, one) for one in status.problems)
         return
     yield from (_reason(context, one) for one in (*status.discovery, *status.shared.problems))
-    for name in status.outboxes:
+    for name in _worst_first(status):
         for one in status.problems_of(name):
             yield _reason(context, f"outbox {name}: {one}", name)
 

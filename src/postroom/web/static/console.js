@@ -130,8 +130,8 @@ function dropEmptyFields({ formData }) {
 
 addEventListener("DOMContentLoaded", () => {
   if (!byId("main")) return;
-  // Reloading the result of an action should not submit it again.
-  const own = byId("state")?.dataset.location;
+  // Reloading the result of a form, or going back to it, should not submit it again.
+  const own = document.querySelector("[data-location]")?.dataset.location;
   if (own) history.replaceState(null, "", own);
   byId("theme").addEventListener("click", switchTheme);
   byId("show-keys").addEventListener("click", KEYS["?"]);

@@ -36,7 +36,7 @@ class Columns:
         """Return the message's key."""
         return encodable(letter.dead.message.key or _EMPTY)
 
-    @display(description="consumer or route")
+    @display(description="where")
     def place(self, letter: DeadLetter) -> str:
         """Return where it died."""
         return place_of(letter.dead.route)

@@ -28,7 +28,7 @@ from postroom.integrations.django.admin.text import encodable, explanation, plac
 from postroom.integrations.django.models import DeadLetter
 from postroom.message import Message
 from postroom.operations import Operations
-from postroom.operations.notices import counted
+from postroom.operations.notices import counted, has_outage
 from postroom.operations.previews import MAX_PREVIEWED, Applied, Preview
 
 if TYPE_CHECKING:
@@ -271,6 +271,8 @@ def _preview(request: HttpRequest, action: Action, outbox: OutboxChoice) -> Prev
 
 def _result(action: Action, applied: Applied) -> str:
     text = f"{_DONE[action]} {counted(applied.changed, 'dead letter')}."
-    if applied.skipped:
+    if applied.skipped and has_outage(applied.warnings):
+        text += f" {applied.skipped} stayed unchanged; repeat the action after the outage."
+    elif applied.skipped:
         text += f" Skipped {applied.skipped} that had changed since the confirmation page."
     return text
