@@ -195,6 +195,7 @@ async def test_a_database_that_is_down_is_explained(system, visitor, monkeypatch
 async def test_a_consumers_database_that_hangs_is_not_shown_as_empty(system, monkeypatch):
     billing = await named(system, "billing", "billing.db")
     monkeypatch.setattr(history, "_REUSE", 0)
+    monkeypatch.setattr(history, "_SHORT_WAIT", 60)
     console = console_of(system.postroom, billing)
     async with visiting(console) as visitor:
         assert "leave out" not in (await visitor.get("")).text
@@ -208,6 +209,17 @@ async def test_a_consumers_database_that_hangs_is_not_shown_as_empty(system, mon
     assert "Unhealthy" in page.text
     assert "figures and charts leave out the database of billing" in page.text
     assert "billing its database cannot be read" in page.text
+
+
+async def test_a_slow_reading_does_not_delay_the_overview(system, monkeypatch):
+    monkeypatch.setattr(history, "_REUSE", 0)
+    monkeypatch.setattr(history, "_STALE", 600)
+    console = console_of(system.postroom)
+    async with visiting(console) as visitor:
+        await visitor.get("")
+        monkeypatch.setattr(system.postroom.store, "quick_stats", asyncio.Event().wait)
+        assert "Healthy" in (await visitor.get("")).text
+    await console._targets.close()
 
 
 async def test_a_consumers_row_counts_its_dead_letters_in_the_broker(system, visitor):

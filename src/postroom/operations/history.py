@@ -20,6 +20,7 @@ from postroom.outboxes.discovery import reason_of
 WINDOW = timedelta(minutes=15)
 _REUSE = 1.0
 """Seconds for which a reading answers further requests."""
+_SHORT_WAIT = 0.2
 _TIMEOUT = 8.0
 _STALE = 10.0
 """Seconds for which the previous reading stands in for a database that does not answer."""
@@ -51,11 +52,15 @@ class History:
         """Oldest first."""
 
     async def read(self) -> Status | Overview | str:
-        """Return the current status, or why the database cannot be read."""
+        """Return the status, or why the database cannot be read.
+
+        While a reading is slow, it returns the previous one if that is less than ten seconds old.
+        """
         status, _ = await asyncio.gather(
-            self._reading.get(_TIMEOUT, reuse=_REUSE),
+            self._reading.get(_SHORT_WAIT, reuse=_REUSE),
             self._counting.get(_THROUGHPUT_TIMEOUT, reuse=_REUSE),
         )
+        status = status or await self._reading.get(_TIMEOUT, reuse=_REUSE)
         return status or f"the database did not answer in {_TIMEOUT:g} s"
 
     async def close(self) -> None:

@@ -9,9 +9,10 @@ from typing import NamedTuple, TypeVar
 from postroom.app import Postroom
 from postroom.errors import BrokerError
 from postroom.message import Entry, State
+from postroom.operations.causes import CauseCache, cause_id
 from postroom.operations.changes import discarded_states
 from postroom.operations.databases import Database, Databases
-from postroom.operations.dead_search import Scope, broker_sources, cause_id_of
+from postroom.operations.dead_search import Scope, broker_sources
 from postroom.operations.dead_sources import (
     DeadLetterSource,
     DeadMessage,
@@ -63,6 +64,7 @@ class PreviewSearch:
     others: list[tuple[str, DeadRef]] = field(default_factory=list, init=False)
     """The dead messages with a key that `causes` left out, each with the id of its cause."""
     _matches: list[Match] = field(default_factory=list, init=False)
+    _causes: CauseCache = field(default_factory=CauseCache, init=False)
     _seen: set[object] = field(default_factory=set, init=False)
 
     async def run(self) -> list[Match]:
@@ -164,13 +166,16 @@ class PreviewSearch:
 
     def _add(self, place: Place, source: DeadLetterSource, found: DeadMessage, index: int) -> None:
         ref, causes = ref_of(source, found, index), self.scope.causes
-        if causes and (cause := cause_id_of(found)) not in causes:
+        error = (found.error or "").partition("\n")[0]
+        if causes and (cause := self._cause_id(found.route, error)) not in causes:
             if ref.key is not None:
                 self.others.append((cause, ref))
             return
-        error = (found.error or "").partition("\n")[0]
         pin = pin_of(self.action, place, found)
         self._matches.append(Match(pin, ref, found.message.type, error))
+
+    def _cause_id(self, route: str, error: str) -> str:
+        return cause_id(route, self._causes.cause_of(error))
 
     def _drop_other_spellings(self) -> None:
         if given := self.scope.selection.ids:
