@@ -13,3 +13,5 @@ for requirement in sorted(set(ranges)):
         # The tests' SDK and instrumentation work only with the API of their own release.
         print(requirement.replace("api>=", "sdk=="))
         print("opentelemetry-instrumentation-dbapi\nopentelemetry-instrumentation-sqlite3")
+    if requirement.startswith("starlette"):
+        print("fastapi==0.115.12")  # the tests' FastAPI needs a newer Starlette

@@ -74,7 +74,7 @@ async def test_find_an_order_read_why_it_died_and_replay_it(tmp_path):
 
         await page.get_by_role("link", name="Replay").click()
         await page.get_by_role("button", name="Replay 1 dead letter").dblclick()
-        await expect(page.locator(".tiles")).to_contain_text("Sent, handled or gone1")
+        await expect(page.locator(".tiles")).to_contain_text("Done or discarded1")
         await expect(page).to_have_url(re.compile(r"/progress\?id="))
         await page.get_by_role("link", name="Open the message").click()
         await expect(page.locator(".timeline")).to_contain_text("Replayed by web:alice")
