@@ -50,7 +50,7 @@ _UNENCRYPTED = (
     epilog=examples(
         "postroom console --demo",
         "postroom console shop.billing:consumer",
-        "postroom console --listen 0.0.0.0:8025 --allow-host ops.example.com --read-only",
+        "postroom console --listen 127.0.0.1:9000 --read-only",
     )
 )
 def console(
