@@ -31,6 +31,7 @@ from tests.waiting import until
 
 with warnings.catch_warnings():
     warnings.filterwarnings("ignore", "Using `httpx` with")  # Starlette prefers another client
+    warnings.filterwarnings("ignore", "The anyio.abc")  # in the oldest supported Starlette
     from starlette.testclient import TestClient
 
 PATHS = ("health", "ready", "live", "metrics")
