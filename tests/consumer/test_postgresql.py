@@ -171,7 +171,8 @@ async def test_a_deadlock_costs_no_attempt(billing: PostgresqlBilling) -> None:
 
     assert sorted(billing.effects()) == [("ann", 1), ("bob", 1)]
     assert billing.query("select pieces from stock") == [(98,), (98,)]
-    assert len(arrived) == 3, "one of the two ran again"
+    # The repeat may take its first row before the other handler wakes, and deadlock once more.
+    assert len(arrived) >= 3, "one of the two ran again"
     assert billing.count(events.HandlerFailed) == 0
     assert billing.count(events.ConsumerPaused) == 0
 
