@@ -59,16 +59,18 @@ def mailer(shop, monkeypatch):
 
 @contextmanager
 def consuming(consumer):
-    stop = threading.Event()
+    started, stop = threading.Event(), threading.Event()
 
     async def consume():
         postroom = Postroom.from_settings(observers=[])
         async with postroom, postroom.running_consumer(consumer):
+            started.set()
             await asyncio.to_thread(stop.wait)
 
     thread = threading.Thread(target=lambda: asyncio.run(consume()))
     thread.start()
     try:
+        assert started.wait(60)  # it locks the broker's file while it creates it
         yield
     finally:
         stop.set()
