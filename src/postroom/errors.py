@@ -44,13 +44,18 @@ class PostroomError(Exception):
         return printable(str(self))
 
 
+def encodable(text: str) -> str:
+    """Escape NUL and lone surrogates, which databases and HTTP responses refuse."""
+    return text.replace("\0", "\\x00").encode("utf-8", "backslashreplace").decode("utf-8")
+
+
 def printable(text: str) -> str:
     """Return the text in a form that any database or log accepts.
 
     NUL and lone surrogates become backslash escapes, and very long texts are truncated, so that
     recording an error never fails because of its text.
     """
-    safe = text.replace("\0", "\\x00").encode("utf-8", "backslashreplace").decode("utf-8")
+    safe = encodable(text)
     if len(safe) <= _LONGEST_REASON:
         return safe
     return f"{safe[:_LONGEST_REASON]}… ({len(safe)} characters)"

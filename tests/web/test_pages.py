@@ -17,6 +17,7 @@ from postroom.store import Kept
 from postroom.web import charts
 from tests.operations.system import DAY
 from tests.operations.test_dead_groups import named
+from tests.operations.test_passive import reject
 from tests.web.visitor import LISTS, console_of, visiting
 
 MARKUP = "\"'><x-bad onx=1>{{7*7}}</textarea>&lt;"
@@ -227,6 +228,15 @@ async def test_a_consumers_row_counts_its_dead_letters_in_the_broker(system, vis
     await system.dead_letter()
 
     assert "billing no heartbeat 0 0 0 0 2" in (await visitor.get("")).text
+
+
+async def test_a_consumers_row_finds_the_group_of_a_named_outbox(system):
+    system.stored(Dead("broken", blocks=False))
+    await reject(system.postroom.broker, "bill", 1, group="billing@acme")
+    system.postroom.name = "acme"
+
+    async with visiting(console_of(system.postroom)) as visitor:
+        assert "billing no heartbeat 0 0 0 0 2" in (await visitor.get("")).text
 
 
 def test_json_is_indented_without_changing_it():

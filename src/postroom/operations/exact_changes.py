@@ -29,7 +29,7 @@ from postroom.operations.dead_sources import (
 )
 from postroom.operations.groups import is_own_group
 from postroom.operations.notices import Notice, broker_unreachable, counted, first_line
-from postroom.operations.preview_search import Match, Picks, PreviewSearch, count_held, read_rows
+from postroom.operations.preview_search import Match, Picks, PreviewSearch, count_freed, read_rows
 from postroom.operations.previews import Action, Applied, Preview, PreviewedMessage
 from postroom.operations.replay_order import batches
 from postroom.operations.selection import Selection
@@ -69,7 +69,7 @@ async def preview(
     )
     found = await search.run()
     matches, token = _fitting(postroom, action, found)
-    freed = await count_held(databases, matches)
+    freed = await count_freed(databases, matches)
     refs, warnings, risk = [one.ref for one in matches], databases.warnings, None
     if len(matches) < len(found):
         text = f"the ids are long, so one preview takes only {counted(len(matches), 'message')}"

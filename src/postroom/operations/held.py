@@ -5,9 +5,8 @@ from dataclasses import dataclass, replace
 
 from postroom.app import Postroom
 from postroom.desk import Desk
-from postroom.errors import InvalidOperation
 from postroom.message import Entry, State
-from postroom.operations.changes import Plan, row_step
+from postroom.operations.changes import Plan, discarded_states, require_filter, row_step
 from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import (
     ALL,
@@ -98,14 +97,8 @@ async def plan_retry(postroom: Postroom, selection: Selection) -> Plan:
 
 async def plan_discard(postroom: Postroom, selection: Selection) -> Plan:
     """Plan to delete waiting, held and scheduled messages, and a consumer's ready ones."""
-    filters = (selection.ids, selection.type, selection.key, selection.route)
-    if selection.consumer is None and not any(filters):
-        raise InvalidOperation(
-            "the selection would discard all waiting messages",
-            fix="set ids, consumer, type, key or route",
-        )
-    ready = () if selection.consumer is None else (State.READY,)
-    states = (State.WAITING, State.HELD, State.SCHEDULED, *ready)
+    require_filter(selection)
+    states = discarded_states(ready=selection.consumer is not None)
     selection = await _look_up(postroom, selection, *states)
     return Plan(steps=[row_step(Desk.discard, query_of(selection, *states))])
 

@@ -21,7 +21,9 @@ WINDOW = timedelta(minutes=15)
 _REUSE = 1.0
 """Seconds for which a reading answers further requests."""
 _SHORT_WAIT = 0.2
+"""Seconds that a request waits if it can show the previous reading instead."""
 _TIMEOUT = 8.0
+"""Seconds that it waits otherwise."""
 _STALE = 10.0
 """Seconds for which the previous reading stands in for a database that does not answer."""
 _THROUGHPUT_TIMEOUT = 0.05

@@ -200,7 +200,7 @@ def chunks(items: Iterable[T], size: int) -> Iterator[list[T]]:
     return (listed[start : start + size] for start in range(0, len(listed), size))
 
 
-async def count_held(databases: Databases, matches: Sequence[Match]) -> int:
+async def count_freed(databases: Databases, matches: Sequence[Match]) -> int:
     """Count the other messages that are held behind the heads among the matches."""
     keys: dict[Place, set[str]] = {}
     for pin, ref, _, _ in matches:
@@ -210,11 +210,11 @@ async def count_held(databases: Databases, matches: Sequence[Match]) -> int:
         one.pin.state is State.HELD and one.ref.key in keys.get(one.pin.place, ())
         for one in matches
     )
-    counts = await databases.each(partial(_count_held, keys))
+    counts = await databases.each(partial(_count_freed, keys))
     return max(sum(counts.values()) - own, 0)
 
 
-async def _count_held(keys: Mapping[Place, Collection[str]], database: Database) -> int:
+async def _count_freed(keys: Mapping[Place, Collection[str]], database: Database) -> int:
     store, total = database.store, 0
     for place, own in keys.items():
         query = Query(states=(State.HELD,), route=place.route)

@@ -57,6 +57,13 @@ class Selection:
             raise InvalidOperation("since is later than until, so nothing can match")
 
 
+def in_route(selection: Selection, route: str | None) -> Selection:
+    """Limit the selection to a route; `inbox:NAME` selects that consumer, also in the brokers."""
+    if (consumer := consumer_of(route or "")) is not None:
+        return replace(selection, consumer=consumer)
+    return replace(selection, route=route or None)
+
+
 def query_of(selection: Selection, *states: State, after_seq: int = 0) -> Query:
     """Return the query for the selected rows in these states."""
     consumer = selection.consumer

@@ -14,6 +14,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import Router
 
 from postroom._arguments import check_arguments
+from postroom._asgi_paths import path_below_mount, slash_redirect
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
@@ -26,7 +27,6 @@ from postroom.web.errors import PageError, page_error
 from postroom.web.jobs import Jobs
 from postroom.web.pages import actions, lists, message, overview
 from postroom.web.pages.message import Redact
-from postroom.web.paths import folder_redirect, path_below_mount
 from postroom.web.rendering import ASSETS, HEADERS, asset, html
 from postroom.web.targets import Targets
 
@@ -136,7 +136,7 @@ class Console:
             path = path_below_mount(request.scope)
             if (name := path.removeprefix("static/")) != path and name in ASSETS:
                 return asset(name)
-            if (url := folder_redirect(request.scope, path)) is not None:
+            if (url := slash_redirect(request.scope, path)) is not None:
                 return RedirectResponse(url, 307, HEADERS)
             user = await access.authorized(self._authorize, request)
         except ClientDisconnect:

@@ -12,8 +12,8 @@ from starlette.responses import RedirectResponse, Response
 
 from postroom.operations import Operations, Selection
 from postroom.operations.search import UNSTORABLE
+from postroom.operations.selection import in_route
 from postroom.operations.times import parse_time
-from postroom.store import consumer_of
 from postroom.web.access import User
 from postroom.web.errors import PageError
 from postroom.web.rendering import HEADERS, html
@@ -83,17 +83,14 @@ class Context:
         return found
 
     def selection(self) -> Selection:
-        """Return the filters of a list; an inbox route also selects its consumer's broker queue."""
-        route = self.text("route")
-        consumer = None if route is None else consumer_of(route)
-        return Selection(
-            consumer=consumer,
-            route=route if consumer is None else None,
+        """Return the filters of a list."""
+        selection = Selection(
             type=self.text("type"),
             key=self.text("key"),
             since=self.time("since"),
             until=self.time("until"),
         )
+        return in_route(selection, self.text("route"))
 
     @property
     def filtered(self) -> bool:

@@ -5,6 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
+from postroom._asgi_paths import path_below_mount
 from postroom.errors import SettingsError
 from postroom.integrations.asgi.service import Service
 from postroom.observe.probe_server import Response, json_response
@@ -25,7 +26,7 @@ async def respond(
 ) -> None:
     """Send the response to one request; `service` is None outside the lifespan."""
     headers = {"cache-control": "no-store"}
-    if (path := _path(scope)) is None:
+    if (path := f"/{path_below_mount(scope)}") not in _PATHS:
         response = json_response(404, {"pages": _PATHS})
     elif scope["method"] not in {"GET", "HEAD"}:
         headers["allow"] = "GET, HEAD"
@@ -41,17 +42,6 @@ async def respond(
     await send({"type": "http.response.start", "status": response.status, "headers": encoded})
     body = b"" if scope["method"] == "HEAD" else response.body
     await send({"type": "http.response.body", "body": body})
-
-
-def _path(scope: Mapping[str, Any]) -> str | None:
-    """Return the path below the mount point, if it is one of ours.
-
-    Starlette keeps the whole path, with or without a proxy's prefix, and adds the mount point to
-    `root_path`. Litestar removes the mount point and appends a slash.
-    """
-    path, root = scope["path"].removesuffix("/"), scope.get("root_path", "")
-    mounts = ("", root, root.removeprefix(scope.get("app_root_path", "")))
-    return next((one for one in map(path.removeprefix, mounts) if one in _PATHS), None)
 
 
 async def _answer(service: Service, path: str) -> Response:

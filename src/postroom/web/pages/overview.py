@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from starlette.responses import Response
 
 from postroom._redact import redacted
+from postroom.app import Postroom
 from postroom.errors import StoreError
 from postroom.message import State
 from postroom.operations import ConsumerStatus, RouteStatus, Status
@@ -56,6 +57,7 @@ async def overview(context: Context) -> Response:
             "overview.html", health="unhealthy", reasons=[_reason(context, status)], charts=charts
         )
     parts = status if isinstance(status, Status) else status.shared
+    postroom = (await context.target()).postroom if isinstance(status, Status) else None
     return context.render(
         "overview.html",
         health=status.health,
@@ -64,8 +66,8 @@ async def overview(context: Context) -> Response:
         charts=charts,
         parts=parts,
         unread=list(_unread(status)),
-        consumers=list(_consumer_rows(parts, context.outbox)),
-        routes=await _routes(context, status) if isinstance(status, Status) else (),
+        consumers=list(_consumer_rows(parts, None if postroom is None else postroom.name)),
+        routes=() if postroom is None else _routes(postroom, parts),
         outboxes=None if isinstance(status, Status) else list(_outbox_rows(status)),
     )
 
@@ -94,20 +96,20 @@ def _charts(history: History) -> Sequence[Chart]:
     ]
 
 
-async def _routes(context: Context, status: Status) -> Sequence[RouteStatus]:
+def _routes(postroom: Postroom, status: Status) -> Sequence[RouteStatus]:
     """Add the configured routes that have no unsent rows, which a status leaves out."""
     idle = {
         one.name: RouteStatus(
             name=one.name, counts=dict.fromkeys(State, 0), oldest_at=None, errors=()
         )
-        for one in (await context.target()).postroom.routes
+        for one in postroom.routes
         if consumer_of(one.name) is None
     }
     return list((idle | {one.name: one for one in status.routes}).values())
 
 
 def _unread(status: Status | Overview) -> Iterator[str]:
-    """Name what cannot be read, so that its zeros are not believed."""
+    """Name the databases and brokers that cannot be read, which the totals leave out."""
     if isinstance(status, Overview):
         yield from _unread(status.shared)
         yield from (

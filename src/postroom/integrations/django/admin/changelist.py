@@ -10,7 +10,7 @@ from django.db.models import QuerySet
 from django.http import HttpRequest
 from django.utils.text import Truncator
 
-from postroom.errors import PostroomError
+from postroom.errors import PostroomError, encodable
 from postroom.integrations.django.admin.outboxes import OutboxChoice
 from postroom.integrations.django.admin.queries import (
     CAUSE,
@@ -21,7 +21,7 @@ from postroom.integrations.django.admin.queries import (
     read_page,
 )
 from postroom.integrations.django.admin.references import instance_of
-from postroom.integrations.django.admin.text import encodable, explanation, place_of
+from postroom.integrations.django.admin.text import explanation, place_of
 from postroom.operations.dead_groups import DeadGroup
 from postroom.operations.notices import Notice
 from postroom.store import inbox_route

@@ -6,7 +6,8 @@ from django.utils.html import format_html
 from django.utils.text import Truncator
 
 from postroom._redact import redacted
-from postroom.integrations.django.admin.text import encodable, place_of
+from postroom.errors import encodable
+from postroom.integrations.django.admin.text import place_of
 from postroom.integrations.django.models import DeadLetter
 from postroom.operations.notices import first_line
 from postroom.operations.payloads import Payload
@@ -95,7 +96,7 @@ class Columns:
         """Return indented JSON, the text, or base64."""
         message = letter.dead.message
         payload = Payload(message.payload, message.content_type)
-        label = "Base64:\n" if "payload_base64" in payload.fields() else ""
+        label = "Base64:\n" if payload.is_binary else ""
         return _preformatted(label + payload.readable())
 
 

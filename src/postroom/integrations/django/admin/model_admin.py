@@ -16,7 +16,13 @@ from django.template.response import TemplateResponse
 from django.urls import URLPattern, path, reverse, reverse_lazy
 from django.views.decorators.http import require_POST, require_safe
 
-from postroom.errors import DuplicateRisk, InvalidOperation, OperationError, PostroomError
+from postroom.errors import (
+    DuplicateRisk,
+    InvalidOperation,
+    OperationError,
+    PostroomError,
+    encodable,
+)
 from postroom.integrations.django.admin import queries
 from postroom.integrations.django.admin.changelist import DeadLetterList
 from postroom.integrations.django.admin.columns import Columns
@@ -24,7 +30,7 @@ from postroom.integrations.django.admin.confirmation import Confirmation
 from postroom.integrations.django.admin.outboxes import OutboxChoice
 from postroom.integrations.django.admin.queries import Action, Filters
 from postroom.integrations.django.admin.references import Reference, instance_of
-from postroom.integrations.django.admin.text import encodable, explanation, place_of
+from postroom.integrations.django.admin.text import explanation, place_of
 from postroom.integrations.django.models import DeadLetter
 from postroom.message import Message
 from postroom.operations import Operations

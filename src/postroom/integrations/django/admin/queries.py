@@ -1,23 +1,21 @@
 """Find and preview dead messages by the list's search and filters, without changing anything."""
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Literal, Self
 
 from django.contrib.admin.views.main import SEARCH_VAR
 from django.http import HttpRequest
 
 from postroom.app import Postroom
-from postroom.errors import AmbiguousPosition, ConsumerNotFound, MessageNotFound
+from postroom.errors import AmbiguousPosition, ConsumerNotFound, MessageNotFound, encodable
 from postroom.integrations.django.admin.references import Reference
-from postroom.integrations.django.admin.text import encodable
 from postroom.operations import Operations, Selection
 from postroom.operations.dead_groups import DeadGroup, DeadGroups
 from postroom.operations.dead_sources import DeadMessage
 from postroom.operations.lists import DeadListing, Lists
 from postroom.operations.previews import Preview
-from postroom.operations.selection import spellings
-from postroom.store import consumer_of
+from postroom.operations.selection import in_route, spellings
 
 OUTBOX, ROUTE, CAUSE = "outbox", "route", "cause"
 """The query parameters of the filters."""
@@ -60,7 +58,7 @@ async def read_page(postroom: Postroom, filters: Filters, number: int, size: int
     """Return the page with this number, or the last one if there are fewer."""
     lists = Lists(postroom)
     searched = await _searched(lists, filters.term)
-    selection, cause = _in_route(searched, filters.route), filters.cause or None
+    selection, cause = in_route(searched, filters.route), filters.cause or None
     number = max(number, 1)
     listing = await _dead(lists, selection, cause, (number - 1) * size, size)
     if number > 1 and not listing.messages:
@@ -89,7 +87,7 @@ async def preview_picked(
 
 async def preview_all(postroom: Postroom, action: Action, filters: Filters, limit: int) -> Preview:
     """Preview the action on the messages of all pages."""
-    selection = _in_route(await _searched(Lists(postroom), filters.term), filters.route)
+    selection = in_route(await _searched(Lists(postroom), filters.term), filters.route)
     causes = [filters.cause] if filters.cause else None
     operations = Operations(postroom, passive=True)
     return await operations.preview(action, selection, causes=causes, limit=limit)
@@ -104,12 +102,6 @@ async def _searched(lists: Lists, term: str) -> Selection:
     found = (await _dead(lists, by_id, limit=_SAME_ID)).messages
     is_id = found and all(one.message.id in spellings(term) for one in found)
     return by_id if is_id else Selection(key=term)
-
-
-def _in_route(selection: Selection, route: str) -> Selection:
-    if (consumer := consumer_of(route)) is not None:
-        return replace(selection, consumer=consumer)
-    return replace(selection, route=route or None)
 
 
 async def _dead(

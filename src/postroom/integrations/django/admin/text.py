@@ -3,15 +3,10 @@
 import re
 
 from postroom._redact import redacted
-from postroom.errors import PostroomError
+from postroom.errors import PostroomError, encodable
 from postroom.store import consumer_of
 
 _INIT = re.compile(r"`postroom (?:--outbox (\S+) )?init`")
-
-
-def encodable(text: str) -> str:
-    """Escape NUL and lone surrogates, which a response cannot carry."""
-    return text.replace("\0", "\\x00").encode(errors="backslashreplace").decode()
 
 
 def explanation(problem: PostroomError | str) -> str:

@@ -1,4 +1,4 @@
-"""Find a request's page, whichever framework has mounted the console."""
+"""Read the path of a request to a mounted ASGI application, whichever framework mounted it."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -19,10 +19,10 @@ def path_below_mount(scope: Mapping[str, Any]) -> str:
     return path.strip("/")
 
 
-def folder_redirect(scope: Mapping[str, Any], page: str) -> str | None:
+def slash_redirect(scope: Mapping[str, Any], page: str) -> str | None:
     """Return the URL from which relative links work, unless the request has it already.
 
-    That of the overview ends with a slash, and those of the other pages do not.
+    That of the mount point ends with a slash, and those of the pages below it do not.
     """
     raw: bytes = (scope.get("raw_path") or scope["path"].encode()).partition(b"?")[0]
     last = raw.rpartition(b"/")[2]
