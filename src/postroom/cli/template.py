@@ -73,7 +73,8 @@ grace = "25s"
 # How often lanes are rebalanced between relays.
 # share = "1s"
 
-# The maximum number of messages, and of payload bytes, in one batch.
+# The maximum number of messages, and of payload bytes, in one batch. On PostgreSQL, a backlog
+# makes batches grow to 2000 messages, unless you change `batch` or set `max_batch`.
 # batch = 500
 # max_batch_bytes = "8MiB"
 

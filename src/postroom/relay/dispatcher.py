@@ -15,7 +15,8 @@ from postroom.errors import BrokerUnavailable, OutcomeUnknown
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.observers import Observers
-from postroom.outcome import Dead, Retry, Sent, Settled
+from postroom.outcome import Dead, Outcome, Retry, Sent, Settled
+from postroom.relay.batch_size import BatchSize
 from postroom.relay.in_flight import Batch, InFlight
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
@@ -90,6 +91,7 @@ class Dispatcher:
         self._waiting = asyncio.Lock()
         self._timer: asyncio.Timeout | None = None
         self._in_flight = InFlight(max_rounds=options.overlap, by_row=route.pipelined_keys)
+        self._size = BatchSize(store, options)
         self._unsettled: list[_Unsettled] = []
 
     @property
@@ -196,6 +198,8 @@ class Dispatcher:
         done = Step(ready=await self.sweeper.sweep(lanes))
         batch = await self._claim(lanes, await self._read(lanes))
         if not batch.entries:
+            if self.idle:
+                self._size.reset()
             return done
         self.sweeper.soon()
         try:
@@ -243,7 +247,7 @@ class Dispatcher:
     async def _read_lanes(self, lanes: Sequence[Lane]) -> Sequence[Entry]:
         if not lanes:
             return ()
-        limit = self._options.batch + min(len(self._suspects), self._options.batch)
+        limit = self._size.current + min(len(self._suspects), self._options.batch)
         entries = await self._store.read(
             lanes,
             limit=limit,
@@ -294,10 +298,7 @@ class Dispatcher:
             with self._in_flight.round_in_flight():
                 if self.route.at_most_once:
                     return started.done + await self._delete_and_send(batch, todo)
-                answers = await self._publisher.send(todo.send, batch.lanes) if todo.send else []
-                done = await self._settle_or_defer(
-                    batch, [*todo.give_up, *self._classifier.classify(answers)]
-                )
+                done = await self._send_and_settle(batch, todo)
                 for entry in sorted(todo.alone, key=lambda entry: self._suspects.turn(entry.seq)):
                     if self._outage.active:
                         break
@@ -310,6 +311,21 @@ class Dispatcher:
     def _release(self, batch: Batch) -> None:
         self._in_flight.remove(batch)
         self._leases.vacate(batch.lanes.values())
+
+    async def _send_and_settle(self, batch: Batch, todo: Plan) -> Step:
+        began = self._clock.elapsed()
+        answers = await self._publisher.send(todo.send, batch.lanes) if todo.send else []
+        settled = [*todo.give_up, *self._classifier.classify(answers)]
+        try:
+            done = await self._settle_or_defer(batch, settled)
+        except Exception:
+            self._size.reset()
+            raise
+        if done.sent < len(answers):
+            self._size.reset()
+        else:
+            self._size.record(sent=done.sent, seconds=self._clock.elapsed() - began)
+        return done
 
     async def _delete_and_send(self, batch: Batch, todo: Plan) -> Step:
         """Delete the rows and then publish the messages: at-most-once delivery.
@@ -369,7 +385,7 @@ class Dispatcher:
         done = await self._write(batch, settled, keep=self._options.keep_sent)
         for one in settled:
             if one.entry.seq in done:
-                self._report(one)
+                self._report(one.entry, one.outcome)
 
     async def _write(
         self, batch: Batch, settled: Sequence[Settled], *, keep: bool
@@ -387,13 +403,13 @@ class Dispatcher:
             self._leases.invalidate()
         return done
 
-    def _report(self, settled: Settled) -> None:
-        entry, outcome = settled.entry, settled.outcome
-        if not isinstance(outcome, Sent) and outcome.attempted:
+    def _report(self, entry: Entry, outcome: Outcome) -> None:
+        if isinstance(outcome, Sent):
+            self._observers.emit(events.Sent(entry=entry))
+            return
+        if outcome.attempted:
             entry = replace(entry, attempts=entry.attempts + 1)
         match outcome:
-            case Sent():
-                self._observers.emit(events.Sent(entry=entry))
             case Retry(delay=delay, error=error):
                 self.sweeper.within(delay)
                 self._observers.emit(events.Retried(entry=entry, delay=delay, error=error))

@@ -20,6 +20,9 @@ class RelayOptions:
     """Interval for rebalancing lanes among relays, if shorter than `renewal`."""
     batch: int = 500
     """Messages read and published together."""
+    max_batch: int | None = None
+    """The size to which batches grow during a backlog. By default 2,000 for a single outbox on
+    PostgreSQL with the default `batch`; otherwise they do not grow."""
     max_batch_bytes: int = 8 * 1024 * 1024
     """Maximum payload bytes per batch."""
     overlap: int = 2
@@ -58,3 +61,5 @@ class RelayOptions:
             raise ValueError("share, poll and sweep must be positive")
         if min(self.batch, self.overlap, self.max_batch_bytes, self.suspect_after) < 1:
             raise ValueError("batch, overlap, max_batch_bytes and suspect_after must be at least 1")
+        if self.max_batch is not None and self.max_batch < self.batch:
+            raise ValueError(f"max_batch must be at least batch, which is {self.batch}")

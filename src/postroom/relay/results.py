@@ -51,13 +51,11 @@ def counted(settled: Iterable[Settled]) -> Step:
     """Count how many of these messages the broker confirmed and how many it refused."""
     sent = refused = 0
     for one in settled:
-        match one.outcome:
-            case Sent():
-                sent += 1
-            case Retry() | Dead(attempted=True):
-                refused += 1
-            case Dead():
-                pass
+        outcome = one.outcome
+        if isinstance(outcome, Sent):
+            sent += 1
+        elif isinstance(outcome, Retry) or outcome.attempted:
+            refused += 1
     return Step(sent=sent, refused=refused)
 
 
