@@ -95,8 +95,8 @@ class Marks:
     def learn(self, seen: Mapping[Lane, Seen], oldest: int, skip: Collection[int] = ()) -> None:
         """Update the marks from a read; `oldest` is its snapshot's oldest running transaction.
 
-        `seen` must omit lanes that returned no rows because the batch was full. Rows in `skip` are
-        ready but were excluded from the read.
+        `Seen.first` must be set even if that row did not fit in the batch. Rows in `skip` are ready
+        but were excluded from the read.
         """
         if self._candidate is not None and oldest >= self._candidate.transaction:
             # Keep it for lanes that other reads cover: later snapshots see at least as much.

@@ -316,22 +316,22 @@ select coalesce(pg_sequence_last_value('postroom_place'), 0);
 select cast(cast(pg_current_xact_id() as text) as bigint);
 
 -- name: read
--- Returns at least one row per lane, without a seq if the lane has nothing ready. If more is found
--- than fits, the lanes get equal shares; that doubles the cost, so `shares` runs only then.
+-- Returns the entries, and for each lane a row that has only the last column. If more is found than
+-- fits, the lanes get equal shares; that doubles the cost, so `shares` runs only then.
 -- Blockers are looked up once per key. No two results are joined, because the planner would
 -- estimate one row for each.
 with asked as materialized (
-    select lane.route, lane.number, lane.nudges,
+    select known.place, lane.route, lane.number, lane.nudges,
         case when lane.nudges = known.nudges then known.mark else lane.mark end as mark
     from unnest(
         cast(:routes as text[]), cast(:numbers as smallint[]),
         cast(:marks as bigint[]), cast(:nudges as bigint[])
-    ) as known (route, number, mark, nudges)
+    ) with ordinality as known (route, number, mark, nudges, place)
     join postroom_lane as lane on lane.route = known.route and lane.number = known.number
     where lane.route = any (cast(:served as text[]))
 ),
 found as materialized (
-    select asked.route as asked_route, asked.number, asked.mark, asked.nudges, ready.*
+    select asked.place as lane_place, asked.mark, asked.nudges, ready.*
     from asked left join lateral (
         select * from postroom_outbox as entry
         where entry.state = 'ready' and entry.route = asked.route
@@ -379,13 +379,22 @@ select {columns},
         (select heads from blocked)[array_position((select names from blocked), {name-of-key})]
             < entry.seq, false
     ) end,
-    entry.asked_route, entry.number, entry.mark, entry.nudges,
-    (select cast(cast(pg_snapshot_xmin(pg_current_snapshot()) as text) as bigint)) as oldest,
-    ({position}) as position,
-    (select pg_relation_filenode('postroom_place')) as sequence_file
+    cast(null as bigint[])
 from found as entry
-where entry.seq is null or (select fits from measured)
-    or entry.seq in (select seq from shares);
+where entry.seq is not null
+    and ((select fits from measured) or entry.seq in (select seq from shares))
+union all
+select {columns}, false, array[
+    lane.lane_place, lane.mark, lane.nudges, lane.first,
+    (select cast(cast(pg_snapshot_xmin(pg_current_snapshot()) as text) as bigint)),
+    ({position}),
+    (select cast(pg_relation_filenode('postroom_place') as bigint))
+]
+from (
+    select lane_place, min(mark) as mark, min(nudges) as nudges, min(seq) as first
+    from found group by lane_place
+) as lane
+left join found as entry on false;
 
 -- name: name-of-key
 -- Routes may share a key; the length separates the route from the key.
@@ -461,14 +470,15 @@ hashtextextended(blocker.key, 0);
 -- name: settled-rows
 -- The settled rows, and those of their keys that have blocking rows. Not EXISTS, which can become a
 -- join for which the planner estimates a single blocking row.
-select settled.seq, null as key from settled
-union all
-select null, gone.key from (select distinct key from settled where key is not null) as gone
-where (
-    select true from postroom_outbox as blocker
-    where {blocking} and {hash-of-blocker} = hashtextextended(gone.key, 0)
-        and blocker.route = :route and blocker.key = gone.key
-    limit 1
+select array(select seq from settled), array(
+    select cast(gone.key as text)
+    from (select distinct key from settled where key is not null) as gone
+    where (
+        select true from postroom_outbox as blocker
+        where {blocking} and {hash-of-blocker} = hashtextextended(gone.key, 0)
+            and blocker.route = :route and blocker.key = gone.key
+        limit 1
+    )
 );
 
 -- name: hold

@@ -1,7 +1,7 @@
 """Read the ready rows of the owned lanes, starting at each lane's low-water mark."""
 
 from collections.abc import Collection, Sequence
-from typing import Any
+from operator import attrgetter
 
 from postroom.lane import Lane
 from postroom.message import Entry
@@ -9,8 +9,8 @@ from postroom.stores.postgresql.low_water_marks import Candidate, Mark, Marks, S
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.rows import entry_of
 
-_SEQ, _ROUTE, _NUMBER, _MARK, _NUDGES, _OLDEST, _POSITION, _FILE = 0, *range(21, 28)
-"""Column indexes: the row's seq, then the columns that describe the lane and the snapshot."""
+_LANE = 21
+"""The index of the column that describes a lane and the snapshot; NULL in the rows of entries."""
 _VERIFIED_AT_ONCE = 16
 """Lanes per statement, so that none times out on a bloated index."""
 
@@ -40,16 +40,19 @@ async def read(
         max_bytes=max_bytes,
         skip=list(skip),
     )
-    # A lane without entries returns one row, which has only its mark.
-    rows = sorted(rows, key=lambda row: row[_SEQ] or 0)
-    if rows:
-        seen, position, file = _seen(lanes, rows), rows[0][_POSITION], rows[0][_FILE]
+    if described := [lane for row in rows if (lane := row[_LANE]) is not None]:
+        seen = {
+            lanes[place - 1]: Seen(mark, nudges, first)
+            for place, mark, nudges, first, *_ in described
+        }
+        *_, oldest, position, file = described[0]
         restarted = position < highest or marks.sequence_file not in {None, file}
         if restarted or any(one.contradicts_mark(position) for one in seen.values()):
             return None
         marks.sequence_file = file
-        marks.learn(seen, rows[0][_OLDEST], skip)
-    return [entry_of(row, typed=True) for row in rows if row[_SEQ] is not None]
+        marks.learn(seen, oldest, skip)
+    entries = [entry_of(row, typed=True) for row in rows if row[_LANE] is None]
+    return sorted(entries, key=attrgetter("seq"))
 
 
 async def any_hidden(tx: Transaction, lanes: Sequence[Lane]) -> bool:
@@ -66,17 +69,6 @@ async def position(tx: Transaction) -> Candidate:
     """Return a new candidate for the marks; the position must be read before the transaction id."""
     place = await tx.value("position")
     return Candidate(place, await tx.value("own-transaction"))
-
-
-def _seen(lanes: Sequence[Lane], rows: Sequence[Any]) -> dict[Lane, Seen]:
-    """Return what the read saw of each lane; `rows` must be in `seq` order."""
-    first: dict[tuple[str, int], Any] = {}
-    for row in rows:
-        first.setdefault((row[_ROUTE], row[_NUMBER]), row)
-    places = {(lane.route, lane.number): lane for lane in lanes}
-    return {
-        places[place]: Seen(row[_MARK], row[_NUDGES], row[_SEQ]) for place, row in first.items()
-    }
 
 
 async def keep(tx: Transaction, marks: Sequence[tuple[Lane, Mark]]) -> None:

@@ -105,10 +105,7 @@ async def _settle(
     if sent:
         query = "settle-sent" if keep else "settle-gone"
         rows += await tx.rows(query, **_fence(lanes), **_which(sent))
-    return (
-        {seq for seq, _ in rows if seq is not None},
-        {key for _, key in rows if key is not None},
-    )
+    return set().union(*(seqs for seqs, _ in rows)), set().union(*(keys for _, keys in rows))
 
 
 def _changes(settled: Sequence[Settled]) -> dict[str, object]:
