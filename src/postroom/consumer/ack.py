@@ -1,7 +1,7 @@
 """Report the result of a delivery to the broker, which redelivers it if the report is lost."""
 
 import asyncio
-from collections.abc import Awaitable, Iterator
+from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager
 
 from postroom import events
@@ -57,6 +57,16 @@ class Acknowledger:
             self.observers.emit(
                 events.Acknowledged(consumer=self._consumer, message=delivery.message)
             )
+
+    async def ack_all(self, deliveries: Sequence[Delivery]) -> None:
+        """Acknowledge the deliveries; concurrently, unless `ack` never waits for the broker."""
+        if getattr(deliveries[0], "acks_locally", False):
+            for delivery in deliveries:
+                await self.ack(delivery)
+            return
+        async with asyncio.TaskGroup() as group:
+            for delivery in deliveries:
+                group.create_task(self.ack(delivery))
 
     async def requeue(self, delivery: Delivery, reason: str) -> None:
         """Requeue the delivery without counting an attempt, and end the subscription."""

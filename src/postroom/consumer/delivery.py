@@ -78,9 +78,7 @@ class DeliveryProcessor:
                 messages, suspects, is_head=self._broker_retries
             )
             if alone is None:
-                async with asyncio.TaskGroup() as group:
-                    for delivery in deliveries:
-                        group.create_task(self._acks.ack(delivery))
+                await self._acks.ack_all(deliveries)
                 subscription.progressed = True
         return alone
 

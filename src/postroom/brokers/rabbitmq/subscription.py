@@ -9,6 +9,7 @@ from typing import Any, Self
 
 from postroom._clock import LONGEST, to_micros
 from postroom.brokers.rabbitmq import frames, mapping
+from postroom.brokers.rabbitmq.acks import AckBuffer
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
 from postroom.brokers.rabbitmq.frames import Table
 from postroom.brokers.rabbitmq.mapping import Copy
@@ -43,10 +44,12 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         self.queues = names.queues(group)
         self.publish_copy = publish_copy
         self._channel: Channel | None = None
+        self._acks: AckBuffer | None = None
 
     def attach(self, channel: Channel) -> None:
         """Acknowledge deliveries on this channel."""
         self._channel = channel
+        self._acks = AckBuffer(channel)
 
     @property
     def ended(self) -> bool:
@@ -71,16 +74,18 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         self._ready.insert(at, redelivery)
         self._changed.set()
 
-    def settle(self, tag: int, method: int, flags: bytes) -> None:
-        """Send `basic.ack` or `basic.reject` for a delivery. Raises DeliveryLost."""
-        if self.ended or self._channel is None:
+    @property
+    def acks(self) -> AckBuffer:
+        """Acknowledges and rejects its deliveries. Raises DeliveryLost."""
+        if self.ended or self._acks is None:
             raise _lost()
-        data = frames.tagged_method(method, self._channel.number, tag, flags)
-        self._channel.write(data)
+        return self._acks
 
     async def leave(self) -> None:
         """Close the channel; RabbitMQ requeues unacknowledged deliveries."""
         await self._wait_for_moves(_TIMEOUT)
+        if not self.ended:
+            self.acks.flush()
         self.closed = True
         self._changed.set()
         closing = self._channel.drop() if self._channel is not None else None
@@ -95,10 +100,11 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         """Buffer a delivery. A malformed one is rejected, which dead-letters it unchanged."""
         if self.ended:
             return
+        self.acks.received(content.tag)
         try:
             delivery = RabbitmqDelivery(self, content)
         except frames.Malformed:
-            self.settle(content.tag, frames.REJECT, b"\0")
+            self.acks.reject(content.tag)
             return
         self._ready.append(delivery)
         self._changed.set()
@@ -122,6 +128,9 @@ class RabbitmqDelivery:
     If a method raises BrokerUnavailable, the delivery is still open. Call it again, or leave the
     subscription, which requeues the message.
     """
+
+    acks_locally = True
+    """`ack` does not wait for the broker."""
 
     def __init__(self, subscription: Subscription, content: RawMessage) -> None:
         """Parse the message. Raises Malformed."""
@@ -182,7 +191,7 @@ class RabbitmqDelivery:
     async def ack(self) -> None:
         """Acknowledge the message."""
         self._end()
-        self._done()
+        self._subscription.acks.ack(self.tag)
 
     async def retry(self, delay: timedelta, reason: str) -> None:
         """Count a failed attempt, and redeliver the message after the delay."""
@@ -227,7 +236,7 @@ class RabbitmqDelivery:
             await self._subscription.publish_copy(exchange, key, copy)
         except OversizedError as error:
             # The message fits only without our headers, so let RabbitMQ dead-letter it unchanged.
-            self._subscription.settle(self.tag, frames.REJECT, b"\0")
+            self._subscription.acks.reject(self.tag)
             _log.warning(
                 "message %r is dead-lettered without further attempts or a stored reason, because "
                 "a copy with Postroom's headers is too large: %s. It failed with: %s",
@@ -239,16 +248,15 @@ class RabbitmqDelivery:
         except BaseException:
             self.deliver()
             raise
-        self._done()
+        # At once, because a crash before the acknowledgement would duplicate the copy.
+        self._subscription.acks.ack(self.tag)
+        self._subscription.acks.flush()
 
     def _end(self) -> None:
         if not self._open or self._subscription.ended:
             raise _lost()
         self._open = False
         self._subscription.untrack(self)
-
-    def _done(self) -> None:
-        self._subscription.settle(self.tag, frames.ACK, b"\0")
 
 
 def _lost() -> DeliveryLost:
