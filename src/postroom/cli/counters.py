@@ -4,6 +4,10 @@ from collections import Counter
 
 from postroom import events
 
+_OF_PAUSES = frozenset(
+    {events.Paused, events.Resumed, events.ConsumerPaused, events.ConsumerResumed}
+)
+
 
 class EventCounter:
     """Counts events by type, and tracks which routes and consumers are paused."""
@@ -15,7 +19,10 @@ class EventCounter:
 
     def __call__(self, event: events.Event) -> None:
         """Count one event."""
-        self._counts[type(event)] += 1
+        kind = type(event)
+        self._counts[kind] += 1
+        if kind not in _OF_PAUSES:  # matching classes is slow, and most events are per message
+            return
         match event:
             case events.Paused(route=name, error=error):
                 self._paused[name] = error

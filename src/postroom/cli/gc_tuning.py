@@ -4,7 +4,7 @@ import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-_THRESHOLD = 10_000
+_THRESHOLD = 100_000
 """Allocations between collections: more than the objects of all batches in flight."""
 
 

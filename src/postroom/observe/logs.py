@@ -66,6 +66,7 @@ _SUMMED: Mapping[type[events.Event], str] = {
 }
 """Events that are counted, and logged as one summary per window."""
 
+_OF_CONSUMER = (events.Committed, events.Duplicate, events.Stored, events.BatchDivided)
 _LAST = (events.RelayStopped, events.ConsumerStopped)
 
 
@@ -136,7 +137,8 @@ class LogObserver:
         """Write the event, or count it."""
         kind = type(event)
         with self._lock:
-            self._log_due()
+            if self._elapsed() >= self._due_at:
+                self._log_due()
             if kind in _SUMMED:
                 self._add(event)
             level = _LEVELS.get(kind, _DEBUG)
@@ -144,7 +146,7 @@ class LogObserver:
                 raised = getattr(event, "exception", None)
                 shown = redact_error(raised) if isinstance(raised, BaseException) else None
                 self._logger.log(level, Line(name_of(kind), fields_of(event)), exc_info=shown)
-            if isinstance(event, _LAST):
+            if kind in _LAST:
                 self._log_due(everything=True)
 
     def tick(self) -> None:
@@ -293,20 +295,14 @@ def _many(name: str, values: tuple[object, ...]) -> dict[str, Field]:
 
 
 def _group_of(event: events.Event) -> tuple[tuple[tuple[str, Field], ...], int]:
-    match event:
-        case events.Sent(entry=entry):
-            return (("route", entry.route),), 1
-        case events.Held(route=route, count=count):
-            return (("route", route),), count
-        case (
-            events.Committed(consumer=consumer)
-            | events.Duplicate(consumer=consumer)
-            | events.Stored(consumer=consumer)
-            | events.BatchDivided(consumer=consumer)
-        ):
-            return (("consumer", consumer),), 1
-        case _:
-            return (), 1
+    # Not `match`, which is five times as slow; this runs for every message.
+    if isinstance(event, events.Sent):
+        return (("route", event.entry.route),), 1
+    if isinstance(event, events.Held):
+        return (("route", event.route),), event.count
+    if isinstance(event, _OF_CONSUMER):
+        return (("consumer", event.consumer),), 1
+    return (), 1
 
 
 def _shown(text: str) -> str:
