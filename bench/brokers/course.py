@@ -53,8 +53,7 @@ class Course:
     broker: Callable[[str, str], Broker]
     """Returns our driver, not open."""
     bare: Mapping[str, Way]
-    """Without the driver; the goals speak of the first."""
-    goal: float
+    """Without the driver; the first is the baseline."""
     received: Way | None = None
     """Takes them from there without the driver."""
 

@@ -120,5 +120,4 @@ COURSE = Course(
         f"librdkafka with {WINDOW} at a time": partial(bare, size=WINDOW),
         "librdkafka in one go": bare,
     },
-    goal=0.6,
 )

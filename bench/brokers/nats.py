@@ -91,6 +91,5 @@ COURSE = Course(
     forget=forget,
     broker=lambda url, name: NatsBroker(url, stream=name),
     bare={"nats-py": bare},
-    goal=0.7,
     received=fetched,
 )

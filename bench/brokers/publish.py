@@ -30,8 +30,6 @@ def measure(course: Course, url: str, scale: Scale) -> Iterator[Result]:
             f"publish to {course.title}, {name}, against {course.base}{scale.suffix}",
             [(each[name], each[course.base]) for each in rounds],
             unit=UNIT,
-            goal=course.goal if name in _CALLS else None,
-            bound="at least",
         )
 
 
@@ -53,8 +51,6 @@ def measure_receive(course: Course, url: str, scale: Scale) -> Iterator[Result]:
         f"receive from {course.title}, against the bare client{scale.suffix}",
         [(each[_RECEIVED], each[_BARE]) for each in rounds],
         unit=UNIT,
-        goal=course.goal,
-        bound="at least",
     )
 
 

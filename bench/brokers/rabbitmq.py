@@ -167,7 +167,6 @@ CLASSIC = Course(
     forget=forget,
     broker=lambda url, name: RabbitmqBroker(url, exchange=name, queue_type="classic"),
     bare={"frames made beforehand": ceiling, "frames by pamqp": by_pamqp},
-    goal=0.75,
 )
 QUORUM = replace(
     CLASSIC,

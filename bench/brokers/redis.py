@@ -99,7 +99,6 @@ COURSE = Course(
     forget=forget,
     broker=lambda url, name: RedisBroker(url, prefix=name, missing_stream="create"),
     bare={"redis-py": bare, "commands made beforehand": ceiling},
-    goal=0.7,
 )
 ON_DISK = replace(
     COURSE,

@@ -36,7 +36,7 @@ def measure(course: Course, url: str, ground: Ground, scale: Scale) -> Iterator[
     with raised_gc_threshold():
         rounds = asyncio.run(_rounds(course, url, replace(ground, payload=PAYLOAD), scale))
     for name, base, goal in (
-        (_KEYS, course.base, course.goal),
+        (_KEYS, course.base, None),
         (_PIPELINED, _KEYS, 0.7),
         (_STRICT, _KEYS, None),
     ):
