@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from postroom.lab.brokers.base import CLUSTER
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import STORM, Plan
 
@@ -64,6 +65,7 @@ def command(*arguments: str) -> Sequence[str]:
 def scenarios_on(broker: str) -> list[str]:
     """Return every scenario that can run here on PostgreSQL and that broker, and the storm."""
     selected = Plan(seed=0, store="postgresql", broker=broker).selected()
+    selected = [one for one in selected if one.needs_broker != CLUSTER]  # see test_lab_clusters.py
     return [*(one.name for one in selected if not one.skip_reason()), STORM]
 
 

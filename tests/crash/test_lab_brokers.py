@@ -10,6 +10,7 @@ from confluent_kafka.admin import AdminClient
 from postroom.lab import runner
 from postroom.lab.brokers.base import (
     BLOCKING,
+    CLUSTER,
     DURABLE_SERVER,
     EMBEDDED_FILE,
     MANAGED_SERVER,
@@ -110,7 +111,9 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
         "broker-missing": SKIP_REASONS[EMBEDDED_FILE],
         **{one.name: SKIP_REASONS[STAND_IN] for one in servicebus.SCENARIOS},
     }
+    cluster = {"leader-killed": SKIP_REASONS[CLUSTER]}
     servers = {
+        **cluster,
         "broker-killed": SKIP_REASONS[DURABLE_SERVER],
         "broker-killed-retrying": SKIP_REASONS[DURABLE_SERVER],
         "broker-frozen": SKIP_REASONS[MANAGED_SERVER],
@@ -122,8 +125,8 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
     cut = {"broker-cut": SKIP_REASONS[PROXY]}
 
     assert Plan(seed=0, broker="kafka").unsupported() == {**files, **blocked}
-    assert Plan(seed=0, broker="nats").unsupported() == {**files, **blocked}
-    assert Plan(seed=0, broker="redis").unsupported() == {**files, **unbound}
+    assert Plan(seed=0, broker="nats").unsupported() == {**files, **cluster, **blocked}
+    assert Plan(seed=0, broker="redis").unsupported() == {**files, **cluster, **unbound}
     assert Plan(seed=0, broker="kafka://127.0.0.1").unsupported() == {
         **files,
         **servers,

@@ -12,6 +12,7 @@ import pytest
 from postroom.lab import runner
 from postroom.lab.brokers.base import (
     BLOCKING,
+    CLUSTER,
     DURABLE_SERVER,
     EMBEDDED_FILE,
     MANAGED_SERVER,
@@ -96,6 +97,7 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
     files = {
         "broker-locked": SKIP_REASONS[EMBEDDED_FILE],
         "broker-missing": SKIP_REASONS[EMBEDDED_FILE],
+        "leader-killed": SKIP_REASONS[CLUSTER],
         **{one.name: SKIP_REASONS[STAND_IN] for one in servicebus.SCENARIOS},
     }
     servers = {

@@ -87,6 +87,7 @@ async def running_server(
         yield server
     finally:
         server.remove()
+        shutil.rmtree(home, ignore_errors=True)  # a cluster's nodes remove only their own folders
         manifest.drop_server(home)
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from postroom._tasks import task_group
 from postroom.lab import brokers, inspection, verification
-from postroom.lab.brokers.base import EMBEDDED, SKIP_REASONS, BrokerProvider
-from postroom.lab.brokers.provider import broker_provider
+from postroom.lab.brokers.base import CLUSTER, EMBEDDED, SKIP_REASONS, BrokerProvider
+from postroom.lab.brokers.provider import ManagedServerProvider, broker_provider
 from postroom.lab.cleanup import CleanupManifest
 from postroom.lab.databases.provider import (
     DatabaseProvider,
@@ -189,8 +189,11 @@ class _Run:
         self.progress(Started(scenario.name))
         began = time.monotonic()
         root = self.root / scenario.name
+        provider = self.broker_provider
         async with (
-            self.broker_provider.provide(
+            provider.provide_cluster(root)
+            if scenario.needs_broker == CLUSTER and isinstance(provider, ManagedServerProvider)
+            else self.broker_provider.provide(
                 root, dedicated=scenario.dedicated_broker, shared=scenario.shared
             ) as location,
             self.database_provider.provide(

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from postroom.lab.brokers.base import (
     BLOCKING,
+    CLUSTER,
     DURABLE_SERVER,
     EMBEDDED,
     EMBEDDED_FILE,
@@ -60,7 +61,7 @@ BROKERS: Mapping[str, BrokerInfo] = {
         capabilities=frozenset({TOPOLOGY, SIZE_LIMIT}),
         # Kafka clients connect to the advertised address, bypassing a proxy that the server does
         # not advertise. The lab also must not change ACLs on a user's server.
-        managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, PROXY, ROUTING}),
+        managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, PROXY, ROUTING, CLUSTER}),
     ),
     "nats": BrokerInfo(
         scheme="nats",

@@ -23,6 +23,7 @@ PROXY = "wire"
 ROUTING = "routes"
 MANAGED_SERVER = "own server"
 DURABLE_SERVER = "durable server"
+CLUSTER = "cluster"
 STAND_IN = "stand-in"
 BLOCKING = "alarm"
 SIZE_LIMIT = "limit"
@@ -33,6 +34,7 @@ SKIP_REASONS: Mapping[str, str] = {
     ROUTING: "needs a broker that refuses unroutable messages and whose routing the lab can remove",
     MANAGED_SERVER: "needs a broker server started by the lab",
     DURABLE_SERVER: "needs a broker server started by the lab that keeps its messages on disk",
+    CLUSTER: "needs a broker of which the lab can start a cluster",
     STAND_IN: "needs the Service Bus stand-in",
     BLOCKING: "needs a broker on which the lab can block publishes",
     SIZE_LIMIT: "needs a broker with a known message size limit",
@@ -249,6 +251,38 @@ class Server(BrokerServer, Protocol):
 
     def remove(self) -> None:
         """Stop the server and delete its files."""
+        ...
+
+
+@runtime_checkable
+class Cluster(Server, Protocol):
+    """Three nodes that the lab owns (capability CLUSTER); the methods of `Server` act on all."""
+
+    @property
+    def nodes(self) -> Sequence[BrokerServer]:
+        """The nodes; one that is started again rejoins the others."""
+        ...
+
+    def leaders(self, shop_url: str) -> Sequence[BrokerServer]:
+        """Return the nodes that lead one of the shop's partitions or queues."""
+        ...
+
+    def in_sync(self, shop_url: str) -> bool:
+        """Return whether every node has a current copy of the shop's partitions or queues."""
+        ...
+
+
+@runtime_checkable
+class ClusterBackend(Protocol):
+    """A `BrokerBackend` that can also start a cluster (capability CLUSTER)."""
+
+    @property
+    def cluster_pid_files(self) -> Sequence[str]:
+        """The PID files of all nodes, relative to the cluster's folder."""
+        ...
+
+    def cluster(self, home: Path) -> Cluster:
+        """Return a cluster in this empty folder, not started."""
         ...
 
 

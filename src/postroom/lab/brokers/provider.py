@@ -14,6 +14,7 @@ from postroom.lab.brokers.base import (
     BrokerBackend,
     BrokerLocation,
     BrokerProvider,
+    ClusterBackend,
     Server,
     UrlFactory,
 )
@@ -48,6 +49,17 @@ class ManagedServerProvider:
             with suppress(Unavailable):  # the server is removed at the end anyway
                 # In a thread: it can take seconds, and other scenarios share the event loop.
                 await run_shielded(self._backend.shop(url).remove)
+
+    @asynccontextmanager
+    async def provide_cluster(self, root: Path) -> AsyncIterator[BrokerLocation]:
+        """Provide a cluster for one shop, and remove it after the block."""
+        backend = self._backend
+        if not isinstance(backend, ClusterBackend):
+            raise TypeError(f"the lab cannot start a cluster of {self.name}")
+        pid_files = backend.cluster_pid_files
+        async with running_server(self._manifest, self.name, pid_files, backend.cluster) as cluster:
+            url = self._backend.url_factory(cluster.url)(f"lab-{root.name}", False)  # noqa: FBT003 - `UrlFactory` is positional
+            yield BrokerLocation(url=url, server=cluster)
 
     @asynccontextmanager
     async def _common_server(self) -> AsyncIterator[Server]:

@@ -6,6 +6,7 @@ from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios import (
     broker_servers,
     brokers,
+    clusters,
     consumers,
     contention,
     database_servers,
@@ -21,6 +22,7 @@ SCENARIOS: Sequence[Scenario] = (
     *relays.SCENARIOS,
     *brokers.SCENARIOS,
     *broker_servers.SCENARIOS,
+    *clusters.SCENARIOS,
     *servicebus.SCENARIOS,
     *ordering.SCENARIOS,
     *contention.SCENARIOS,

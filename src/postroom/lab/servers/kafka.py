@@ -1,10 +1,10 @@
-"""Start, stop, kill and restart a temporary single-node Kafka server."""
+"""Start, stop, kill and restart a temporary Kafka server."""
 
 import os
 import shutil
 import socket
 import struct
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from postroom.lab.servers.postgresql import ServerMissing, free_port
@@ -65,9 +65,10 @@ class KafkaServer(ServerProcess):
         self._settings = {**_SETTINGS, **(settings or {})}
         self._certificates = certificates
         self._advertised: int | None = None
-        self._controller_port = free_port()
+        self.controller_port = free_port()
         self.port, self.sasl_port, self.tls_port = free_port(), free_port(), free_port()
         self.proxied_port = free_port()
+        self._quorum: Sequence[KafkaServer] = (self,)
 
     @property
     def url(self) -> str:
@@ -81,6 +82,10 @@ class KafkaServer(ServerProcess):
         the next start.
         """
         self._advertised = port
+
+    def join(self, nodes: Sequence["KafkaServer"]) -> None:
+        """Become one of the nodes of a cluster, numbered from 1; call it before the first start."""
+        self._quorum = nodes
 
     def begin(self) -> None:
         """Start the server without waiting for it; see `wait`."""
@@ -106,7 +111,7 @@ class KafkaServer(ServerProcess):
 
     def _write_files(self, home: Path) -> None:
         listeners = {
-            "CONTROLLER": (self._controller_port, "PLAINTEXT"),
+            "CONTROLLER": (self.controller_port, "PLAINTEXT"),
             "PLAIN": (self.port, "PLAINTEXT"),
             "PASSWORD": (self.sasl_port, "SASL_PLAINTEXT"),
             "PROXIED": (self.proxied_port, "PLAINTEXT"),
@@ -117,8 +122,11 @@ class KafkaServer(ServerProcess):
         advertised["PROXIED"] = self._advertised or self.proxied_port
         settings = {
             "process.roles": "broker,controller",
-            "node.id": "1",
-            "controller.quorum.voters": f"1@127.0.0.1:{self._controller_port}",
+            "node.id": str(self._quorum.index(self) + 1),
+            "controller.quorum.voters": ",".join(
+                f"{number}@127.0.0.1:{node.controller_port}"
+                for number, node in enumerate(self._quorum, 1)
+            ),
             "listeners": _listed({name: port for name, (port, _) in listeners.items()}),
             "advertised.listeners": _listed(advertised),
             "controller.listener.names": "CONTROLLER",

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from postroom.lab.brokers.base import BrokerBackend, PrefixBackend
+from postroom.lab.brokers.kafka.cluster import PID_FILES, KafkaCluster
 from postroom.lab.brokers.kafka.shop import KafkaShop
 from postroom.lab.brokers.urls import with_options
 from postroom.lab.servers.kafka import KafkaServer, libraries
@@ -33,6 +34,12 @@ class ProxiedServer(KafkaServer):
 
 class KafkaBackend(PrefixBackend):
     """Isolates each shop with a uniquely named topic and groups."""
+
+    cluster_pid_files = PID_FILES
+
+    def cluster(self, home: Path) -> KafkaCluster:
+        """Return a cluster, not started."""
+        return KafkaCluster(home)
 
     def server(self, home: Path | None = None) -> ProxiedServer:
         """Return a server, not started."""

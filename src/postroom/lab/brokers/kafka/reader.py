@@ -42,19 +42,20 @@ class Record(NamedTuple):
 
 
 class Reader:
-    """Admin access to one Kafka server. All requests raise Unavailable on failure."""
+    """Admin access to one Kafka cluster. All requests raise Unavailable on failure."""
 
     def __init__(self, url: str) -> None:
         """Prepare the client, which connects on first use."""
-        self._host, self._port = host_and_port(url, port=PORT)
-        self._config = _config(url, f"{self._host}:{self._port}")
+        self._nodes = nodes_of(url)
+        self._servers = ",".join(f"{host}:{port}" for host, port in self._nodes)
+        self._config = _config(url, self._servers)
         self._admin: AdminClient | None = None
 
     @contextmanager
     def requesting(self) -> Iterator[AdminClient]:
         """Yield the admin client; fail fast if the server is unreachable."""
-        if not answers(self._host, self._port):
-            raise Unavailable(f"Kafka: no response on port {self._port}")
+        if not any(answers(*node) for node in self._nodes):
+            raise Unavailable(f"Kafka: no response from {self._servers}")
         try:
             self._admin = self._admin or AdminClient(self._config)
             yield self._admin
@@ -160,6 +161,12 @@ class TopicReader:
         )
         self._records.append(record)
         self._next[record.partition] = record.offset + 1
+
+
+def nodes_of(url: str) -> Sequence[tuple[str, int]]:
+    """Return the host and port of each node that the URL lists."""
+    hosts = urlsplit(url).netloc.rpartition("@")[2]
+    return [host_and_port(f"//{host}", port=PORT) for host in hosts.split(",")]
 
 
 def result_of(answer: "Future[T]") -> T:

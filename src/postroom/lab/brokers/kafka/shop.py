@@ -16,8 +16,8 @@ from confluent_kafka.admin import (
 from postroom.brokers.kafka import KafkaBroker
 from postroom.lab.async_helpers import connected
 from postroom.lab.brokers.base import DeadLetter
-from postroom.lab.brokers.kafka.reader import PORT, Reader, TopicReader, result_of
-from postroom.lab.brokers.urls import host_and_port, split_options, via_proxy
+from postroom.lab.brokers.kafka.reader import Reader, TopicReader, nodes_of, result_of
+from postroom.lab.brokers.urls import split_options, via_proxy
 from postroom.lab.shop import CONSUMERS
 
 _PARTITIONS = 4
@@ -43,7 +43,7 @@ class KafkaShop:
         self._prefix = f"{options.get('name', '')}."
         self._session = timedelta(seconds=float(options.get("session", _SESSION)))
         # Clients connect to the advertised port, so a proxy must listen there.
-        self.host, port = host_and_port(self.url, port=PORT)
+        self.host, port = nodes_of(self.url)[0]
         self.port = int(options.get("proxied", port))
         self.proxy_port = int(options.get("proxy", port))
         self.topic = f"{self._prefix}order-placed"
