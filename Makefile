@@ -93,6 +93,7 @@ soak: $(DEV) servers $(BUILT) ## Run the long and random tests, and other versio
 
 # The lab checks recovery times, so it runs alone. pytest exits with 5 if it selects no test.
 soak-tests: $(DEV) servers $(BUILT) $(PARSER)
+	@.ci/debezium
 	@$(PYTEST) -m "soak and lab" -k "$(MATCH)"; lab=$$?; \
 	$(PYTEST) -n 3 --dist loadgroup -m "soak and not lab" -k "$(MATCH)"; \
 	case $$lab,$$? in \

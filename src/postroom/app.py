@@ -29,6 +29,7 @@ from postroom.doctor import (
 from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.events import Committed, ConsumerPaused, Event, Observer, Stopping, Subscribed, Warned
+from postroom.external import unsupported
 from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
@@ -102,6 +103,9 @@ class Postroom:
         self.observers: tuple[Observer, ...] = (*named, self.health, *given, self._subscribers)
         self.routes = Routes(self.settings.routes)
         self.store: Store = store or store_of(self.settings)
+        for route in self.routes.external:
+            if reason := unsupported(self.store, route.name):
+                raise SettingsError(reason)
         self.broker: Broker = broker or broker_of(self.settings)
         drivers = {DEFAULT_BROKER: self.broker, **(brokers or {})}
         missing = (name for name in self.settings.brokers if name not in drivers)

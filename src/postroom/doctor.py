@@ -3,7 +3,7 @@
 import asyncio
 import math
 import shutil
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -37,6 +37,7 @@ from postroom.errors import (
     StoreError,
     StoreUnavailable,
 )
+from postroom.external import Replicating, ReplicationStatus, is_external
 from postroom.limits import Limits
 from postroom.message import State, made_at
 from postroom.route import DEFAULT_BROKER, Routes
@@ -59,6 +60,9 @@ _MAX_SCANNED = 1000
 
 _HEADER_OVERHEAD = 4096
 """Bytes for a message's id, type and key, Postroom's own headers, and the broker's encoding."""
+
+_MAX_LAG_BYTES = 2**30
+"""The size of unconfirmed write-ahead log from which a replication slot is reported."""
 
 _FIX_OUTAGE = "start the database of its `begin`, or correct the URL there"
 _FIX_DISK = "free space on the disk of the database of its `begin`"
@@ -237,10 +241,13 @@ async def unpruned(store: Store, retention: Retention) -> Finding | None:
     for entry in await store.find(Query(states=(State.SENT,)), limit=1):
         age = await store.now() - (entry.settled_at or await store.now())
         if age > 2 * retention.sent:
+            cause = "pruning is not running"
+            if is_external(entry):
+                cause += ", or the connector has not confirmed the message"
             return Finding(
                 about="retention.sent",
                 problem=f"the oldest sent message is {span(age)} old, but the retention is "
-                f"{span(retention.sent)}: pruning is not running, and the table grows",
+                f"{span(retention.sent)}: {cause}, and the table grows",
                 fix="run `postroom prune` once a day, or set automatic = true under [retention]",
             )
     return None
@@ -288,6 +295,45 @@ def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding
         fix="set POSTROOM_BROKER or `broker` in postroom.toml; to keep the file, set it to "
         f"{settings.broker}",
     )
+
+
+async def replication_status(store: Store, routes: Routes) -> ReplicationStatus | None:
+    """Return the state of the connector; None without an external route."""
+    if routes.external and isinstance(store, Replicating):
+        return await store.replication_status()
+    return None
+
+
+def replication(status: ReplicationStatus | None) -> Finding | None:
+    """Report why external routes are not published, or a slot that is far behind."""
+    if status is None:
+        return None
+    about = "external routes"
+    if status.problem is not None:
+        return Finding(about=about, problem=status.problem, fix=status.fix)
+    if (lag := status.lag_bytes or 0) < _MAX_LAG_BYTES:
+        return None
+    return Advice(
+        about=about,
+        problem=f"the connector is {lag / 2**30:.1f} GiB of write-ahead log behind, which the "
+        "server must keep",
+        fix="check its log in Kafka Connect; max_slot_wal_keep_size limits the disk space",
+    )
+
+
+def external_broker(settings: Settings, brokers: Mapping[str, Broker]) -> Finding | None:
+    """Report an external route whose configured broker is not Kafka."""
+    for route in Routes(settings.routes).external:
+        driver = brokers[route.broker].name
+        implicit = route.broker == DEFAULT_BROKER and settings.broker_is_implicit
+        if driver not in {"kafka", "memory"} and not implicit:
+            return Finding(
+                about=f"route {route.name}",
+                problem=f"it is external, so Debezium publishes it to Kafka, but its broker is "
+                f"{driver}",
+                fix="give it the broker that Kafka Connect writes to, or remove `external`",
+            )
+    return None
 
 
 def size_limit(name: str, broker: Broker, limits: Limits) -> Finding | None:

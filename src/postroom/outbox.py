@@ -22,6 +22,7 @@ from postroom.connections import (
 from postroom.connections.await_check import must_await
 from postroom.connections.clients import async_client, sync_client, unwrapped
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused, SettingsError
+from postroom.external import Replicating, check_message, unsupported
 from postroom.limits import Limits
 from postroom.message import Message
 from postroom.route import Routes
@@ -292,6 +293,9 @@ class _Encoder:
         self._destination_of = _by_type(routes)
         self._fans_out = any(len(route.places) > 1 for route in routes)
         self._local = store if isinstance(store, Local) else None
+        self._external = frozenset(route.name for route in routes.external)
+        self._unsupported = {name: unsupported(store, name) for name in self._external}
+        self._replicating = store if self._external and isinstance(store, Replicating) else None
 
     def database_check(self) -> Statement | None:
         """On the first call only, return a statement that checks for the store's database.
@@ -309,13 +313,14 @@ class _Encoder:
     def insert(self, messages: tuple[Message, ...]) -> Statement:
         """Return the statement that writes the messages."""
         destination_of = self._destination_of
-        return self.store.insert(
-            [
-                Addressed(place, each)
-                for each in messages
-                for place in destination_of(each.type).places
-            ]
-        )
+        rows = [
+            Addressed(place, each)
+            for each in messages
+            for place in destination_of(each.type).places
+        ]
+        if self._replicating is not None and any(row.route in self._external for row in rows):
+            return self._replicating.insert_external(rows, self._external)
+        return self.store.insert(rows)
 
     def messages(
         self, events: tuple[object, ...], options: PutOptions
@@ -327,6 +332,8 @@ class _Encoder:
         tracing = tracer()
         messages = tuple([self._message(event, options, not tracing.enabled) for event in events])
         self._limits.check(messages)
+        if self._external:
+            self._check_external(messages)
         if len(messages) > 1 and len({each.id for each in messages}) < len(messages):
             raise InvalidMessage("two messages of one call have the same id; put each once")
         return tracing.put(messages, self._limits.max_headers_bytes)
@@ -344,6 +351,13 @@ class _Encoder:
         """Raise PutRefused if one of the messages matches no route."""
         for each in messages:
             self._destination_of(each.type)
+
+    def _check_external(self, messages: tuple[Message, ...]) -> None:
+        for each in messages:
+            for route in self._external.intersection(self._destination_of(each.type).places):
+                if reason := self._unsupported[route]:
+                    raise PutRefused(reason)
+                check_message(each, route)
 
     def _message(self, event: object, options: PutOptions, copy_trace: bool) -> Message:
         limit = self._limits.max_headers_bytes

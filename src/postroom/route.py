@@ -43,10 +43,12 @@ class Route:
     """Count a message as sent when the broker drops it because its topic has no subscriber."""
     per_outbox: bool = False
     """Publish to `OUTBOX.TOPIC`, so that each tenant has its own topics and queues."""
+    external: bool = False
+    """Debezium publishes its messages from PostgreSQL's log; relays send only their replays."""
 
     @property
     def uses_broker(self) -> bool:
-        """Whether a relay publishes its messages."""
+        """Whether its messages are published to a broker."""
         return self.publish or not self.consumers
 
     @property
@@ -60,12 +62,22 @@ class Route:
         return self.publish and consumer in self.consumers
 
     def __post_init__(self) -> None:
-        """Check the field types and the CloudEvents source."""
+        """Check the field types, the CloudEvents source and the options of an external route."""
         check_fields(self)
         if self.cloudevents is not None and not is_source(self.cloudevents):
             raise ValueError(
                 f"cloudevents: {self.cloudevents!r} is not a valid event source; use a URI without "
                 "spaces, such as https://example.com/shop"
+            )
+        if not self.external:
+            return
+        for option in ("at_most_once", "cloudevents", "per_outbox"):
+            if getattr(self, option):
+                raise ValueError(f"{option} needs a relay: remove it, or remove external")
+        if not self.uses_broker:
+            raise ValueError(
+                "external: a route with consumers publishes nothing; add publish = true, or "
+                "remove external"
             )
 
 
@@ -86,7 +98,14 @@ class Routes:
                 f"a route cannot be called {taken[0]!r}: such names are reserved for the stored "
                 "messages of consumers; use `consumers` to route to them"
             )
+        if len({route.broker for route in named if route.external}) > 1:
+            raise ValueError("one connector publishes all external routes: give them one broker")
         self._routes = {route.name: route for route in named}
+
+    @property
+    def external(self) -> tuple[Route, ...]:
+        """The routes that a connector publishes."""
+        return tuple(route for route in self if route.external)
 
     def __iter__(self) -> Iterator[Route]:
         """Iterate over the routes in order."""

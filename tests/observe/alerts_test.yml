@@ -119,6 +119,21 @@ tests:
       - {eval_time: 7m, alertname: PostroomNotMonitored}
       - {eval_time: 10m, alertname: PostroomNotMonitored, exp_alerts: *not_monitored}
 
+  - name: a connector restarts, and later stays down
+    interval: 1m
+    input_series:
+      - {series: 'postroom_connector_up{outbox="shop"}', values: 1 0 0 1 1 0x10}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: PostroomConnectorDown}
+      - eval_time: 10m
+        alertname: PostroomConnectorDown
+        exp_alerts:
+          - exp_labels: {severity: critical, outbox: shop}
+            exp_annotations:
+              summary: Debezium does not publish the external routes
+              command: postroom doctor
+              runbook: guides/runbook.md#postroomconnectordown
+
   - name: 20%, 10% and 1% are late for an hour; exporters write the bucket as 5 or 5.0
     interval: 1m
     input_series:

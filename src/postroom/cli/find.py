@@ -23,6 +23,7 @@ from postroom.cli.output import (
     print_table,
 )
 from postroom.cli.runtime import Json, covers_all, examples, opened, opened_all, run
+from postroom.external import error_of
 from postroom.message import Entry, State
 from postroom.operations import Operations, Search, SearchResult
 from postroom.operations.dead_sources import NEVER
@@ -194,5 +195,5 @@ def _row(entry: Entry) -> tuple[object, ...]:
         place_of(entry.route),
         entry.state.value,
         entry.attempts,
-        first_line(entry.error),
+        first_line(error_of(entry)),
     )

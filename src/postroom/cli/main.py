@@ -11,6 +11,7 @@ from postroom.cli import (
     audit,
     console,
     dead,
+    debezium,
     doctor,
     find,
     held,
@@ -58,7 +59,7 @@ for part in (console.app, find.app, show.app):
     app.add_typer(part)
 app.add_typer(dead.app, name="dead")
 app.add_typer(held.app, name="held")
-for part in (replay.app, waiting.app, prune.app, audit.app, lab.app):
+for part in (replay.app, waiting.app, prune.app, audit.app, debezium.app, lab.app):
     app.add_typer(part)
 
 

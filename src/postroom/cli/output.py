@@ -13,6 +13,7 @@ from rich.table import Table
 from rich.text import Text
 
 from postroom._clock import span
+from postroom.external import error_of
 from postroom.message import Entry, Message
 from postroom.operations import Notice
 from postroom.operations.notices import with_outbox_option
@@ -212,7 +213,7 @@ def entry_document(entry: Entry) -> dict[str, Any]:
         "lane": entry.lane,
         "attempts": entry.attempts,
         "blocks": entry.blocks,
-        "error": entry.error,
+        "error": error_of(entry),
         "created_at": entry.created_at,
         "due_at": entry.due_at,
         "settled_at": entry.settled_at,

@@ -159,6 +159,8 @@ topic = "shop.orders"
 # publish = false
 # Publish to OUTBOX.TOPIC, so that each tenant has its own topics and queues:
 # per_outbox = false
+# Leave publishing to Debezium (PostgreSQL to Kafka); see `postroom debezium`:
+# external = false
 # Publish in the CloudEvents format too, with this source:
 # cloudevents = "https://example.com/shop"
 # [routes.retry]

@@ -50,6 +50,16 @@ groups:
           command: postroom status
           runbook: guides/runbook.md#postroombrokerdown
 
+      - alert: PostroomConnectorDown
+        expr: max by (outbox) (postroom_connector_up) == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Debezium does not publish the external routes
+          command: postroom doctor
+          runbook: guides/runbook.md#postroomconnectordown
+
       - alert: PostroomConsumerBehind
         # Kafka and RabbitMQ report no age, so a lag that does not shrink stands for one.
         expr: |

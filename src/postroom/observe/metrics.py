@@ -83,6 +83,10 @@ CONSUMER_LAG_AGE = _metric(
 )
 DATABASE_UP = _metric("gauge", "database.up", "consumer", "1 if the database could be read.")
 BROKER_UP = _metric("gauge", "broker.up", "broker", "1 if the broker can be used.")
+CONNECTOR_UP = _metric("gauge", "connector.up", "", "1 if external routes are being published.")
+CONNECTOR_LAG = _metric(
+    "gauge", "connector.lag_bytes", "", "Write-ahead log that the connector has not confirmed."
+)
 
 SENT = _metric("counter", "sent", "route", "Messages that the broker confirmed.")
 RETRIED = _metric("counter", "retried", "route", "Refused publishes that will be retried.")

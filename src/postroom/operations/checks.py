@@ -161,6 +161,7 @@ class _Checker:
         for consumer in available if self._probe else ():
             self._add(await doctor.database_mismatch(consumer))
         self._add(postroom.implicit_broker())
+        self._add(doctor.external_broker(postroom.settings, postroom.brokers))
         for name, broker in postroom.brokers.items():
             suffix = "" if name == DEFAULT_BROKER else f"S__{name.upper()}"
             own = [one for one in prepared if one.broker == name]
@@ -212,6 +213,8 @@ class _Checker:
         yield doctor.low_disk("store", store)
         async for one in doctor.diagnosed("store", store):
             yield one
+        if store is self._postroom.store:
+            yield doctor.replication(await doctor.replication_status(store, self._postroom.routes))
         if found := await doctor.unmigrated(name, store):
             self._warnings.append(found)
         if found := await doctor.alembic(name, store):

@@ -10,6 +10,7 @@ from typing import Literal, Protocol
 from postroom.broker import DeadLetter, DeadLetterLookup, Keeper
 from postroom.desk import Desk
 from postroom.errors import StoreError
+from postroom.external import error_of
 from postroom.message import Entry, Message, State, made_at
 from postroom.operations.changes import OperatorDesk
 from postroom.operations.groups import consumer_of_group
@@ -164,7 +165,7 @@ def message_of_row(entry: Entry) -> DeadMessage:
     """Return a row in the form that it shares with a broker's dead letter."""
     return DeadMessage(
         message=entry.message,
-        error=entry.error,
+        error=error_of(entry),
         attempts=entry.attempts,
         dead_at=entry.settled_at,
         consumer=consumer_of(entry.route),

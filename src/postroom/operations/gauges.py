@@ -65,6 +65,10 @@ def _add_outbox(values: "_Values", status: Status, routes: Collection[str]) -> N
     for name in sorted({*routes, *with_rows, *served}):
         empty = RouteStatus(name=name, counts=_NO_ROWS, oldest_at=None, errors=())
         values.add_route(with_rows.get(name, empty))
+    if (connector := status.replication) is not None:
+        values.add(metrics.CONNECTOR_UP, (), connector.problem is None)
+        if connector.lag_bytes is not None:
+            values.add(metrics.CONNECTOR_LAG, (), connector.lag_bytes)
 
 
 def _add_consumers(values: "_Values", status: Status) -> None:

@@ -10,7 +10,7 @@ from postroom.route import DEFAULT_BROKER
 
 _COMMAND = re.compile(
     r"(?:(?<=[`(])|(?<=: ))postroom (?=(?:init(?!` in an empty|` writes)|relay|consume|status"
-    r"|doctor|topology|find|show|dead|held|replay|retry|discard|prune|audit)\b)"
+    r"|doctor|topology|find|show|dead|held|replay|retry|discard|prune|audit|debezium)\b)"
 )
 
 

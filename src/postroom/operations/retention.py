@@ -9,8 +9,11 @@ from postroom._clock import LONGEST, span
 from postroom.app import Postroom
 from postroom.desk import Desk
 from postroom.errors import InvalidOperation
+from postroom.external import Replicating, is_external
+from postroom.message import State
 from postroom.operations.changes import desk_for, enforce_guard
 from postroom.operations.notices import Notice
+from postroom.store import Query
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +62,7 @@ class Prune:
 
     async def _run(self, desk: Desk, *, dry_run: bool) -> PruneResult:
         warnings = enforce_guard(self._duplicate_risk(), allow_duplicates=self._allow_duplicates)
+        began = datetime.now(UTC)
         if self._sent is None and self._inbox is None:
             kept = self._postroom.settings.retention
             sent, inbox = await desk.prune_old(sent=kept.sent, inbox=kept.inbox, dry_run=dry_run)
@@ -70,7 +74,25 @@ class Prune:
                 inbox_before=None if self._inbox is None else now - self._inbox,
                 dry_run=dry_run,
             )
+        if not dry_run:
+            warnings += await self._unconfirmed(desk, began)
         return PruneResult(sent=sent, inbox=inbox, warnings=tuple(warnings))
+
+    async def _unconfirmed(self, desk: Desk, began: datetime) -> list[Notice]:
+        """Say so if old messages of external routes were kept."""
+        age = self._sent
+        if age is None and self._inbox is None:
+            age = self._postroom.settings.retention.sent
+        if age is None or not isinstance(self._postroom.store, Replicating):
+            return []
+        old = Query(states=(State.SENT,), settled_before=began - age)
+        if not any(map(is_external, await desk.find(old, limit=1))):
+            return []
+        message = (
+            "old messages of external routes were kept, until a later prune finds that the "
+            "connector has confirmed them; `postroom doctor` checks the connector"
+        )
+        return [Notice(code="not_confirmed", message=message, level="note")]
 
     def _duplicate_risk(self) -> str | None:
         """Guard against pruning the ids of messages that can still be replayed."""

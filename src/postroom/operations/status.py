@@ -12,8 +12,16 @@ from postroom._redact import redacted
 from postroom.app import Postroom
 from postroom.broker import Broker, Introduced, Keeper, QueueStatus, TopicsIntroduced
 from postroom.consumer import Consumer
-from postroom.doctor import Finding, file_of, missing_queues
+from postroom.doctor import (
+    Advice,
+    Finding,
+    file_of,
+    missing_queues,
+    replication,
+    replication_status,
+)
 from postroom.errors import BrokerError, ListingUnavailable, StoreUnavailable, TopologyMissing
+from postroom.external import ReplicationStatus
 from postroom.message import Entry, State
 from postroom.operations.groups import consumer_of_group, introduce, own_queues
 from postroom.operations.notices import Notice, broker_title, counted, first_line
@@ -116,6 +124,8 @@ class Status:
     warnings: Sequence[Notice] = ()
     consumer_databases: Mapping[str, str | None] = field(default_factory=dict)
     """By consumer, why its own database cannot be read; None or missing if it can."""
+    replication: ReplicationStatus | None = None
+    """The state of the connector that publishes the external routes; None without such a route."""
 
     @property
     def health(self) -> HealthStatus:
@@ -193,6 +203,7 @@ async def build_status(
         if name not in consumer_databases
     } | {one.name: one for one in inboxes}
     routes = [route for route in sorted(stats.counts) if consumer_of(route) is None]
+    connector = await replication_status(postroom.store, postroom.routes)
     status = Status(
         at=datetime.now(UTC),
         store=redacted(postroom.settings.store),
@@ -211,9 +222,13 @@ async def build_status(
             *default_broker_warning(postroom.implicit_broker()),
             *broker_warnings(postroom, brokers),
             *(untested_brokers(postroom) if passive else ()),
+            *_replication_notices(postroom, connector),
         ),
         consumer_databases=consumer_databases,
+        replication=connector,
     )
+    if (stopped := replication(connector)) and not isinstance(stopped, Advice):
+        findings = [*findings, stopped]
     limits = postroom.settings.health
     unsent_age = limits.max_age if max_age is None else max_age
     queued_age = limits.max_queue_age if max_age is None else max_age
@@ -361,6 +376,19 @@ def untested_brokers(postroom: Postroom) -> Iterator[Notice]:
         if not can_ping(broker) and not isinstance(broker, Keeper):
             text = f"{broker_title(name)} was not tested, because its ping may write"
             yield Notice(code="broker_not_tested", message=text)
+
+
+def _replication_notices(postroom: Postroom, status: ReplicationStatus | None) -> Iterator[Notice]:
+    """Say what `sent` means for the external routes, and warn of a slot that is far behind."""
+    if status is None:
+        return
+    names = ", ".join(route.name for route in postroom.routes.external)
+    text = f"messages of external routes ({names}) count as sent from their put"
+    if status.lag_bytes is not None:
+        text += f"; the connector is {status.lag_bytes:,} bytes of write-ahead log behind"
+    yield Notice(code="external_routes", message=text, level="note")
+    if isinstance(found := replication(status), Advice):
+        yield Notice(code="replication_lag", message=_sentence(found))
 
 
 def default_broker_warning(found: Finding | None) -> Sequence[Notice]:

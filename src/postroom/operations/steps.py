@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 
 from postroom._redact import redacted
 from postroom.chain import CAUSATION, header_of
+from postroom.external import is_external
 from postroom.message import Entry, State
 from postroom.operations.evidence import Evidence
 from postroom.operations.interventions import Intervention, discard_at_mark, interventions
@@ -99,7 +100,7 @@ def _row_steps(evidence: Evidence, row: Entry) -> Iterator[TimelineStep]:
         text = f"{counted(row.attempts, 'attempt')} failed"
         yield TimelineStep(kind="failed", at=None, text=text, route=route, error=row.error)
     if row.state is State.SENT and not stored:
-        text = "confirmed by the broker"
+        text = "left to Debezium" if is_external(row) else "confirmed by the broker"
         yield TimelineStep(kind="sent", at=row.settled_at, text=text, route=route)
     elif row.state is State.SENT and consumer_of(route) not in evidence.handled:
         yield TimelineStep(kind="handled", at=row.settled_at, text="handled", route=route)

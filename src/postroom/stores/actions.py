@@ -92,6 +92,8 @@ class Cutoffs:
     sent_before: datetime | None
     inbox_before: datetime | Mapping[str, datetime] | None
     actor: str
+    horizon: int | None = None
+    """Rows of external routes are pruned only if they were written before this transaction."""
 
     @property
     def detail(self) -> str:

@@ -1,5 +1,6 @@
 """Convert between Postroom messages and Kafka records."""
 
+import json
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from functools import lru_cache
@@ -16,13 +17,15 @@ PREFIX = "postroom-"
 ID, TYPE, CONTENT_TYPE = "postroom-id", "postroom-type", "postroom-content-type"
 VERSION = "postroom-version"
 DELIVER_AT, EXPIRES_AT = "postroom-deliver-at", "postroom-expires-at"
+HEADERS = "postroom-headers"
+"""All of a message's headers as a JSON object: Debezium cannot split that column."""
 
 # Extra headers of a dead letter: its origin and the reason.
 TOPIC, PARTITION, OFFSET = "postroom-topic", "postroom-partition", "postroom-offset"
 REASON, DIED_AT, GROUP = "postroom-reason", "postroom-died-at", "postroom-group"
 
 RESERVED = frozenset(
-    {ID, TYPE, CONTENT_TYPE, VERSION, DELIVER_AT, EXPIRES_AT}
+    {ID, TYPE, CONTENT_TYPE, VERSION, DELIVER_AT, EXPIRES_AT, HEADERS}
     | {TOPIC, PARTITION, OFFSET, REASON, DIED_AT, GROUP}
 )
 _ESCAPE = "postroom-header-"
@@ -161,7 +164,7 @@ def message_of(
         topic=decode_text(reserved[TOPIC]) if TOPIC in reserved else topic,
         key=None if key is None else decode_text(key),
         version=_number(reserved.get(VERSION)),
-        headers=_user_headers(found),
+        headers=_user_headers(found) if HEADERS not in reserved else _unpacked(reserved, found),
         deliver_at=_moment(reserved.get(DELIVER_AT)),
         expires_at=_moment(reserved.get(EXPIRES_AT)),
     )
@@ -213,6 +216,17 @@ def _user_headers(found: Mapping[str, bytes]) -> Mapping[str, str]:
         _EVENTS.received(name) or name.removeprefix(_ESCAPE): decode_text(data)
         for name, data in found.items()
     }
+
+
+def _unpacked(reserved: Mapping[str, bytes], found: Mapping[str, bytes]) -> Mapping[str, str]:
+    """Add the headers in `postroom-headers`; unless it is an object of strings, keep it as is."""
+    text = decode_text(reserved[HEADERS])
+    try:
+        packed = json.loads(text)
+        "".join([*packed, *packed.values()]).encode()
+    except (ValueError, TypeError, AttributeError, RecursionError):
+        packed = {HEADERS: text}
+    return {**packed, **_user_headers(found)}
 
 
 def _bytes(value: object) -> bytes | None:

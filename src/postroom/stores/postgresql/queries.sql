@@ -926,8 +926,8 @@ select count(*) from gone;
 
 -- name: prune-sent
 with old as materialized (
-    select seq, settled_at from postroom_outbox
-    where state = 'sent' and settled_at >= :after and settled_at < :before
+    select seq, settled_at from postroom_outbox as entry
+    where state = 'sent' and settled_at >= :after and settled_at < :before and {prunable}
     order by settled_at limit :limit
     for update skip locked
 ),
@@ -1062,3 +1062,99 @@ select to_regclass(:name) is not null;
 
 -- name: catalog-valid
 select indisvalid from pg_index where indexrelid = to_regclass(:name);
+
+-- name: external-mark
+'[postroom-external]';
+
+-- name: is-external
+error = {external-mark} and attempts = 0;
+
+-- name: insert-external
+-- The rows of external routes are sent from the start, and wake no relay.
+insert into postroom_outbox
+    (id, route, lane, state, version, due_at, deliver_at, expires_at, created_at, settled_at,
+     key, type, topic, content_type, error, headers, payload)
+select
+    new.id, new.route, new.lane,
+    case when new.external then 'sent' when new.deliver_at > clock.now then 'scheduled'
+        else 'ready' end,
+    new.version,
+    case when new.deliver_at > clock.now then new.deliver_at end,
+    new.deliver_at, new.expires_at, clock.now,
+    case when new.external then clock.now end,
+    new.key, new.type, new.topic, new.content_type,
+    case when new.external then {external-mark} end,
+    new.headers, new.payload
+from (
+    select {now} + case when false = any (cast(:externals as boolean[])) then {wake} else 0 end
+) as clock (now),
+    unnest(
+        cast(:ids as text[]), cast(:routes as text[]), cast(:lanes as smallint[]),
+        cast(:versions as bigint[]), cast(:deliver_ats as bigint[]),
+        cast(:expires_ats as bigint[]), cast(:keys as text[]), cast(:types as text[]),
+        cast(:topics as text[]), cast(:content_types as text[]), cast(:headers as text[]),
+        cast(:payloads as bytea[]), cast(:externals as boolean[])
+    ) with ordinality as new
+        (id, route, lane, version, deliver_at, expires_at, key, type, topic, content_type,
+         headers, payload, external, place)
+order by new.place;
+
+-- name: replication-source
+-- Slot names are short and shared by all databases of a server, hence the hash.
+select 'postroom' || '_' || left(encode(sha256(convert_to(
+        current_database() || '/' || nspname || '/' || relname, 'UTF8'
+    )), 'hex'), 12) as name,
+    cast(current_user as text) as role, cast(current_database() as text) as database,
+    cast(nspname as text) as schema, cast(relname as text) as relation
+from pg_class join pg_namespace on pg_namespace.oid = relnamespace
+where pg_class.oid = cast('postroom_outbox' as regclass);
+
+-- name: replication-status
+-- Every transaction before `horizon` has ended before the slot's confirmed position.
+-- `to_jsonb`, because older servers lack the column `rowfilter`.
+select source.name,
+    cast(current_setting('server_version_num') as integer) as version,
+    current_setting('wal_level') as wal_level,
+    (
+        select pubinsert and not pubupdate and not pubdelete
+            and strpos(coalesce(to_jsonb(published) ->> 'rowfilter', ''), {external-mark}) > 0
+        from pg_publication join pg_publication_tables as published using (pubname)
+        where pubname = source.name and schemaname = source.schema and tablename = source.relation
+    ) as publishes,
+    slot.slot_name is not null as has_slot,
+    slot.wal_status = 'lost' as lost,
+    slot.active_pid as reader,
+    cast(cast(slot.catalog_xmin as text) as bigint) as horizon,
+    case when slot.wal_status <> 'lost'
+        then cast(slot.confirmed_flush_lsn - '0/0' as bigint) end as confirmed,
+    cast(case when pg_is_in_recovery() then pg_last_wal_replay_lsn()
+        else pg_current_wal_insert_lsn() end - '0/0' as bigint) as position
+from ({replication-source}) as source
+left join pg_replication_slots as slot on slot.slot_name = source.name;
+
+-- name: unconfirmed
+-- Transaction ids wrap around, so a very old row can have a large negative age.
+age(entry.xmin) between -100000000 and age(cast(cast(cast(:horizon as bigint) as text) as xid));
+
+-- name: replication-stalled
+-- Samples the newest of the old rows. An open transaction holds the horizon back, so rows that are
+-- newer than the oldest one prove nothing.
+select true from (
+    select xmin, error, attempts from postroom_outbox
+    where state = 'sent' and settled_at < (select {now}) - cast(:stall as bigint)
+    order by settled_at desc limit 1000
+) as entry
+where {is-external} and {unconfirmed}
+    and age(entry.xmin) > age(xid(pg_snapshot_xmin(pg_current_snapshot())))
+limit 1;
+
+-- name: last-detail
+select detail from postroom_audit where action = :action order by number desc limit 1;
+
+-- name: prunable
+-- Without a horizon, no row of an external route is known to be published.
+(({is-external}) is not true or cast(:horizon as bigint) is not null and not ({unconfirmed}));
+
+-- name: count-sent-before
+select count(*) from postroom_outbox as entry
+where state = 'sent' and settled_at < :before and {prunable};

@@ -1,7 +1,7 @@
 """Build the statements that run in the caller's transaction."""
 
 import secrets
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from postroom.statement import Statement
 from postroom.store import Addressed
@@ -40,6 +40,16 @@ def insert(sql: Mapping[str, str], messages: Sequence[Addressed], now: int | Non
         return Statement(sql["insert-many"], [], "insert")
     many = {name: [row[column] for row in rows] for name, column in _ARRAYS.items()}
     return Statement(sql["insert-many"], [{**many, "now": now}], "insert")
+
+
+def insert_external(
+    sql: Mapping[str, str], messages: Sequence[Addressed], routes: Collection[str], now: int | None
+) -> Statement:
+    """Return one statement for all rows, in which those of these routes are sent and marked."""
+    rows = [new_row(message, 0) for message in messages]
+    many = {name: [row[column] for row in rows] for name, column in _ARRAYS.items()}
+    many["externals"] = [message.route in routes for message in messages]
+    return Statement(sql["insert-external"], [{**many, "now": now}], "insert")
 
 
 def statement(

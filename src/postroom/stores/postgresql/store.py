@@ -14,13 +14,14 @@ from postroom._clock import Clock, SystemClock, from_micros, to_micros
 from postroom.connections.sqlstates import sqlstate
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
+from postroom.external import ReplicationSource, ReplicationStatus
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
 from postroom.statement import Statement
 from postroom.store import Addressed, StoreFeatures, Swept
 from postroom.stores.passwords import Password
-from postroom.stores.postgresql import reading, settling, statements, sweeping
+from postroom.stores.postgresql import reading, replication, settling, statements, sweeping
 from postroom.stores.postgresql.database import Database, Patience
 from postroom.stores.postgresql.dialect import PostgresqlDialect
 from postroom.stores.postgresql.drift import find_drift
@@ -132,6 +133,10 @@ class PostgresqlStore(SqlStore):
         """Return the statement that adds these rows, in this order."""
         return statements.insert(self._sql, messages, self._now())
 
+    def insert_external(self, messages: Sequence[Addressed], routes: Collection[str]) -> Statement:
+        """Return the statement of `insert`, but with the rows of these routes sent and marked."""
+        return statements.insert_external(self._sql, messages, routes, self._now())
+
     def _statement(self, name: str, rows: Sequence[Values]) -> Statement:
         return statements.statement(self._sql, name, rows, self._now())
 
@@ -195,6 +200,20 @@ class PostgresqlStore(SqlStore):
         """Return how the tables differ from what the applied migrations create."""
         version = len(await self._applied())
         return await self._database.read(lambda tx: find_drift(tx, self._names, version), slow=True)
+
+    # External routes
+
+    async def replication_source(self) -> ReplicationSource:
+        """Return where a connector finds the rows of external routes."""
+        return await self._database.read(lambda tx: replication.source(tx, self.dsn))
+
+    async def replication_status(self) -> ReplicationStatus:
+        """Inspect the server, the publication and the slot; changes nothing."""
+        return await self._database.read(replication.status, slow=True)
+
+    async def _confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:
+        find = partial(replication.confirmed_horizon, actor=actor, dry_run=dry_run)
+        return await (self._database.read(find) if dry_run else self._database.write(find))
 
     # Methods for the relay
 

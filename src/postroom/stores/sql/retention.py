@@ -35,7 +35,9 @@ async def count(tx: Transaction, cutoffs: Cutoffs) -> tuple[int, int]:
     """Return how many sent rows and inbox rows a prune would delete."""
     sent = inbox = 0
     if cutoffs.sent_before is not None:
-        sent = await tx.value("count-sent-before", before=micros(cutoffs.sent_before))
+        sent = await tx.value(
+            "count-sent-before", before=micros(cutoffs.sent_before), horizon=cutoffs.horizon
+        )
     for consumer, before in await _inboxes(tx, cutoffs):
         inbox += await tx.value("count-inbox-before", consumer=consumer, before=micros(before))
     return sent, inbox
@@ -56,6 +58,7 @@ async def step(
             "prune-sent",
             after=progress.sent_after,
             before=micros(cutoffs.sent_before),
+            horizon=cutoffs.horizon,
             limit=limit,
         )
     if progress.inboxes is None:

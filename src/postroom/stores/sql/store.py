@@ -182,7 +182,12 @@ class SqlStore(SqlWriter):
         prune.
         """
         dialect = self._dialect
-        cutoffs = Cutoffs(sent_before=sent_before, inbox_before=inbox_before, actor=actor)
+        horizon = None
+        if sent_before is not None:
+            horizon = await self._confirmed_horizon(actor=actor, dry_run=dry_run)
+        cutoffs = Cutoffs(
+            sent_before=sent_before, inbox_before=inbox_before, actor=actor, horizon=horizon
+        )
         if dry_run:
             return await dialect.read(lambda tx: retention.count(tx, cutoffs), admin=True)
         progress = retention.Progress()
@@ -190,6 +195,11 @@ class SqlStore(SqlWriter):
         while not progress.done:
             progress = await dialect.write(partial(step, previous=progress), admin=True)
         return progress.sent, progress.inbox
+
+    async def _confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:
+        """Return `Cutoffs.horizon`; a store with external routes overrides this."""
+        del actor, dry_run
+        return None
 
     async def record(self, action: str, *, actor: str, detail: str, count: int) -> None:
         """Add a change that was made elsewhere to the audit log."""

@@ -1,0 +1,116 @@
+"""The contract for external routes, which a change data capture connector publishes.
+
+Their rows are inserted as sent, so that no relay takes them, and with a mark by which the
+database passes only them to the connector.
+"""
+
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Protocol, runtime_checkable
+
+from postroom.errors import InvalidMessage
+from postroom.message import Entry, Message, State
+from postroom.statement import Statement
+from postroom.store import Addressed, driver_of
+
+MARK = "[postroom-external]"
+"""The `error` column of such a row; equals the query `external-mark`.
+
+A publication cannot filter by route or state, because those columns have user-defined types.
+"""
+STALL = timedelta(minutes=10)
+"""How long a connector may leave a message unconfirmed; by default it confirms once a minute."""
+_TOPIC = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicationSource:
+    """The table that a connector reads."""
+
+    name: str
+    """The name of the slot, the publication and the connector; unique for the table."""
+    host: str
+    port: int
+    sslmode: str | None
+    user: str
+    database: str
+    schema: str
+    table: str
+    row_filter: str
+    """The SQL condition that selects the rows of external routes."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplicationStatus:
+    """What the database knows about the connector."""
+
+    problem: str | None
+    """Why messages are not being published; None if no reason is known."""
+    fix: str
+    position: int
+    """The end of the write-ahead log, in bytes."""
+    confirmed: int | None
+    """The position that the connector has confirmed; None without a usable slot."""
+    reader: int | None
+    """The id of the server process that streams to the connector; None if it is not connected."""
+
+    @property
+    def lag_bytes(self) -> int | None:
+        """The size of the log that the connector has not confirmed."""
+        return None if self.confirmed is None else max(self.position - self.confirmed, 0)
+
+
+@runtime_checkable
+class Replicating(Protocol):
+    """Optional: a store whose rows a connector can read from the database's log."""
+
+    def insert_external(self, messages: Sequence[Addressed], routes: Collection[str]) -> Statement:
+        """Return the statement of `insert`, but with the rows of these routes sent and marked."""
+        ...
+
+    async def replication_source(self) -> ReplicationSource:
+        """Return where a connector finds the rows."""
+        ...
+
+    async def replication_status(self) -> ReplicationStatus:
+        """Inspect the server, the publication and the slot; changes nothing."""
+        ...
+
+
+def is_external(entry: Entry) -> bool:
+    """Return whether the row was left to the connector, which may not have published it yet."""
+    return entry.error == MARK and entry.state is State.SENT
+
+
+def error_of(entry: Entry) -> str | None:
+    """Return the row's error for display; the mark is none."""
+    return None if is_external(entry) else entry.error
+
+
+def unsupported(store: object, route: str) -> str | None:
+    """Return why an external route cannot use this store; None if it can.
+
+    In the memory store it is an ordinary route, so that tests need no connector.
+    """
+    if isinstance(store, Replicating) or (driver := driver_of(store)) == "memory":
+        return None
+    return (
+        f"route {route!r} is external, which needs PostgreSQL, but the store is "
+        f"{driver or type(store).__name__}: remove `external`, and run a relay"
+    )
+
+
+def check_message(message: Message, route: str) -> None:
+    """Raise InvalidMessage if the connector could not publish the message as a relay would."""
+    if message.deliver_at is not None or message.expires_at is not None:
+        raise InvalidMessage(
+            f"route {route!r} is external, and its connector can neither schedule nor expire a "
+            f"message: omit deliver_at and expires_at, or give {message.type} another route"
+        )
+    if not _TOPIC.fullmatch(message.topic):
+        raise InvalidMessage(
+            f"{message.topic[:100]!r} is not a valid Kafka topic, and would stop the connector of "
+            f"route {route!r}: use up to 249 letters, digits and the characters . _ -"
+        )

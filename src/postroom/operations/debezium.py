@@ -1,0 +1,149 @@
+"""Build the Debezium connector's configuration, and the SQL that it needs."""
+
+import asyncio
+import re
+from typing import Any
+
+from postroom.app import Postroom
+from postroom.errors import SettingsError
+from postroom.external import Replicating, ReplicationSource
+
+PASSWORD = "${env:DEBEZIUM_PASSWORD}"  # noqa: S105 - a reference that Kafka Connect resolves
+_POLL_INTERVAL = 0.25
+_STRINGS = "org.apache.kafka.connect.storage.StringConverter"
+_TRANSFORMS = "org.apache.kafka.connect.transforms"
+_HEADERS = {
+    "id": "postroom-id",
+    "type": "postroom-type",
+    "content_type": "postroom-content-type",
+    "version": "postroom-version",
+    "seq": "postroom-seq",
+    "headers": "postroom-headers",
+}
+"""The Kafka header of each column."""
+
+
+def replicating(postroom: Postroom) -> Replicating:
+    """Return the store. Raises SettingsError unless Debezium can read it."""
+    if not isinstance(postroom.store, Replicating):
+        raise SettingsError(
+            f"Debezium needs a PostgreSQL store, not {postroom.store.name}: set `store` in "
+            "postroom.toml, or POSTROOM_STORE"
+        )
+    return postroom.store
+
+
+def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
+    """Return the body of `POST /connectors`; `outbox` is the outbox's name, if it has one."""
+    if not re.fullmatch(r"[A-Za-z0-9_-]+", source.schema):
+        raise SettingsError(
+            f"Debezium's table filters cannot name the schema {source.schema!r}: use one of "
+            "letters, digits, _ and -"
+        )
+    table = f"{source.schema}.{source.table}"
+    config = {
+        "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
+        "database.hostname": source.host,
+        "database.port": str(source.port),
+        "database.user": source.user,
+        "database.password": PASSWORD,
+        "database.dbname": source.database,
+        **({} if source.sslmode is None else {"database.sslmode": source.sslmode}),
+        "topic.prefix": source.name,
+        "plugin.name": "pgoutput",
+        "slot.name": source.name,
+        "publication.name": source.name,
+        # A publication that Debezium creates has no row filter.
+        "publication.autocreate.mode": "disabled",
+        "table.include.list": table.replace(".", r"\."),
+        # A new or lost slot lacks the earlier rows, so they are read from the table, in order.
+        "snapshot.mode": "when_needed",
+        "snapshot.select.statement.overrides": table,
+        f"snapshot.select.statement.overrides.{table}": (
+            f"select * from {_table(source)} where {source.row_filter} order by seq"  # noqa: S608
+        ),
+        # Without traffic the slot would not advance, and the server would keep its whole log.
+        "heartbeat.interval.ms": "10000",
+        "heartbeat.action.query": "select pg_logical_emit_message(true, 'postroom', '')",
+        "message.prefix.exclude.list": ".*",
+        "extended.headers.enabled": "false",
+        "errors.tolerance": "none",
+        "producer.override.acks": "all",
+        "producer.override.enable.idempotence": "true",
+        "key.converter": _STRINGS,
+        "header.converter": _STRINGS,
+        "value.converter": "io.debezium.converters.BinaryDataConverter",
+        "value.converter.delegate.converter.type": "org.apache.kafka.connect.json.JsonConverter",
+        "value.converter.delegate.converter.type.schemas.enable": "false",
+        **_transforms(outbox),
+    }
+    return {"name": source.name, "config": config}
+
+
+def _transforms(outbox: str | None) -> dict[str, str]:
+    transforms = {
+        "outbox": {
+            "type": "io.debezium.transforms.outbox.EventRouter",
+            "table.field.event.key": "key",
+            "table.fields.additional.placement": ",".join(
+                f"{column}:header:{header}" for column, header in _HEADERS.items()
+            ),
+            "route.by.field": "topic",
+            "route.topic.replacement": "${routedByValue}",
+        },
+        # The router's own header would hide a user's header of that name.
+        "id": {"type": f"{_TRANSFORMS}.DropHeaders", "headers": "id"},
+    }
+    if outbox is not None:
+        transforms["name"] = {
+            "type": f"{_TRANSFORMS}.InsertHeader",
+            "header": "postroom-outbox",
+            # Quoted, or a name such as 007 would be read as a number.
+            "value.literal": f'"{outbox}"',
+        }
+    return {"transforms": ",".join(transforms)} | {
+        f"transforms.{name}.{key}": value
+        for name, settings in transforms.items()
+        for key, value in settings.items()
+    }
+
+
+def setup_sql(source: ReplicationSource) -> str:
+    """Return the statement that creates the publication."""
+    return (
+        f"create publication {source.name} for table {_table(source)}\n"
+        f"    where ({source.row_filter})\n"
+        "    with (publish = 'insert');"
+    )
+
+
+def removal_sql(source: ReplicationSource) -> str:
+    """Return the statements that drop the slot and publication, and let the rows be pruned."""
+    return (
+        "select pg_drop_replication_slot(slot_name) from pg_replication_slots\n"  # noqa: S608
+        f"    where slot_name = '{source.name}';\n"
+        f"drop publication if exists {source.name};\n"
+        f"update {_table(source)} set error = null where {source.row_filter};"
+    )
+
+
+async def wait_until_published(store: Replicating) -> None:
+    """Return once the connector has confirmed everything that was committed before this call.
+
+    Waits for a connector that is starting.
+    """
+    reader, target = None, 0
+    while True:
+        status = await store.replication_status()
+        if status.problem is not None or status.confirmed is None:
+            reader = None
+        elif status.reader != reader:
+            # Another reader may have a new slot, whose position says nothing about its snapshot.
+            reader, target = status.reader, max(status.position, status.confirmed)
+        elif status.confirmed > target:
+            return
+        await asyncio.sleep(_POLL_INTERVAL)
+
+
+def _table(source: ReplicationSource) -> str:
+    return ".".join('"' + name.replace('"', '""') + '"' for name in (source.schema, source.table))

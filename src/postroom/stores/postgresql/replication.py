@@ -1,0 +1,111 @@
+"""Inspect the replication slot of external routes, and prune the rows that it has confirmed."""
+
+import os
+from typing import Any
+
+from postroom._clock import span, span_micros
+from postroom.external import STALL, ReplicationSource, ReplicationStatus
+from postroom.stores.postgresql.transaction import Transaction
+from postroom.stores.postgresql.url import parse_url
+from postroom.stores.sql.admin import record
+
+_ROW_FILTERS = 150000
+"""The first server version whose publications can filter rows."""
+_PORT = 5432
+_OBSERVED = "observe"
+"""The audit action that records where the slot stood when a prune first saw its reader."""
+_SQL = "run the output of `postroom debezium --sql`"
+_RESEND = "it then publishes all retained messages of external routes"
+
+
+async def source(tx: Transaction, dsn: str) -> ReplicationSource:
+    """Return the table's location, with the URL's first host."""
+    ((name, user, database, schema, table),) = await tx.rows("replication-source")
+    url = parse_url(dsn, os.environ)
+    host, port = url.hosts[0] if url.hosts else ("", None)
+    return ReplicationSource(
+        name=name,
+        # JDBC cannot use a Unix socket.
+        host=host if host and not host.startswith("/") else "localhost",
+        port=port or int(url.options.get("port", _PORT)),
+        sslmode=url.options.get("sslmode"),
+        user=user,
+        database=database,
+        schema=schema,
+        table=table,
+        row_filter=tx.sql["is-external"],
+    )
+
+
+async def status(tx: Transaction) -> ReplicationStatus:
+    """Return the slot's position, and the first reason why nothing is published."""
+    (row,) = await tx.rows("replication-status")
+    problem, fix = _server_problem(row) or _slot_problem(row) or (None, "")
+    if problem is None and await tx.value(
+        "replication-stalled", stall=span_micros(STALL), horizon=row["horizon"]
+    ):
+        problem = f"the connector has not confirmed a message that was put over {span(STALL)} ago"
+        fix = "check its log in Kafka Connect, and that the topics exist"
+    return ReplicationStatus(
+        problem=problem,
+        fix=fix,
+        position=row["position"],
+        confirmed=row["confirmed"],
+        reader=row["reader"],
+    )
+
+
+def _server_problem(row: Any) -> tuple[str, str] | None:
+    if row["version"] < _ROW_FILTERS:
+        return "the server cannot filter a publication's rows", "upgrade to PostgreSQL 15 or newer"
+    if row["wal_level"] != "logical":
+        return (
+            f"wal_level is {row['wal_level']}, so no connector can read the messages",
+            "set wal_level = logical, and restart PostgreSQL",
+        )
+    if row["publishes"] is None:
+        return f"the publication {row['name']} is missing, or lacks the outbox table", _SQL
+    if not row["publishes"]:
+        return (
+            f"the publication {row['name']} does not select just the inserts of external routes",
+            f"drop it, and {_SQL}",
+        )
+    return None
+
+
+def _slot_problem(row: Any) -> tuple[str, str] | None:
+    slot = f"the replication slot {row['name']}"
+    if not row["has_slot"]:
+        return (
+            f"{slot} does not exist, so no connector publishes the messages",
+            f"create or restart the connector of `postroom debezium`; {_RESEND}",
+        )
+    if row["lost"]:
+        return (
+            f"{slot} was invalidated, so no connector publishes the messages",
+            f"drop it with pg_drop_replication_slot, and restart the connector; {_RESEND}",
+        )
+    if row["reader"] is None or row["confirmed"] is None:
+        return (
+            f"no connector reads {slot}, so messages wait and the write-ahead log grows",
+            "start the connector, or wait until it has finished its snapshot",
+        )
+    return None
+
+
+async def confirmed_horizon(tx: Transaction, *, actor: str, dry_run: bool) -> int | None:
+    """Return a transaction id before which all messages are in Kafka; None if that is unknown.
+
+    A new slot starts at the end of the log, although its snapshot may never have been published.
+    So its position counts only once it has advanced under the same reader since an earlier call.
+    """
+    (row,) = await tx.rows("replication-status")
+    if _server_problem(row) or _slot_problem(row):
+        return None
+    reader = f"slot {row['name']}, read by process {row['reader']}, at position "
+    earlier = await tx.value("last-detail", action=_OBSERVED) or ""
+    if earlier.startswith(reader):
+        return row["horizon"] if row["confirmed"] > int(earlier.removeprefix(reader)) else None
+    if not dry_run:
+        await record(tx, _OBSERVED, actor, f"{reader}{row['confirmed']}", 0)
+    return None

@@ -1,0 +1,142 @@
+"""What the store concludes from a replication slot, with pg_recvlogical as the connector."""
+
+import signal
+import subprocess
+from datetime import UTC, datetime, timedelta
+
+import psycopg
+import pytest
+
+from postroom import Message, Route, Routes, SyncOutbox
+from postroom.lab.servers import postgresql
+from postroom.operations.debezium import setup_sql
+from postroom.stores.postgresql import PostgresqlStore
+from tests.servers import Server, needed
+from tests.waiting import until
+
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(300)]
+
+VERSIONS = [
+    Server(str(number), str(folder))
+    for number, folder in enumerate(postgresql.installed())
+    if (folder / "pg_recvlogical").exists()
+]
+
+
+class Slot:
+    def __init__(self, server, connection, store, name):
+        self.server, self.connection, self.store, self.name = server, connection, store, name
+        self.reader = None
+
+    def put(self):
+        outbox = SyncOutbox(self.store, routes=Routes([Route(external=True)]))
+        with self.connection.transaction():
+            outbox.put(self.connection, Message(type="order.placed", payload=b"{}"))
+            self.connection.execute(
+                "update postroom_outbox set settled_at = settled_at - 3600000000"
+                " where seq = (select max(seq) from postroom_outbox)"
+            )
+
+    def create(self):
+        self.connection.execute(
+            "select pg_create_logical_replication_slot(%s, 'pgoutput')", [self.name]
+        )
+
+    async def read(self, *, confirm):
+        interval = "1" if confirm else "0"
+        self.reader = subprocess.Popen(  # noqa: ASYNC220
+            [
+                *(self.server.binaries / "pg_recvlogical", "-d", self.server.url, "-S", self.name),
+                *("--start", "--no-loop", "-f", "-", "-F", interval, "-s", interval),
+                *("-o", "proto_version=1", "-o", f"publication_names={self.name}"),
+            ],
+            stdout=subprocess.DEVNULL,
+        )
+        await until(self._has_reader)
+
+    async def _has_reader(self):
+        return (await self.store.replication_status()).reader
+
+    async def problem(self):
+        return (await self.store.replication_status()).problem
+
+    async def prune(self, *, dry_run=False):
+        self.connection.execute("checkpoint")  # lets the slot's oldest transaction advance
+        before = datetime.now(UTC) + timedelta(hours=1)
+        sent, _ = await self.store.prune(
+            sent_before=before, inbox_before=None, limit=10, actor="test", dry_run=dry_run
+        )
+        return sent
+
+
+@pytest.fixture(params=needed(VERSIONS, "pg_recvlogical"))
+async def slot(request):
+    binaries = postgresql.installed()[int(request.param.name)]
+    server = postgresql.PostgresqlServer(binaries, settings={"wal_level": "logical"})
+    store, made = PostgresqlStore(server.url), None
+    try:
+        server.start()
+        await store.open()
+        await store.migrate()
+        with psycopg.connect(server.url, autocommit=True) as connection:
+            made = Slot(server, connection, store, (await store.replication_source()).name)
+            yield made
+    finally:
+        if made is not None and made.reader is not None:
+            made.reader.kill()
+            made.reader.wait()
+        await store.close()
+        server.remove()
+
+
+async def test_each_missing_part_is_reported_and_keeps_the_rows(slot):
+    run = slot.connection.execute
+    slot.put()
+
+    assert "is missing" in await slot.problem()
+    run(f"create publication {slot.name} for table postroom_outbox")
+    assert "just the inserts of external routes" in await slot.problem()
+    run(f"drop publication {slot.name}")
+    run(setup_sql(await slot.store.replication_source()))
+    assert "does not exist" in await slot.problem()
+    slot.create()
+    assert "no connector reads" in await slot.problem()
+    assert await slot.prune() == 0
+
+    run("alter system set max_slot_wal_keep_size = 0")
+    run("select pg_reload_conf()")
+
+    async def invalidated():
+        run("select pg_logical_emit_message(true, 'test', ''), pg_switch_wal()")
+        assert await slot.prune() == 0
+        return "invalidated" in await slot.problem()
+
+    await until(invalidated)
+    assert (await slot.store.replication_status()).lag_bytes is None
+
+
+async def test_a_new_slot_that_never_advances_proves_nothing(slot):
+    slot.connection.execute(setup_sql(await slot.store.replication_source()))
+    slot.put()
+    slot.create()
+    await slot.read(confirm=False)
+    slot.reader.send_signal(signal.SIGSTOP)
+
+    assert [await slot.prune(), await slot.prune(), await slot.prune()] == [0, 0, 0]
+
+
+async def test_only_confirmed_rows_are_pruned_and_a_stalled_reader_is_reported(slot):
+    slot.connection.execute(setup_sql(await slot.store.replication_source()))
+    slot.create()
+    await slot.read(confirm=True)
+    assert await slot.prune() == 0
+    slot.put()
+
+    await until(lambda: slot.prune(dry_run=True))
+    assert await slot.problem() is None
+    slot.reader.send_signal(signal.SIGSTOP)
+    slot.put()
+
+    assert [await slot.prune(), await slot.prune()] == [1, 0]
+    assert "has not confirmed a message" in await slot.problem()
+    assert (await slot.store.replication_status()).lag_bytes > 0
