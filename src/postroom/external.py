@@ -50,7 +50,7 @@ class ReplicationStatus:
     """Why messages are not being published; None if no reason is known."""
     fix: str
     position: int
-    """The end of the write-ahead log, in bytes."""
+    """The end of the write-ahead log, in bytes; 0 unless `wal_level` is logical."""
     confirmed: int | None
     """The position that the connector has confirmed; None without a usable slot."""
     reader: int | None

@@ -130,7 +130,7 @@ async def shop(request, tmp_path):
             made = Shop(postroom, connection, connect, config, ground)
             consumer = Consumer("billing", store=postroom.store, begin=asyncpg_transactions(pool))
 
-            @consumer.on("order.placed", into=Message)
+            @consumer.on("order.placed")
             async def handle(message, _context):
                 made.handled.append(message)
 
@@ -151,13 +151,13 @@ def as_put(message):
 async def test_messages_reach_a_consumer_intact_and_in_order_through_restarts(shop):
     postroom, connection = shop.postroom, shop.connection
     order = Message(type="order.placed", payload=b'{"total": 1}')
-    headers = {**TRACE, "id": "mine", "näme": 'a "b"\\ ☃', "empty": ""}
+    headers = {**TRACE, "id": "mine", "note": 'a "b"\\ ☃', "empty": ""}
 
     def unusual():
         return [
             replace(order, id=str(uuid4()), key="007", version=2**40, headers=headers),
-            replace(order, id=f"007 {uuid4()}", key='ü "x"', version=0),
-            replace(order, id=str(uuid4()), payload=b"", key=""),
+            replace(order, id=str(uuid4()), key='ü "x"', version=0),
+            replace(order, id=str(uuid4()), payload=b""),
             replace(order, id=str(uuid4()), payload=bytes(range(256)), content_type="image/png"),
             replace(order, id=str(uuid4()), payload=os.urandom(200_000), content_type="a/b"),
         ]

@@ -95,11 +95,20 @@ def _transforms(outbox: str | None) -> dict[str, str]:
         "id": {"type": f"{_TRANSFORMS}.DropHeaders", "headers": "id"},
     }
     if outbox is not None:
-        transforms["name"] = {
-            "type": f"{_TRANSFORMS}.InsertHeader",
-            "header": "postroom-outbox",
-            # Quoted, or a name such as 007 would be read as a number.
-            "value.literal": f'"{outbox}"',
+        # Through the row's key, which the router replaces: InsertHeader turns a name 007 into 7.
+        transforms = {
+            "name": {
+                "type": f"{_TRANSFORMS}.InsertField$Key",
+                "static.field": "outbox",
+                "static.value": outbox,
+            },
+            "header": {
+                "type": f"{_TRANSFORMS}.HeaderFrom$Key",
+                "fields": "outbox",
+                "headers": "postroom-outbox",
+                "operation": "move",
+            },
+            **transforms,
         }
     return {"transforms": ",".join(transforms)} | {
         f"transforms.{name}.{key}": value

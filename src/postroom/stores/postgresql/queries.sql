@@ -1109,6 +1109,9 @@ select 'postroom' || '_' || left(encode(sha256(convert_to(
 from pg_class join pg_namespace on pg_namespace.oid = relnamespace
 where pg_class.oid = cast('postroom_outbox' as regclass);
 
+-- name: has-publication
+select true from pg_publication join ({replication-source}) as source on pubname = source.name;
+
 -- name: replication-status
 -- Every transaction before `horizon` has ended before the slot's confirmed position.
 -- `to_jsonb`, because older servers lack the column `rowfilter`.
@@ -1127,7 +1130,8 @@ select source.name,
     cast(cast(slot.catalog_xmin as text) as bigint) as horizon,
     case when slot.wal_status <> 'lost'
         then cast(slot.confirmed_flush_lsn - '0/0' as bigint) end as confirmed,
-    cast(case when pg_is_in_recovery() then pg_last_wal_replay_lsn()
+    cast(case when current_setting('wal_level') <> 'logical' then '0/0'
+        when pg_is_in_recovery() then pg_last_wal_replay_lsn()
         else pg_current_wal_insert_lsn() end - '0/0' as bigint) as position
 from ({replication-source}) as source
 left join pg_replication_slots as slot on slot.slot_name = source.name;

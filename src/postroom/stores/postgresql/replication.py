@@ -99,6 +99,8 @@ async def confirmed_horizon(tx: Transaction, *, actor: str, dry_run: bool) -> in
     A new slot starts at the end of the log, although its snapshot may never have been published.
     So its position counts only once it has advanced under the same reader since an earlier call.
     """
+    if not await tx.value("has-publication"):
+        return None  # most prunes need no access to the replication views
     (row,) = await tx.rows("replication-status")
     if _server_problem(row) or _slot_problem(row):
         return None
