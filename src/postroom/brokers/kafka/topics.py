@@ -28,7 +28,8 @@ _UNRESPONSIVE_AFTER = 3.0
 """Seconds without a reply after which the admin client is replaced.
 
 If no broker was ready for a moment, as after a restart, librdkafka may forget all brokers and never
-retry its bootstrap servers (librdkafka issue 5301).
+retry its bootstrap servers (librdkafka issue 5301). It also keeps waiting for a dead node that it
+chose for admin requests, although the others are up.
 """
 _NO_ID = str(Uuid(0, 0))
 _MISSING = frozenset({KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError.TOPIC_EXCEPTION})
@@ -312,16 +313,15 @@ class TopicAdmin:
             while not waiting.done():
                 left = until - time.monotonic()
                 if left <= 0:
-                    client.failed()
                     raise state.unavailable(self._place, "did not answer in time")
                 await asyncio.wait((waiting,), timeout=min(_SLICE, left))
                 await client.poll(until)
                 fresh = state.error_count > errors_before
                 if not waiting.done() and (state.fatal or (state.down and fresh)):
-                    client.failed()
                     raise state.unavailable(self._place)
         finally:
             if not waiting.done():
+                client.failed()  # also if the caller's timeout is the shorter one
                 waiting.cancel()
             elif not waiting.cancelled():
                 waiting.exception()  # else asyncio logs it if this task is being cancelled
