@@ -9,7 +9,7 @@ from postroom.lab.harness import MAX_WAIT, Harness
 from postroom.lab.scenario import Scenario
 from postroom.lab.scenarios.helpers import check_no_attempts, open_shop
 
-_PER_SECOND = 30
+_PER_SECOND = 15
 _FAILOVER_TIMEOUT = 40
 """Seconds allowed for the cluster to elect new leaders, and for the clients to find them."""
 
@@ -38,7 +38,14 @@ async def leader_killed(harness: Harness) -> None:
         harness.timeline.instant("broker", "killed")
         harness.timeline.begin("broker", "fault", "leader down")
         try:
-            await harness.check_recovery("the leader was killed", _FAILOVER_TIMEOUT)
+            await harness.wait_for_orders(200)
+            # Stop ordering, to measure the failover and not how fast a backlog drains.
+            await harness.stop(*services)
+            await harness.check_recovery(
+                "a leader was killed and ordering stopped", _FAILOVER_TIMEOUT
+            )
+            for service in services:
+                service.start()
             await harness.wait_for_effects(200)
         finally:
             await run_shielded(leader.start)
