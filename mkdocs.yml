@@ -58,6 +58,7 @@ nav:
       - guides/foreign-messages.md
       - guides/own-loop.md
       - guides/evolving-messages.md
+      - guides/debezium.md
       - guides/cloudevents.md
       - guides/deploy.md
       - guides/monitoring.md
