@@ -13,6 +13,7 @@ from postroom.lab.brokers.base import (
     DURABLE_SERVER,
     EMBEDDED_FILE,
     MANAGED_SERVER,
+    PARTITIONS,
     PROXY,
     ROUTING,
     SKIP_REASONS,
@@ -120,8 +121,9 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
         {"broker-unbound": SKIP_REASONS[ROUTING]},
     )
     cut = {"broker-cut": SKIP_REASONS[PROXY]}
+    storm = {"partition-storm": SKIP_REASONS[PARTITIONS]}
 
-    assert Plan(seed=0, broker="kafka").unsupported() == {**files, **blocked}
+    assert Plan(seed=0, broker="kafka").unsupported() == {**files, **blocked, **storm}
     assert Plan(seed=0, broker="nats").unsupported() == {**files, **blocked}
     assert Plan(seed=0, broker="redis").unsupported() == {**files, **unbound}
     assert Plan(seed=0, broker="kafka://127.0.0.1").unsupported() == {
@@ -130,6 +132,7 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
         **blocked,
         **unbound,
         **cut,
+        **storm,
     }
     assert Plan(seed=0, broker="redis://127.0.0.1/0").unsupported() == {
         **files,

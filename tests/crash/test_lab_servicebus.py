@@ -5,7 +5,13 @@ from typer.testing import CliRunner
 
 from postroom.cli.main import app
 from postroom.lab import runner
-from postroom.lab.brokers.base import DURABLE_SERVER, EMBEDDED_FILE, ROUTING, SKIP_REASONS
+from postroom.lab.brokers.base import (
+    DURABLE_SERVER,
+    EMBEDDED_FILE,
+    PARTITIONS,
+    ROUTING,
+    SKIP_REASONS,
+)
 from postroom.lab.faults.storm import schedule
 from postroom.lab.report import FIGURES
 from postroom.lab.runner import Plan
@@ -63,6 +69,7 @@ def test_scenarios_that_cannot_apply_are_skipped_with_the_reason():
         "broker-killed": SKIP_REASONS[DURABLE_SERVER],
         "broker-killed-retrying": SKIP_REASONS[DURABLE_SERVER],
         "broker-unbound": SKIP_REASONS[ROUTING],
+        "partition-storm": SKIP_REASONS[PARTITIONS],
     }
 
 

@@ -45,6 +45,7 @@ class Harness:
         plant: str = "",
         customers: int = 10,
         messages: int = 0,
+        seconds: float = 15,
         timed: bool = False,
     ) -> None:
         """Prepare a shop in this deployment; `open` creates it."""
@@ -58,6 +59,8 @@ class Harness:
         """How many times the broker was killed with SIGKILL."""
         self.messages = messages
         """The number of orders for scenarios that accept one; 0 for their default."""
+        self.seconds = seconds
+        """The duration of scenarios that accept one."""
         self.seed = seed
         self.plant = plant
         self.timeline = Timeline()
@@ -66,6 +69,8 @@ class Harness:
         """The scenario's own checks, as (description, passed)."""
         self.order_exempt: set[str] = set()
         """Ids exempt from the order check: dead under `continue`, then replayed."""
+        self.check_consumer_order = False
+        """Whether the effects must be in order even if the driver does not promise it."""
         self.restarts = False
         """Whether processes that exit are restarted at once."""
         self.customers = customers

@@ -21,8 +21,13 @@ _FINISHED = "SELECT message_id FROM effects UNION SELECT id FROM postroom_outbox
 """Ids that a consumer has handled or stored."""
 
 
-def read(env: Environment, order_exempt: Collection[str] = ()) -> FinalState:
-    """Return the final state for `verification.verify`. No consumer may be running."""
+def read(
+    env: Environment, order_exempt: Collection[str] = (), *, consumer_order: bool = False
+) -> FinalState:
+    """Return the final state for `verification.verify`. No consumer may be running.
+
+    Order is checked at the consumers if the driver promises it or `consumer_order` is set.
+    """
     orders = [
         Order(message_id=id_, customer=name, n=n, amount=amount)
         for id_, name, n, amount in env.shop.read(
@@ -35,7 +40,7 @@ def read(env: Environment, order_exempt: Collection[str] = ()) -> FinalState:
     letters: dict[str, set[str]] = {}
     for letter in env.broker.dead_letters():
         letters.setdefault(letter.group, set()).add(letter.message_id)
-    ordered = env.broker.client().features.ordered_by_key
+    ordered = consumer_order or env.broker.client().features.ordered_by_key
     return FinalState(
         orders=orders,
         effects=done or {"broker": at_broker(orders, arrived)},

@@ -45,7 +45,7 @@ class Plan:
 
     seed: int
     seconds: float = 15
-    """The duration of the storm, and of the baseline."""
+    """The duration of each storm, and of the baseline."""
     only: Sequence[str] = ()
     """Scenario names; empty for all."""
     plant: str = ""
@@ -191,7 +191,10 @@ class _Run:
         root = self.root / scenario.name
         async with (
             self.broker_provider.provide(
-                root, dedicated=scenario.dedicated_broker, shared=scenario.shared
+                root,
+                dedicated=scenario.dedicated_broker,
+                shared=scenario.shared,
+                partitions=scenario.partitions,
             ) as location,
             self.database_provider.provide(
                 root, location, dedicated=scenario.dedicated_database
@@ -206,6 +209,7 @@ class _Run:
                 plant=self.plan.plant,
                 customers=scenario.customers,
                 messages=self.plan.messages,
+                seconds=self.plan.seconds,
                 timed=scenario.timed,
             )
             recovery, verdict = await self._run_and_verify(scenario, harness)
@@ -233,7 +237,10 @@ class _Run:
             recovery = await _recover(scenario, harness)
             harness.check_exit_codes()
             await harness.stop_all()
-            return recovery, verification.verify(inspection.read(harness.env, harness.order_exempt))
+            final = inspection.read(
+                harness.env, harness.order_exempt, consumer_order=harness.check_consumer_order
+            )
+            return recovery, verification.verify(final)
         finally:
             await harness.close()
 

@@ -33,11 +33,13 @@ class Scenario:
     """Whether it disrupts the broker server, and so needs a dedicated one."""
     shared: bool = False
     """Whether several processes of a consumer must receive at once, at the cost of ordering."""
+    partitions: int = 0
+    """The partitions of each consumer group; 0 for none."""
     without_consumers: bool = False
     """Whether it runs without consumers and verifies the arrivals at the broker."""
     drain_timeout: float = MAX_WAIT
     """Seconds allowed for the backlog to drain afterwards, as long as there is progress."""
     timed: bool = False
-    """Whether it measures recovery time, and so must run alone."""
+    """Whether it must run alone, as when it measures recovery time."""
     skip_reason: Callable[[], str] = str
     """Returns the reason why it cannot run on this machine, or an empty string."""

@@ -26,6 +26,7 @@ DURABLE_SERVER = "durable server"
 STAND_IN = "stand-in"
 BLOCKING = "alarm"
 SIZE_LIMIT = "limit"
+PARTITIONS = "partitions"
 SKIP_REASONS: Mapping[str, str] = {
     EMBEDDED_FILE: "needs the embedded broker",
     TOPOLOGY: "needs a broker whose topology must be created first",
@@ -36,6 +37,7 @@ SKIP_REASONS: Mapping[str, str] = {
     STAND_IN: "needs the Service Bus stand-in",
     BLOCKING: "needs a broker on which the lab can block publishes",
     SIZE_LIMIT: "needs a broker with a known message size limit",
+    PARTITIONS: "needs a broker with the option `partitions`",
 }
 """Broker capabilities that a scenario may need, each with the reason given for a skip."""
 
@@ -222,12 +224,13 @@ class BrokerProvider(Protocol):
         ...
 
     def provide(
-        self, root: Path, *, dedicated: bool, shared: bool
+        self, root: Path, *, dedicated: bool, shared: bool, partitions: int = 0
     ) -> AbstractAsyncContextManager[BrokerLocation]:
         """Provide a broker for one shop.
 
         `dedicated` requests a dedicated server, if the lab starts the servers. `shared` lets
-        several processes of a consumer receive at once.
+        several processes of a consumer receive at once. `partitions`, unless 0, becomes an option
+        of the URL.
         """
         ...
 

@@ -95,8 +95,8 @@ class EmbeddedProvider:
 
     @asynccontextmanager
     async def provide(
-        self, root: Path, *, dedicated: bool, shared: bool
+        self, root: Path, *, dedicated: bool, shared: bool, partitions: int = 0
     ) -> AsyncIterator[BrokerLocation]:
         """Yield an empty location: the embedded broker needs no server and is always shared."""
-        del root, dedicated, shared
+        del root, dedicated, shared, partitions
         yield BrokerLocation()

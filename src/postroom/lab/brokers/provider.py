@@ -18,6 +18,7 @@ from postroom.lab.brokers.base import (
     UrlFactory,
 )
 from postroom.lab.brokers.embedded import EmbeddedProvider
+from postroom.lab.brokers.urls import with_partitions
 from postroom.lab.cleanup import CleanupManifest, running_server
 from postroom.lab.errors import BrokerUnreachable, DriverMissing, Unavailable
 
@@ -39,11 +40,12 @@ class ManagedServerProvider:
 
     @asynccontextmanager
     async def provide(
-        self, root: Path, *, dedicated: bool, shared: bool
+        self, root: Path, *, dedicated: bool, shared: bool, partitions: int = 0
     ) -> AsyncIterator[BrokerLocation]:
         """Provide an isolated namespace on a server."""
         async with self._dedicated_server() if dedicated else self._common_server() as server:
             url = self._backend.url_factory(server.url)(f"lab-{root.name}", shared)
+            url = with_partitions(url, partitions)
             yield BrokerLocation(url=url, server=server)
             with suppress(Unavailable):  # the server is removed at the end anyway
                 # In a thread: it can take seconds, and other scenarios share the event loop.
@@ -84,11 +86,11 @@ class ExternalServerProvider:
 
     @asynccontextmanager
     async def provide(
-        self, root: Path, *, dedicated: bool, shared: bool
+        self, root: Path, *, dedicated: bool, shared: bool, partitions: int = 0
     ) -> AsyncIterator[BrokerLocation]:
         """Provide an isolated namespace on the server; `dedicated` is ignored."""
         del dedicated
-        url = self._make_url(f"{self._prefix}-{root.name}", shared)
+        url = with_partitions(self._make_url(f"{self._prefix}-{root.name}", shared), partitions)
         with _removed(self._backend, self._manifest, url):
             yield BrokerLocation(url=url)
 

@@ -8,6 +8,11 @@ def with_options(url: str, **options: str) -> str:
     return f"{url.partition('?')[0]}?{urlencode(options)}"
 
 
+def with_partitions(url: str, partitions: int) -> str:
+    """Return a shop's URL with the option `partitions` added, unless that is 0."""
+    return f"{url}&partitions={partitions}" if partitions else url
+
+
 def split_options(url: str) -> tuple[str, dict[str, str]]:
     """Split a URL into the server's URL and the options."""
     server, _, query = url.partition("?")

@@ -11,6 +11,7 @@ from postroom.lab.scenarios import (
     database_servers,
     failover,
     ordering,
+    partitions,
     relays,
     servicebus,
     writers,
@@ -25,6 +26,7 @@ SCENARIOS: Sequence[Scenario] = (
     *ordering.SCENARIOS,
     *contention.SCENARIOS,
     *consumers.SCENARIOS,
+    *partitions.SCENARIOS,
     *database_servers.SCENARIOS,
     *failover.SCENARIOS,
 )
