@@ -106,6 +106,7 @@ _RABBITMQ = _Driver(
     options={
         "exchange": str,
         "queue_type": str,
+        "partitions": int,
         "single_active_consumer": flag,
         "declare": flag,
         "groups": _names,

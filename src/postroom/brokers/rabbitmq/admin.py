@@ -12,13 +12,15 @@ from pamqp import commands
 
 from postroom._tasks import to_its_end
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
+from postroom.brokers.partitions import partition_of
 from postroom.brokers.rabbitmq import mapping
 from postroom.brokers.rabbitmq.channel import ChannelLost
-from postroom.brokers.rabbitmq.client import PublishingClient, passive
+from postroom.brokers.rabbitmq.client import PublishingClient, call_all, passive
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.dead_letters import DeadLetterBrowser, FetchedLetter
+from postroom.brokers.rabbitmq.layouts import Layouts
 from postroom.brokers.rabbitmq.subscription import OversizedError, PublishCopy
-from postroom.brokers.rabbitmq.topology import LEVELS, Names
+from postroom.brokers.rabbitmq.topology import LEVELS, Names, unbinding
 from postroom.errors import BrokerUnavailable
 
 _log = logging.getLogger(__name__)
@@ -30,6 +32,7 @@ class Admin:
     def __init__(
         self,
         names: Names,
+        layouts: Layouts,
         *,
         connect: Callable[[], Awaitable[Connection]],
         copy: PublishCopy,
@@ -37,6 +40,7 @@ class Admin:
     ) -> None:
         """Read through `connect`, and replay with `copy(exchange, routing_key, message)`."""
         self._names = names
+        self._layouts = layouts
         self._connect = connect
         self._copy = copy
         self._publishing = publishing
@@ -52,8 +56,15 @@ class Admin:
     async def status(self, group: str) -> QueueStatus | None:
         """Return the counts of a group's queues, or None if they do not exist."""
         connection = await self._connect()
-        names = self._names.queue(group), self._names.dead(group)
-        queues, dead = [await passive(connection, each) for each in names]
+        dead = await passive(connection, self._names.dead(group))
+        names = self._names
+        members = await passive(connection, names.member_count(group))
+        if dead and not members:
+            names = await self._layouts.current(group) or names
+            members = await passive(connection, names.member_count(group))
+        queues = members
+        if names.partitions is not None:
+            queues = await passive(connection, *names.partition_queues(group))
         if not queues and not dead:
             return None
         return QueueStatus(
@@ -64,7 +75,7 @@ class Admin:
             delayed=None,
             dead=sum(each.message_count or 0 for each in dead),
             oldest_at=None,
-            consumers=sum(each.consumer_count or 0 for each in queues),
+            consumers=sum(each.consumer_count or 0 for each in members),
         )
 
     async def dead_letters(self, group: str, limit: int) -> list[DeadLetter]:
@@ -73,23 +84,25 @@ class Admin:
             return [held.letter for held in (await browser.read())[:limit]]
 
     async def replay(self, group: str, positions: Sequence[int] | None, limit: int) -> int:
-        """Put dead letters at the end of their group's queue, oldest first."""
+        """Put dead letters at the end of their group's queue or their partition, oldest first."""
         done = 0
+        names = await self._layouts.current(group) or self._names
         async with self._browse(group) as browser:
             for held in await _select(browser, positions):
                 if done >= limit:
                     break
-                done += await to_its_end(self._replay(browser, held))
+                done += await to_its_end(self._replay(browser, held, names))
         return done
 
-    async def _replay(self, browser: DeadLetterBrowser, held: FetchedLetter) -> bool:
+    async def _replay(self, browser: DeadLetterBrowser, held: FetchedLetter, names: Names) -> bool:
         if held.properties is None or not held.readable:
             _warn_skipped(held.letter, "cannot be read")
             return False
         headers = mapping.extras(topic=held.letter.message.topic)
         copy = mapping.copy_of(held.properties, held.content.body, headers)
+        partition = partition_of(held.letter.message, names.partitions or 1)
         try:
-            await self._copy("", self._names.queue(held.letter.group), copy)
+            await self._copy("", names.queue(held.letter.group, partition), copy)
         except OversizedError as error:
             _warn_skipped(held.letter, f"is too large to replay: {error}")
             return False
@@ -103,28 +116,22 @@ class Admin:
 
     async def drop(self, group: str, topics: Sequence[str] | None) -> int:
         """Delete the queues of a group, or the bindings and dead letters of these topics."""
-        queue, dead = self._names.queue(group), self._names.dead(group)
-        channel = await (await self._connect()).channel()
-        try:
-            if topics is not None:
-                for topic in topics:
-                    await channel.begin(
-                        commands.Queue.Unbind(
-                            queue=queue, exchange=self._names.exchange, routing_key=topic
-                        )
-                    )
-                async with self._browse(group) as browser:
-                    held = await browser.read()
-                    return _remove(browser, [h for h in held if h.letter.message.topic in topics])
-            calls = [channel.begin(commands.Queue.Delete(queue=each)) for each in (queue, dead)]
-            answers = [await call for call in calls]
-            return sum(
-                answer.message_count or 0
-                for answer in answers
-                if isinstance(answer, commands.Queue.DeleteOk)
+        connection = await self._connect()
+        layouts = [self._names, *await self._layouts.others(group)]
+        if topics is not None:
+            await call_all(
+                connection, *(unbinding(names, group, one) for names in layouts for one in topics)
             )
-        finally:
-            await channel.close()
+            async with self._browse(group) as browser:
+                held = await browser.read()
+                return _remove(browser, [h for h in held if h.letter.message.topic in topics])
+        deleted = sum([await self._layouts.delete(group, names) for names in layouts])
+        if any(names.partitions for names in layouts):
+            await self._layouts.delete_shared(group, members=True)
+        [dead] = await call_all(connection, commands.Queue.Delete(queue=self._names.dead(group)))
+        return deleted + (
+            dead.message_count or 0 if isinstance(dead, commands.Queue.DeleteOk) else 0
+        )
 
     @asynccontextmanager
     async def _browse(self, group: str) -> AsyncIterator[DeadLetterBrowser]:

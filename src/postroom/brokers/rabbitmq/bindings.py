@@ -19,9 +19,9 @@ from pamqp import commands
 from pamqp.base import Frame
 
 from postroom.brokers.rabbitmq.channel import ChannelLost
-from postroom.brokers.rabbitmq.client import MISSING, REFUSED, Options, passive
+from postroom.brokers.rabbitmq.client import MISSING, REFUSED, Options, call_all, passive
 from postroom.brokers.rabbitmq.connection import Connection
-from postroom.brokers.rabbitmq.topology import Names
+from postroom.brokers.rabbitmq.topology import Names, route
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable
@@ -43,10 +43,11 @@ class Management:
             raise ValueError("management must be a port, or an http(s) URL without a user")
         self._options = options
 
-    def routing_keys(self, exchange: str, queue: str) -> set[str]:
-        """Return the keys that bind the queue to the exchange. Raises BrokerUnavailable."""
+    def routing_keys(self, names: Names, group: str) -> set[str]:
+        """Return the keys that bind the group to the exchange. Raises BrokerUnavailable."""
         url = self._options.url
-        parts = ("api", "bindings", url.vhost, "e", exchange, "q", queue)
+        kind = "q" if names.partitions is None else "e"
+        parts = ("api", "bindings", url.vhost, "e", names.exchange, kind, names.destination(group))
         path = "/".join([self._url.path.rstrip("/"), *(quote(part, safe="") for part in parts)])
         login = b64encode(f"{url.username}:{url.password}".encode()).decode()
         api = f"the management API at {self._url.netloc}"
@@ -84,42 +85,39 @@ class Bindings:
 
     async def check(self, group: str, topics: Sequence[str], *, repair: bool) -> list[Problem]:
         """Return why the group may miss some topics. With `repair`, bind them if permitted."""
-        queue, exchange = self._names.queue(group), self._names.exchange
-        if not topics or not await passive(await self._connect(), queue):
+        names = self._names
+        if not topics or not await passive(await self._connect(), names.member_count(group)):
             return []
         if any(len(topic.encode()) > _MAX_KEY_BYTES for topic in topics):
-            problem = f"a topic of the queue {queue!r} is too long for a routing key"
+            problem = f"a topic of {self._title(group)} is too long for a routing key"
             return [Problem(problem=problem, fix=f"use at most {_MAX_KEY_BYTES} bytes")]
         if repair and await self._succeed(
-            *(commands.Queue.Bind(queue=queue, exchange=exchange, routing_key=t) for t in topics)
+            *(route(names, group, names.exchange, topic).method for topic in topics)
         ):
             await self.mark(group, topics)
             return []
         return await self._verify(group, topics)
 
     async def _verify(self, group: str, topics: Sequence[str]) -> list[Problem]:
-        queue, exchange = self._names.queue(group), self._names.exchange
         if self._management is None:
             return await self._check_markers(group, topics)
         try:
-            bound = await asyncio.to_thread(self._management.routing_keys, exchange, queue)
+            bound = await asyncio.to_thread(self._management.routing_keys, self._names, group)
         except BrokerUnavailable as error:
             fix = "correct the `management` option, and give the user the tag `management`"
             unread = Problem(problem=error.reason, fix=fix)
             return [unread, *await self._check_markers(group, topics)]
         if missing := [topic for topic in topics if topic not in bound]:
-            problem = f"the queue {queue!r} has no binding for {', '.join(missing)}"
+            problem = f"{self._title(group)} has no binding for {', '.join(missing)}"
             return [Problem(problem=f"{problem}, so it misses those messages", fix=_APPLY)]
         return []
 
     async def mark(self, group: str, topics: Sequence[str]) -> None:
         """Record, if permitted, that these topics are bound."""
-        queue = self._names.queue(group)
         methods: list[Frame] = []
         for topic in topics:
             marker = self._names.marker(group, topic)
-            bind = commands.Queue.Bind(queue=queue, exchange=marker, routing_key=topic)
-            methods += (_declare_marker(marker), bind)
+            methods += (_declare_marker(marker), route(self._names, group, marker, topic).method)
         marker = self._names.marker(group, None)
         await self._succeed(
             *methods,
@@ -144,7 +142,7 @@ class Bindings:
             return []
         return [
             Problem(
-                problem=f"the queue {self._names.queue(group)!r} has no recorded binding for "
+                problem=f"{self._title(group)} has no recorded binding for "
                 f"{', '.join(missing)}, so it may miss those messages",
                 fix=f"{_APPLY} as a user with permissions on postroom.*; if another tool creates "
                 "the bindings, add ?management=PORT to the broker URL to verify them",
@@ -153,17 +151,18 @@ class Bindings:
 
     async def _succeed(self, *methods: Frame) -> bool:
         """Send the methods; return False if one is not permitted or names something missing."""
-        channel = await (await self._connect()).channel()
+        connection = await self._connect()
         try:
-            for call in [channel.begin(method) for method in methods]:
-                await call
+            await call_all(connection, *methods)
         except ChannelLost as lost:
             if lost.closed.code not in {MISSING, REFUSED}:
                 raise
             return False
-        finally:
-            await channel.close()
         return True
+
+    def _title(self, group: str) -> str:
+        kind = "queue" if self._names.partitions is None else "exchange"
+        return f"the {kind} {self._names.destination(group)!r}"
 
 
 def _declare_marker(name: str) -> Frame:

@@ -17,6 +17,7 @@ from postroom.brokers.client import (
     respond_by,
     respond_within,
 )
+from postroom.brokers.partitions import check_partitions
 from postroom.brokers.rabbitmq import admin
 from postroom.brokers.rabbitmq.bindings import Bindings, Management
 from postroom.brokers.rabbitmq.client import (
@@ -24,11 +25,13 @@ from postroom.brokers.rabbitmq.client import (
     Options,
     PublishingClient,
     apply,
-    consume,
+    exchange_exists,
     require_exchange,
 )
 from postroom.brokers.rabbitmq.connection import Connection
+from postroom.brokers.rabbitmq.layouts import Layouts
 from postroom.brokers.rabbitmq.mapping import Copy
+from postroom.brokers.rabbitmq.partitioned import PartitionedSubscription
 from postroom.brokers.rabbitmq.publisher import Encoder, Outgoing, encode_copy
 from postroom.brokers.rabbitmq.subscription import OversizedError, Subscription
 from postroom.brokers.rabbitmq.topology import (
@@ -40,7 +43,7 @@ from postroom.brokers.rabbitmq.topology import (
 from postroom.brokers.rabbitmq.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
-from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood
+from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, TopologyMissing
 from postroom.message import Message
 
 
@@ -63,6 +66,7 @@ class RabbitmqBroker:
         exchange: str = "postroom",
         queue_type: QueueType = "quorum",
         single_active_consumer: bool = True,
+        partitions: int | None = None,
         declare: bool = False,
         groups: Sequence[str] = (),
         max_message_bytes: int = 16_777_216,
@@ -79,6 +83,7 @@ class RabbitmqBroker:
     ) -> None:
         """Configure the broker; connections are opened on first use.
 
+        `partitions` gives each group that many queues, which its processes divide among themselves.
         `groups` names the groups whose queues and dead letters are listed, in addition to those
         that subscribe through this object. Certificate and key files are PEM and need an `amqps://`
         URL. `verify=False` accepts any server certificate. `external` authenticates with the client
@@ -93,6 +98,9 @@ class RabbitmqBroker:
         if queue_type not in {"classic", "quorum"}:
             raise ValueError(f"queue_type must be classic or quorum, not {queue_type!r}")
         check_positive(max_in_flight=max_in_flight, max_message_bytes=max_message_bytes)
+        check_partitions(partitions)
+        if partitions is not None and not single_active_consumer:
+            raise ValueError("partitions need single_active_consumer=true; remove one of them")
         if not exchange:
             raise ValueError("exchange needs a name; the default exchange cannot route by topic")
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
@@ -100,7 +108,10 @@ class RabbitmqBroker:
             raise ValueError("certificates need an amqps:// URL")
         self.place = parsed.place
         self._names = Names(
-            exchange=exchange, queue_type=queue_type, single_active=single_active_consumer
+            exchange=exchange,
+            queue_type=queue_type,
+            single_active=single_active_consumer,
+            partitions=partitions,
         )
         self._options = Options(
             url=parsed,
@@ -117,10 +128,12 @@ class RabbitmqBroker:
         self._window = max_in_flight
         self._publishing_client: PublishingClient | None = None
         self._consuming_client: Client | None = None
-        self._subscriptions: set[Subscription] = set()
+        self._subscriptions: set[Subscription | PartitionedSubscription] = set()
         self._encoder = Encoder(exchange, max_message_bytes)
+        self._layouts = Layouts(self._names, lambda: self._consuming().connection())
         self._admin = admin.Admin(
             self._names,
+            self._layouts,
             connect=lambda: self._consuming().connection(),
             copy=self._copy,
             publishing=self._publishing,
@@ -131,6 +144,7 @@ class RabbitmqBroker:
             Management(str(management), self._options) if management else None,
         )
         self._prepared: Connection | None = None
+        self._lanes_checked: Connection | None = None
 
     def __repr__(self) -> str:
         """Return the hosts and the exchange, without credentials."""
@@ -143,7 +157,7 @@ class RabbitmqBroker:
             durable=True,
             refusal_stops_key=False,
             ordered_by_key=self._names.single_active,
-            spreads_keys=False,
+            spreads_keys=(self._names.partitions or 1) > 1,
             retry_holds_key=False,
             counts_attempts=True,
             delays_retry=True,
@@ -199,6 +213,8 @@ class RabbitmqBroker:
             async with respond_by(self.place, until):
                 await self._prepare(client)
                 channel = await client.confirms(copies=False)
+                if channel.connection is not self._lanes_checked:
+                    await self._check_lanes(channel.connection)
         except BrokerError as error:
             return [error] * len(messages)
         packed = self._encoder.pack(
@@ -211,7 +227,7 @@ class RabbitmqBroker:
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
     ) -> AbstractAsyncContextManager[AsyncIterator[Delivery]]:
-        """Consume from the group's queue.
+        """Consume from the group's queue, or from a share of its partitions.
 
         The queue's bindings determine which topics arrive, not `topics`. `check_subscription` and
         the option `declare` add missing bindings.
@@ -223,6 +239,8 @@ class RabbitmqBroker:
         self, group: str, topics: Sequence[str], *, repair: bool
     ) -> Sequence[Problem]:
         """Return why the group may miss some topics. With `repair`, bind them if permitted."""
+        if (mismatch := await self._layouts.mismatch(group)) is not None:
+            return [mismatch]
         return await self._bindings.check(group, topics, repair=repair)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
@@ -232,13 +250,10 @@ class RabbitmqBroker:
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing exchanges, queues and bindings.
 
-        Raises SettingsError if one exists with different settings, and leaves it unchanged.
+        A group that has another number of partitions is moved. Raises SettingsError if that group
+        has unfinished messages or running consumers, or if a part exists with different settings.
         """
-        connection = await self._consuming().connection()
-        wanted = declarations(self._names, groups, version=connection.version)
-        await apply(connection, wanted)
-        for group, topics in groups.items():
-            await self._bindings.mark(group, topics)
+        await self._apply(groups, move=True)
 
     def know(self, groups: Iterable[str]) -> None:
         """Include these groups in listings if they have queues, since AMQP cannot list queues."""
@@ -294,20 +309,44 @@ class RabbitmqBroker:
         await self._bindings.unmark(group, topics)
         return await self._admin.drop(group, topics)
 
+    async def _apply(self, groups: Mapping[str, Sequence[str]], *, move: bool) -> None:
+        connection = await self._consuming().connection()
+        wanted = declarations(self._names, groups, version=connection.version)
+        moves = {group: old for group in groups if (old := await self._layouts.others(group))}
+        for group, old in moves.items():
+            if not move:
+                raise _mismatch(self._layouts.problem(group, old[0]))
+            await self._layouts.require_finished(group, old)
+        for group in moves:
+            await self._layouts.begin_move(group)
+        await apply(connection, [each for each in wanted if not each.last])
+        for group, old in moves.items():
+            await self._layouts.finish_move(group, old, groups[group])
+        await apply(connection, [each for each in wanted if each.last])
+        for group, topics in groups.items():
+            await self._bindings.mark(group, topics)
+
     @asynccontextmanager
     async def _subscribe(
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
         connection = await self._consuming().connection()
         if self._declare:
-            await self.apply_topology({group: topics})
-        subscription = Subscription(self._names, group, self._copy)
-        channel = await connection.channel(subscription)
-        subscription.attach(channel)
+            await self._apply({group: topics}, move=False)
+        subscription = (
+            Subscription(self._names, group, self._copy)
+            if self._names.partitions is None
+            else PartitionedSubscription(self._names, group, self._copy, self._publishing())
+        )
         self._groups.add(group)
         self._subscriptions.add(subscription)
         try:
-            await consume(channel, self._names.queue(group), prefetch)
+            try:
+                await subscription.start(connection, prefetch)
+            except TopologyMissing as error:
+                if (mismatch := await self._layouts.mismatch(group)) is not None:
+                    raise _mismatch(mismatch) from error
+                raise
             yield subscription
         finally:
             self._subscriptions.discard(subscription)
@@ -339,8 +378,22 @@ class RabbitmqBroker:
             await apply(connection, declarations(self._names, {}))
             self._prepared = connection
 
+    async def _check_lanes(self, connection: Connection) -> None:
+        """Send lane headers if any group has partitions, even without the option.
+
+        Relays that disagreed would send one key to two partitions.
+        """
+        self._encoder.lanes = self._names.partitions is not None or await exchange_exists(
+            connection, self._names.partitioned
+        )
+        self._lanes_checked = connection
+
     def _publishing(self) -> PublishingClient:
         return opened(self._publishing_client)
 
     def _consuming(self) -> Client:
         return opened(self._consuming_client)
+
+
+def _mismatch(found: Problem) -> TopologyMissing:
+    return TopologyMissing(f"{found.problem}; {found.fix}")

@@ -8,6 +8,7 @@ from datetime import timedelta
 from typing import Any
 
 from pamqp import commands
+from pamqp.base import Frame
 
 from postroom.broker import APPLY
 from postroom.brokers.client import Reconnecting, respond_within
@@ -138,7 +139,7 @@ class PublishingClient(Client):
                 raise _blocked(connection.blocked)
             await replies[-1]
         except ChannelLost as lost:
-            raise _translate(lost.closed, f"the exchange {exchange or 'amq.default'!r}") from lost
+            raise translate(lost.closed, f"the exchange {exchange or 'amq.default'!r}") from lost
         finally:
             blocked.cancel()
             channel.drop()
@@ -205,7 +206,7 @@ async def passive(connection: Connection, *queues: str) -> list[commands.Queue.D
                 found.append(answer)
     except ChannelLost as lost:
         if lost.closed.code != MISSING:
-            raise _translate(lost.closed, f"the queue {queues[len(found)]!r}") from lost
+            raise translate(lost.closed, f"the queue {queues[len(found)]!r}") from lost
     finally:
         await channel.close()
     return found
@@ -217,7 +218,31 @@ async def require_exchange(connection: Connection, exchange: str) -> None:
     try:
         await channel.begin(commands.Exchange.Declare(exchange=exchange, passive=True))
     except ChannelLost as lost:
-        raise _translate(lost.closed, f"the exchange {exchange!r}") from lost
+        raise translate(lost.closed, f"the exchange {exchange!r}") from lost
+    finally:
+        await channel.close()
+
+
+async def exchange_exists(connection: Connection, exchange: str) -> bool:
+    """Return whether the exchange exists, as far as this user may know."""
+    try:
+        declare = commands.Exchange.Declare(exchange=exchange, passive=True)
+    except ValueError:  # not a valid name, so Postroom has not created it
+        return False
+    try:
+        await call_all(connection, declare)
+    except ChannelLost as lost:
+        if lost.closed.code not in {MISSING, REFUSED}:
+            raise
+        return False
+    return True
+
+
+async def call_all(connection: Connection, *methods: Frame) -> list[Frame]:
+    """Send the methods on a channel of their own, and return the replies. Raises ChannelLost."""
+    channel = await connection.channel()
+    try:
+        return [await call for call in [channel.begin(method) for method in methods]]
     finally:
         await channel.close()
 
@@ -230,10 +255,11 @@ async def consume(channel: Channel, queue: str, prefetch: int) -> None:
         )
         await channel.call(commands.Basic.Consume(queue=queue), commands.Basic.ConsumeOk)
     except ChannelLost as lost:
-        raise _translate(lost.closed, f"the queue {queue!r}") from lost
+        raise translate(lost.closed, f"the queue {queue!r}") from lost
 
 
-def _translate(closed: Closed, what: str) -> BrokerUnavailable:
+def translate(closed: Closed, what: str) -> BrokerUnavailable:
+    """Return the error for a channel that was closed while `what` was used."""
     match closed.code:
         case 404:
             return TopologyMissing(f"{what} does not exist ({closed.reason}); {APPLY}")

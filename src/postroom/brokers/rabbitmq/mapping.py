@@ -12,11 +12,14 @@ from postroom.brokers.rabbitmq.frames import Properties, Table, number_value, te
 from postroom.cloudevents import Binding
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
+from postroom.lane import LANES, lane_of
 from postroom.message import NO_HEADERS, Message
 
 PREFIX = "postroom-"
 KEY, VERSION = b"postroom-key", b"postroom-version"
 DELIVER_AT, EXPIRES_AT = b"postroom-deliver-at", b"postroom-expires-at"
+LANE = b"postroom-lane"
+"""The lane as text, by which a partitioned group's exchange selects the queue."""
 
 # Headers of the copies that the driver publishes for retries and dead letters.
 TOPIC = b"postroom-topic"
@@ -30,7 +33,7 @@ _AS_HEADERS = {frames.EXPIRATION: b"postroom-expiration", frames.USER_ID: b"post
 
 RESERVED = frozenset(
     {KEY, VERSION, DELIVER_AT, EXPIRES_AT, TOPIC, ATTEMPTS, DUE_AT, REASON, DIED_AT, POSITION}
-    | set(_AS_HEADERS.values())
+    | {LANE, *_AS_HEADERS.values()}
 )
 _ESCAPE = b"postroom-header-"
 """Prefix for header names that the driver or RabbitMQ reserves."""
@@ -51,13 +54,18 @@ _MAX_NAME_BYTES = 255
 _INT64_LIMIT = 2**63
 
 
-def properties_of(message: Message, stamp: bytes) -> tuple[int, tuple[bytes, ...]]:
+def properties_of(
+    message: Message, stamp: bytes, *, lanes: bool = False
+) -> tuple[int, tuple[bytes, ...]]:
     """Return the property flags and the encoded properties, in pieces.
 
-    `stamp` is the encoded publish time. Raises RefusedForGood, which names the invalid field.
+    `stamp` is the encoded publish time, and `lanes` adds the lane header. Raises RefusedForGood,
+    which names the invalid field.
     """
     try:
         table = _table(message)
+        if lanes:
+            table += _LANE_ENTRIES[lane_of(message.key, message.id)]
         kind, name = _short(message.content_type), _short(message.type)
         message_id = frames.short(message.id)
     except UnicodeEncodeError as error:
@@ -112,6 +120,7 @@ def _name(name: str) -> bytes:
 
 
 _KEY_ENTRY = frames.short(KEY.decode()) + b"S"
+_LANE_ENTRIES = [frames.short(LANE.decode()) + text_value(str(lane)) for lane in range(LANES)]
 _VERSION_NAME = frames.short(VERSION.decode())
 _DELIVER_AT_NAME = frames.short(DELIVER_AT.decode())
 _EXPIRES_AT_NAME = frames.short(EXPIRES_AT.decode())

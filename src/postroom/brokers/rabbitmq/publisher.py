@@ -281,6 +281,8 @@ class Encoder:
         """Refuse payloads over `limit` bytes."""
         self._exchange = exchange
         self._limit = limit
+        self.lanes = False
+        """Whether messages get the lane header."""
         self._methods: dict[tuple[int, str], bytes] = {}
 
     def pack(
@@ -297,7 +299,7 @@ class Encoder:
         if len(payload) > self._limit:
             return too_large(len(payload), self._limit)
         try:
-            flags, properties = mapping.properties_of(message, stamp)
+            flags, properties = mapping.properties_of(message, stamp, lanes=self.lanes)
             method = self._methods.get((channel, topic)) or self._method(channel, topic)
         except RefusedForGood as error:
             return error

@@ -10,6 +10,8 @@ from typing import Any, Self
 from postroom._clock import LONGEST, to_micros
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
+from postroom.brokers.rabbitmq.client import consume
+from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.frames import Table
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.topology import MAX_DELAY, Names, delay_route
@@ -19,7 +21,7 @@ from postroom.message import Message
 
 _log = logging.getLogger(__name__)
 
-_TIMEOUT = 5.0
+CLOSE_TIMEOUT = 5.0
 _CLOCK_TOLERANCE = timedelta(milliseconds=20)
 """Tolerance for clock differences: a message this close to its due time is delivered."""
 
@@ -35,18 +37,22 @@ class OversizedError(Exception):
 class Subscription(BufferedSubscription["RabbitmqDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the channel is lost."""
 
-    def __init__(self, names: Names, group: str, publish_copy: PublishCopy) -> None:
+    def __init__(
+        self, names: Names, group: str, publish_copy: PublishCopy, partition: int = 0
+    ) -> None:
         """Consume for `group`; retries and dead letters are published with `publish_copy`."""
         super().__init__()
         self.names = names
         self.group = group
-        self.queues = names.queues(group)
+        self.partition = partition
+        self.queues = names.queue(group, partition), names.dead(group)
         self.publish_copy = publish_copy
         self._channel: Channel | None = None
 
-    def attach(self, channel: Channel) -> None:
-        """Acknowledge deliveries on this channel."""
-        self._channel = channel
+    async def start(self, connection: Connection, prefetch: int) -> None:
+        """Start consuming on a channel of its own. Raises BrokerUnavailable."""
+        self._channel = await connection.channel(self)
+        await consume(self._channel, self.queues[0], prefetch)
 
     @property
     def ended(self) -> bool:
@@ -80,12 +86,12 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
 
     async def leave(self) -> None:
         """Close the channel; RabbitMQ requeues unacknowledged deliveries."""
-        await self._wait_for_moves(_TIMEOUT)
+        await self._wait_for_moves(CLOSE_TIMEOUT)
         self.closed = True
         self._changed.set()
         closing = self._channel.drop() if self._channel is not None else None
         if self._channel is not None and closing is not None:
-            await asyncio.wait((closing,), timeout=_TIMEOUT)
+            await asyncio.wait((closing,), timeout=CLOSE_TIMEOUT)
             if not closing.done():
                 self._channel.connection.abort("the broker did not answer in time")
 
@@ -204,7 +210,8 @@ class RabbitmqDelivery:
         headers = mapping.extras(
             attempts=failed, topic=self.message.topic, reason=reason, due_at=due
         )
-        exchange, key = delay_route(self._subscription.names, self._subscription.group, delay)
+        source = self._subscription
+        exchange, key = delay_route(source.names, source.group, delay, source.partition)
         await self._replace(exchange, key, headers, reason)
 
     async def _dead_letter(self, reason: str, failed: int) -> None:

@@ -9,6 +9,9 @@ A relay may be publishing while a topic's first bindings are created. RabbitMQ a
 soon as one queue is bound, so a group bound a moment later would miss it. AMQP creates bindings one
 at a time, so the queues are first bound to a gate: a temporary exchange that a single binding then
 connects for all of them. A queue receives a message once, however many bindings match.
+
+A partitioned group has a headers exchange, its router, in place of the queue. The router selects a
+partition's queue by the lane header, and its alternate exchange sends other messages to the first.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -21,6 +24,8 @@ from pamqp import commands
 from pamqp.base import Frame
 
 from postroom.broker import TopologyPart
+from postroom.brokers.rabbitmq.mapping import LANE
+from postroom.lane import LANES
 
 QueueType = Literal["classic", "quorum"]
 
@@ -42,22 +47,62 @@ class Names:
     exchange: str
     queue_type: QueueType
     single_active: bool
+    partitions: int | None = None
 
-    def queue(self, group: str) -> str:
-        """Return the name of a group's queue."""
-        return f"{self.exchange}.{group}"
+    def queue(self, group: str, partition: int = 0) -> str:
+        """Return the name of a group's queue, or of one partition's."""
+        if self.partitions is None:
+            return f"{self.exchange}.{group}"
+        return f"{self.router(group)}.{partition}"
+
+    def partition_queues(self, group: str) -> list[str]:
+        """Return the names of all queues from which a group consumes."""
+        return [self.queue(group, number) for number in range(self.partitions or 1)]
+
+    def router(self, group: str) -> str:
+        """Return the name of the exchange that selects the partition."""
+        return f"{self.exchange}.{group}.p{self.partitions}"
+
+    def fallback(self, group: str) -> str:
+        """Return the name of the router's alternate exchange."""
+        return f"{self.router(group)}.fallback"
+
+    def destination(self, group: str) -> str:
+        """Return the name of the queue or router that a group's topics are bound to."""
+        return self.queue(group) if self.partitions is None else self.router(group)
+
+    def member_count(self, group: str) -> str:
+        """Return the name of the queue on which each of a group's subscriptions is one consumer."""
+        return self.queue(group) if self.partitions is None else f"{self.router(group)}.members"
+
+    def members(self, group: str) -> str:
+        """Return the name of the exchange on which a partitioned group's members announce."""
+        return f"{self.exchange}.{group}.members"
+
+    def member(self, group: str, member: str) -> str:
+        """Return the name of the temporary queue from which a member reads announcements."""
+        return f"{self.members(group)}.{member}"
+
+    def moving(self, group: str) -> str:
+        """Return the name of the marker exchange that exists while a group moves."""
+        return f"{self.exchange}.{group}.moving"
+
+    @property
+    def partitioned(self) -> str:
+        """The marker exchange that exists while any group has partitions."""
+        return f"{self.exchange}.partitioned"
 
     def dead(self, group: str) -> str:
         """Return the name of a group's dead-letter queue."""
         return f"{self.exchange}.{group}.dead"
 
-    def queues(self, group: str) -> tuple[str, str]:
-        """Return the names of a group's queue and of its dead-letter queue."""
-        return self.queue(group), self.dead(group)
+    def queues(self, group: str) -> tuple[str, ...]:
+        """Return the names of a group's queues, ending with its dead-letter queue."""
+        return *self.partition_queues(group), self.dead(group)
 
     def allows(self, group: str) -> bool:
         """Return whether the group's queues have valid names, so that they can exist."""
-        name = self.dead(group)
+        name = max(self.dead(group), self.member_count(group), key=len)
         try:
             commands.Queue.Declare(queue=name)
         except ValueError:
@@ -65,7 +110,7 @@ class Names:
         return len(name.encode()) <= _MAX_QUEUE_NAME
 
     def gate(self, routes: Sequence[tuple[str, str]]) -> str:
-        """Return the name of the gate exchange for these (queue, topic) bindings.
+        """Return the name of the gate exchange for these (destination, topic) bindings.
 
         The name is deterministic, so concurrent runs and a rerun after a crash share the gate.
         """
@@ -85,14 +130,19 @@ class Names:
         return f"postroom.delay.{self.queue_type}.end"
 
 
-def delay_route(names: Names, group: str, delay: timedelta) -> tuple[str, str]:
+def delay_route(names: Names, group: str, delay: timedelta, partition: int = 0) -> tuple[str, str]:
     """Return the exchange and routing key that delay a copy by `delay`.
 
     The delay is rounded up to a multiple of `UNIT` and capped at `MAX_DELAY`.
     """
     units = max(1, min(-(-delay // UNIT), 2**LEVELS - 1))
     bits = ".".join(str(units >> level & 1) for level in reversed(range(LEVELS)))
-    return names.delay(LEVELS - 1), f"{bits}.{_digest(names.queue(group))}"
+    return names.delay(LEVELS - 1), f"{bits}.{delay_suffix(names.queue(group, partition))}"
+
+
+def delay_suffix(queue: str) -> str:
+    """Return the last word of the routing key of a delayed copy that returns to this queue."""
+    return _digest(queue)
 
 
 def _digest(text: str) -> str:
@@ -108,6 +158,8 @@ class Declaration:
     method: Frame
     temporary: bool = False
     """Whether it is temporary: needed only while the other parts are created."""
+    last: bool = False
+    """Whether it lets consumers subscribe, and so must wait until a group has moved."""
 
 
 def declarations(
@@ -122,10 +174,26 @@ def declarations(
         found += map(_common, _cascade(names, version))
     for group in groups:
         found += _group(names, group, version)
-    routes = [(names.queue(group), topic) for group, topics in groups.items() for topic in topics]
+    routes = [(group, topic) for group, topics in groups.items() for topic in topics]
     if len(groups) > 1:
         found += _gate(names, routes)
-    return [*found, *(_binding(queue, names.exchange, topic) for queue, topic in routes)]
+    return [*found, *(route(names, group, names.exchange, topic) for group, topic in routes)]
+
+
+def route(names: Names, group: str, exchange: str, topic: str) -> Declaration:
+    """Return the binding by which a group receives a topic from an exchange."""
+    bind = _binding if names.partitions is None else _bridge
+    if len(topic.encode()) > 255:  # noqa: PLR2004 - one byte holds the length
+        raise ValueError(f"the topic {topic[:40]!r}... has more than 255 bytes")
+    return bind(names.destination(group), exchange, topic)
+
+
+def unbinding(names: Names, group: str, topic: str) -> Frame:
+    """Return the method that stops a group from receiving a topic."""
+    to = names.destination(group)
+    if names.partitions is None:
+        return commands.Queue.Unbind(queue=to, exchange=names.exchange, routing_key=topic)
+    return commands.Exchange.Unbind(destination=to, source=names.exchange, routing_key=topic)
 
 
 def without_delivery_limit(declaration: Declaration) -> Declaration | None:
@@ -142,10 +210,10 @@ def without_delivery_limit(declaration: Declaration) -> Declaration | None:
 
 def _gate(names: Names, routes: Sequence[tuple[str, str]]) -> Iterator[Declaration]:
     """Declare a gate, so that one binding per topic connects all of its queues atomically."""
-    gate = names.gate(routes)
+    gate = names.gate([(names.destination(group), topic) for group, topic in routes])
     yield _temporary(_exchange(gate, "direct", durable=False))
-    for queue, topic in routes:
-        yield _temporary(_binding(queue, gate, topic))
+    for group, topic in routes:
+        yield _temporary(route(names, group, gate, topic))
     for topic in dict.fromkeys(topic for _, topic in routes):
         yield _temporary(_bridge(gate, names.exchange, topic))
 
@@ -159,17 +227,42 @@ def _common(declaration: Declaration) -> Declaration:
 
 
 def _group(names: Names, group: str, version: tuple[int, int]) -> Iterator[Declaration]:
-    queue, dead = names.queue(group), names.dead(group)
+    dead = names.dead(group)
     yield _queue(dead, names.queue_type, version)
-    yield _queue(
-        queue,
-        names.queue_type,
-        version,
-        # Also keep what RabbitMQ itself dead-letters, as for a delivery limit or a policy.
-        dead_letters=("", dead),
-        single_active=names.single_active,
-    )
-    yield _common(_binding(queue, names.delayed, f"{'*.' * LEVELS}{_digest(queue)}"))
+    if names.partitions is not None:
+        # First, because a search for the group's partitions starts with it.
+        yield _exchange(names.members(group), "fanout")
+    for queue in names.partition_queues(group):
+        yield _queue(
+            queue,
+            names.queue_type,
+            version,
+            # Also keep what RabbitMQ itself dead-letters, as for a delivery limit or a policy.
+            dead_letters=("", dead),
+            single_active=names.single_active,
+        )
+        yield _common(_binding(queue, names.delayed, f"{'*.' * LEVELS}{delay_suffix(queue)}"))
+    if names.partitions is not None:
+        yield from _router(names, group, names.partitions)
+        yield replace(_queue(names.member_count(group), names.queue_type, version), last=True)
+
+
+def _router(names: Names, group: str, partitions: int) -> Iterator[Declaration]:
+    router, fallback = names.router(group), names.fallback(group)
+    yield _exchange(fallback, "fanout", internal=True)
+    yield _binding(names.queue(group), fallback, "")
+    yield _exchange(router, "headers", internal=True, alternate=fallback)
+    for lane in range(LANES):
+        queue, header = names.queue(group, lane % partitions), LANE.decode()
+        yield Declaration(
+            part=TopologyPart(
+                kind="binding", name=f"{router} -> {queue}", detail=f"{header}={lane}"
+            ),
+            method=commands.Queue.Bind(queue=queue, exchange=router, arguments={header: str(lane)}),
+        )
+    # RabbitMQ deletes the marker with its last binding, when no partitioned group is left.
+    yield _exchange(names.partitioned, "direct", internal=True, auto_delete=True)
+    yield _bridge(names.members(group), names.partitioned, "")
 
 
 def _cascade(names: Names, version: tuple[int, int]) -> Iterator[Declaration]:
@@ -191,11 +284,32 @@ def _cascade(names: Names, version: tuple[int, int]) -> Iterator[Declaration]:
         below = here
 
 
-def _exchange(name: str, kind: str, *, durable: bool = True) -> Declaration:
-    detail = f"{kind}, durable" if durable else kind
+def _exchange(
+    name: str,
+    kind: str,
+    *,
+    durable: bool = True,
+    internal: bool = False,
+    auto_delete: bool = False,
+    alternate: str | None = None,
+) -> Declaration:
+    settings = {
+        "durable": durable,
+        "internal": internal,
+        "auto-delete": auto_delete,
+        f"alternate-exchange={alternate}": alternate,
+    }
+    detail = ", ".join([kind, *(setting for setting, on in settings.items() if on)])
     return Declaration(
         part=TopologyPart(kind="exchange", name=name, detail=detail),
-        method=commands.Exchange.Declare(exchange=name, exchange_type=kind, durable=durable),
+        method=commands.Exchange.Declare(
+            exchange=name,
+            exchange_type=kind,
+            durable=durable,
+            internal=internal,
+            auto_delete=auto_delete,
+            arguments={"alternate-exchange": alternate} if alternate else {},
+        ),
     )
 
 
@@ -232,8 +346,6 @@ def _queue(
 
 
 def _binding(queue: str, exchange: str, routing_key: str) -> Declaration:
-    if len(routing_key.encode()) > 255:  # noqa: PLR2004 - one byte holds the length
-        raise ValueError(f"the topic {routing_key[:40]!r}... has more than 255 bytes")
     return Declaration(
         part=TopologyPart(kind="binding", name=f"{exchange} -> {queue}", detail=routing_key),
         method=commands.Queue.Bind(queue=queue, exchange=exchange, routing_key=routing_key),

@@ -12,6 +12,7 @@ from postroom.lab.brokers.base import (
     EMBEDDED,
     EMBEDDED_FILE,
     MANAGED_SERVER,
+    PARTITIONS,
     PROXY,
     ROUTING,
     SIZE_LIMIT,
@@ -51,7 +52,7 @@ BROKERS: Mapping[str, BrokerInfo] = {
     "rabbitmq": BrokerInfo(
         scheme="amqp",
         package="pamqp",
-        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING}),
+        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, PARTITIONS}),
         managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING, SIZE_LIMIT}),
     ),
     "kafka": BrokerInfo(

@@ -70,6 +70,7 @@ class RabbitmqShop:
         self._cleanup = options["cleanup"]
         self._management = options["management"]
         self._shared = bool(options.get("shared"))
+        self._partitions = int(options["partitions"]) if "partitions" in options else None
         self._groups: tuple[str, ...] = ()
         self._amqp = AmqpClient(self.url)
         self._reader = AuditReader(self.url, self._audit)
@@ -94,6 +95,7 @@ class RabbitmqShop:
             self.url,
             exchange=self._exchange,
             single_active_consumer=not self._shared,
+            partitions=self._partitions,
             heartbeat=_HEARTBEAT,
             connect_timeout=_CONNECT,
             max_message_bytes=max_message_bytes,
@@ -118,7 +120,7 @@ class RabbitmqShop:
 
     def left(self) -> tuple[int, str]:
         """Count the ready messages."""
-        counts = [self._count(self._queue(group)) for group in self._groups]
+        counts = [self._count(queue) for group in self._groups for queue in self._queues(group)]
         return sum(counts), repr(counts)
 
     def waiting(self) -> Mapping[str, Collection[str]]:
@@ -126,7 +128,10 @@ class RabbitmqShop:
         amqp = AmqpClient(self.url)
         try:
             amqp.call(commands.Basic.Qos(prefetch_count=MAX_PREFETCH), commands.Basic.QosOk)
-            found = {group: ids(self._all(amqp, self._queue(group))) for group in self._groups}
+            found = {
+                group: ids([one for queue in self._queues(group) for one in self._all(amqp, queue)])
+                for group in self._groups
+            }
             delayed: set[str] = set()
             if self._groups:
                 for level in range(_LEVELS):
@@ -175,8 +180,14 @@ class RabbitmqShop:
                 except OSError as error:
                     raise Unavailable(f"RabbitMQ: {error}") from error
             case "names":
-                queues = [name for group in CONSUMERS for name in self._queues(group)]
-                self._delete([self._audit, *queues], [self._exchange, self._fanout])
+                queues, exchanges = [self._audit], [self._exchange, self._fanout]
+                for group in CONSUMERS:
+                    queues += [*self._queues(group), self._dead(group)]
+                    if self._partitions:
+                        router = self._router(group)
+                        queues.append(f"{router}.members")
+                        exchanges += [router, f"{router}.fallback", f"{self._queue(group)}.members"]
+                self._delete(queues, exchanges)
             case _:
                 samples = [f"{_DELAY}{level:02}" for level in range(_LEVELS)]
                 self._delete(samples, [*samples, f"{_DELAY}end"])
@@ -216,8 +227,14 @@ class RabbitmqShop:
     def _dead(self, group: str) -> str:
         return f"{self._exchange}.{group}.dead"
 
-    def _queues(self, group: str) -> tuple[str, str]:
-        return self._queue(group), self._dead(group)
+    def _router(self, group: str) -> str:
+        return f"{self._queue(group)}.p{self._partitions}"
+
+    def _queues(self, group: str) -> list[str]:
+        """Return the queues from which a group consumes."""
+        if not self._partitions:
+            return [self._queue(group)]
+        return [f"{self._router(group)}.{number}" for number in range(self._partitions)]
 
     def _count(self, queue: str) -> int:
         """Count the ready messages in a queue."""

@@ -1,0 +1,191 @@
+"""Consume this member's share of a group's partitions, and hand partitions over in order.
+
+Each partition is consumed on its own channel. A new owner subscribes at once, as a standby. The old
+owner closes its channel when the application has finished what it holds; RabbitMQ then requeues
+the prefetched messages and activates the standby. `basic.cancel` would activate it while those are
+still unacknowledged, and so reorder them.
+"""
+
+import asyncio
+import logging
+from collections import deque
+from contextlib import suppress
+from typing import Any
+
+from postroom.brokers.partitions import partition_of
+from postroom.brokers.rabbitmq import mapping
+from postroom.brokers.rabbitmq.assignment import assign
+from postroom.brokers.rabbitmq.client import Client
+from postroom.brokers.rabbitmq.connection import Connection
+from postroom.brokers.rabbitmq.membership import Membership
+from postroom.brokers.rabbitmq.subscription import (
+    CLOSE_TIMEOUT,
+    PublishCopy,
+    RabbitmqDelivery,
+    Subscription,
+)
+from postroom.brokers.rabbitmq.topology import Names
+from postroom.brokers.subscription import BufferedSubscription
+
+_log = logging.getLogger(__name__)
+
+HANDOVER_TIMEOUT = 30.0
+"""Seconds that a handover waits for the deliveries that the application holds."""
+_ACK_GRACE = 0.1
+"""Seconds for a quorum queue to apply acknowledgements; closing a channel drops buffered ones."""
+_CHECK_INTERVAL = 0.25
+
+
+class _Partition(Subscription):
+    """The subscription to one partition's queue."""
+
+    def __init__(self, owner: "PartitionedSubscription", number: int) -> None:
+        super().__init__(owner.names, owner.group, owner.publish_copy, number)
+        self.held: set[int] = set()
+        """The tags of deliveries that were handed out, and are not settled or released yet."""
+        self.idle = asyncio.Event()
+        self.idle.set()
+        self.handover: asyncio.Task[None] | None = None
+        self._owner = owner
+        self._changed = owner.changed
+
+    def take(self) -> RabbitmqDelivery | None:
+        return None if self.handover is not None or self.ended else self._next()
+
+    def track(self, delivery: RabbitmqDelivery) -> None:
+        super().track(delivery)
+        self.held.add(delivery.tag)
+        self.idle.clear()
+
+    def requeue(self, delivery: RabbitmqDelivery) -> None:
+        super().requeue(delivery)
+        self._finished(delivery.tag)
+
+    def settle(self, tag: int, method: int, flags: bytes) -> None:
+        super().settle(tag, method, flags)
+        self._finished(tag)
+
+    def fail(self, reason: str) -> None:
+        self._owner.fail(reason)
+
+    def _finished(self, tag: int) -> None:
+        self.held.discard(tag)
+        if not self.held:
+            self.idle.set()
+        self._changed.set()
+
+
+class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
+    """Iterates over the deliveries of its partitions, taking from each in turn."""
+
+    def __init__(
+        self, names: Names, group: str, publish_copy: PublishCopy, publishing: Client
+    ) -> None:
+        """Consume for `group`; copies and announcements are published on another connection."""
+        super().__init__()
+        self.names = names
+        self.group = group
+        self.publish_copy = publish_copy
+        self.changed = self._changed
+        self._count = names.partitions or 1
+        self._prefetch = 0
+        self._partitions: deque[_Partition] = deque()
+        self._stale = asyncio.Event()
+        self._membership = Membership(
+            names, group, publishing, changed=self._stale.set, fail=self.fail
+        )
+        self._balancing: set[asyncio.Task[None]] = set()
+        self._warned = False
+
+    @property
+    def unacknowledged(self) -> int:
+        """The number of deliveries that are in flight or prefetched."""
+        return sum(one.unacknowledged for one in self._partitions)
+
+    async def start(self, connection: Connection, prefetch: int) -> None:
+        """Join the group and subscribe to a share of its partitions. Raises BrokerUnavailable."""
+        self._prefetch = prefetch
+        await self._membership.join(connection)
+        await self._balance(connection)
+        self._spawn(self._balancing, self._keep_balanced(connection))
+
+    async def leave(self) -> None:
+        """Close all channels; RabbitMQ requeues unacknowledged deliveries."""
+        self.closed = True
+        self._changed.set()
+        tasks = [*self._balancing, *(one.handover for one in self._partitions if one.handover)]
+        for task in tasks:
+            task.cancel()
+        leaving = self._membership.leave()
+        await asyncio.gather(*(one.leave() for one in self._partitions))
+        waits: list[asyncio.Future[Any]] = [*tasks, *([leaving] if leaving else [])]
+        if waits:
+            await asyncio.wait(waits, timeout=CLOSE_TIMEOUT)
+
+    def _next(self) -> RabbitmqDelivery | None:
+        partitions = self._partitions
+        if sum(len(one.held) for one in partitions) >= self._prefetch:
+            return None
+        for _ in range(len(partitions)):
+            partition = partitions[0]
+            partitions.rotate(-1)
+            if (delivery := partition.take()) is not None:
+                if partition.partition == 0 and not self._warned:
+                    self._check_partition(delivery)
+                return delivery
+        return None
+
+    def _check_partition(self, delivery: RabbitmqDelivery) -> None:
+        """Warn if a keyed message is in partition 0 only because it has no lane header."""
+        if mapping.KEY in delivery.properties.headers and partition_of(
+            delivery.message, self._count
+        ):
+            self._warned = True
+            _log.warning(
+                "group %s has partitions=%d, but message %r was published without partitions, so "
+                "other messages of its key can overtake it: give every relay the option",
+                self.group,
+                self._count,
+                delivery.message.id,
+            )
+
+    async def _keep_balanced(self, connection: Connection) -> None:
+        while True:
+            with suppress(TimeoutError):  # members expire without an event
+                async with asyncio.timeout(_CHECK_INTERVAL):
+                    await self._stale.wait()
+            await self._balance(connection)
+
+    async def _balance(self, connection: Connection) -> None:
+        """Start the handover of partitions beyond this member's share, and subscribe to others."""
+        self._stale.clear()
+        share = assign(self._count, self._membership.claims())[self._membership.id]
+        self._membership.claim(share)
+        for one in self._partitions:
+            if one.partition not in share and one.handover is None:
+                one.handover = asyncio.create_task(self._hand_over(one))
+        # A partition that returns during its handover is subscribed to again afterwards.
+        present = {one.partition for one in self._partitions}
+        for number in share:
+            if number not in present:
+                partition = _Partition(self, number)
+                self._partitions.append(partition)
+                await partition.start(connection, self._prefetch)
+
+    async def _hand_over(self, partition: _Partition) -> None:
+        try:
+            async with asyncio.timeout(HANDOVER_TIMEOUT):
+                await partition.idle.wait()
+        except TimeoutError:
+            _log.warning(
+                "partition %d of %s is handed over with %d unfinished messages, which its next "
+                "owner receives again",
+                partition.partition,
+                self.group,
+                len(partition.held),
+            )
+        await asyncio.sleep(_ACK_GRACE)
+        await partition.leave()
+        self._partitions.remove(partition)
+        self._changed.set()
+        self._stale.set()
