@@ -161,6 +161,7 @@ _NATS = _Driver(
         "tls_first": flag,
         "creds": str,
         "max_bytes": size,
+        "partitions": _count,
     },
 )
 _REDIS = _Driver(
@@ -182,6 +183,7 @@ _REDIS = _Driver(
         "replicas": _count,
         "fsync": flag,
         "delete_acked": flag,
+        "partitions": _count,
         "single_active_consumer": flag,
         "lease": duration,
         "connect_timeout": duration,

@@ -1,6 +1,7 @@
 """Inspect the queues, manage dead letters and drop groups."""
 
 from collections.abc import AsyncIterator, Collection, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
@@ -10,9 +11,12 @@ from postroom._clock import nearest_moment
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.client import selection, take
 from postroom.brokers.mapping import decode_text
+from postroom.brokers.partitions import partition_of, total
 from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.layout import Layouts
 from postroom.brokers.redis.mapping import Fields
+from postroom.brokers.redis.partition import Members
 from postroom.brokers.redis.protocol import command
 from postroom.brokers.redis.topology import DELAYED, REQUEUED, Names
 
@@ -25,10 +29,11 @@ _MAX_LUA_ARGUMENTS = 7000
 class Admin:
     """Runs administrative commands. Every method can raise BrokerUnavailable."""
 
-    def __init__(self, client: Client, names: Names) -> None:
+    def __init__(self, client: Client, names: Names, layouts: Layouts) -> None:
         """Operate on the keys given by `names`."""
         self._client = client
         self._names = names
+        self._layouts = layouts
 
     async def topics(self) -> list[str]:
         """Return the topics for which groups were created."""
@@ -39,7 +44,7 @@ class Admin:
         """Return the existing groups, with their topics."""
         found: dict[str, list[str]] = {}
         for topic in await self.topics():
-            for one in await self._groups_of(topic):
+            for one in await self._groups_of(self._names, topic):
                 found.setdefault(decode_text(one[b"name"]), []).append(topic)
         return found
 
@@ -47,11 +52,14 @@ class Admin:
         """Return each group's backlog per topic, and its dead letter count."""
         found = []
         groups: set[str] = set()
-        for topic in await self.topics():
-            for one in await self._groups_of(topic):
-                group = decode_text(one[b"name"])
-                groups.add(group)
-                found.append(await self._status(topic, group, one))
+        for topic, layout in (await self._layouts.read(await self.topics())).items():
+            parts: dict[str, list[QueueStatus]] = {}
+            for names in self._names.split(layout.partitions):
+                for one in await self._groups_of(names, topic):
+                    group = decode_text(one[b"name"])
+                    parts.setdefault(group, []).append(await self._status(names, topic, group, one))
+            groups.update(parts)
+            found += [await self._total(each, layout.partitions) for each in parts.values()]
         dead_counts = {
             group: await self._client.call("XLEN", self._names.dead(group)) for group in groups
         }
@@ -72,10 +80,10 @@ class Admin:
             if topic is None or not wanted(_position(entry)):
                 continue
             replayed = mapping.replayed_fields(fields, group)
-            stream, dead = self._names.stream(decode_text(topic)), self._names.dead(group)
             if mapping.PAYLOAD not in replayed[::2] and not replayed[2:]:
                 continue  # the original entry was trimmed, so there is no message to replay
-            done += await self._republish(dead, stream, entry, replayed)
+            stream = await self._stream_of(decode_text(topic), fields)
+            done += await self._republish(self._names.dead(group), stream, entry, replayed)
         return done
 
     async def discard(
@@ -102,13 +110,31 @@ class Admin:
         for topic in (await self.groups()).get(group, []):
             if topics is not None and topic not in topics:
                 continue
-            for one in await self._groups_of(topic):
-                if decode_text(one[b"name"]) == group:
-                    done += int(one.get(b"lag") or 0) + int(one[b"pending"])
-            await self._client.call("XGROUP", "DESTROY", self._names.stream(topic), group)
-            await self._client.call("DEL", self._names.delayed(group, topic))
+            partitions = (await self._layouts.read([topic]))[topic].partitions
+            # Partition 0 goes last, because groups are listed from it and a drop may be repeated.
+            for names in reversed(self._names.split(partitions)):
+                for one in await self._groups_of(names, topic):
+                    if decode_text(one[b"name"]) == group:
+                        done += int(one.get(b"lag") or 0) + int(one[b"pending"])
+                        await self._client.call("XGROUP", "DESTROY", names.stream(topic), group)
+                await self._client.call("DEL", names.delayed(group, topic))
+                if partitions is not None and topics is None:
+                    await self._client.call(
+                        "DEL", names.active(group), names.members(group, partitions)
+                    )
         limit = await self._client.call("XLEN", self._names.dead(group))
         return done + await self.discard(group, None, limit, topics)
+
+    async def _stream_of(self, topic: str, fields: Fields) -> bytes:
+        partitions = (await self._layouts.read([topic]))[topic].partitions
+        number = partition_of(mapping.message_of(topic, fields), partitions) if partitions else 0
+        return self._names.split(partitions)[number].stream(topic)
+
+    async def _total(self, parts: Sequence[QueueStatus], partitions: int | None) -> QueueStatus:
+        if partitions is None:
+            return parts[0]
+        members = Members(self._client, self._names.members(parts[0].group, partitions))
+        return replace(total(parts), consumers=len((await members.read()).members()))
 
     async def _republish(
         self, dead: bytes, stream: bytes, entry: bytes, fields: list[bytes]
@@ -119,14 +145,16 @@ class Admin:
         answer = await self._client.script(scripts.REPLAY, [dead, stream], entry, *fields)
         return int(self._client.checked(answer))
 
-    async def _groups_of(self, topic: str) -> list[dict[bytes, Any]]:
-        [reply] = await self._client.run(command("XINFO", "GROUPS", self._names.stream(topic)))
+    async def _groups_of(self, names: Names, topic: str) -> list[dict[bytes, Any]]:
+        [reply] = await self._client.run(command("XINFO", "GROUPS", names.stream(topic)))
         if isinstance(reply, ResponseError) and "no such key" in str(reply):
             return []
         return [mapping.named(one) for one in self._client.checked(reply)]
 
-    async def _status(self, topic: str, group: str, one: dict[bytes, Any]) -> QueueStatus:
-        stream, delayed = self._names.stream(topic), self._names.delayed(group, topic)
+    async def _status(
+        self, names: Names, topic: str, group: str, one: dict[bytes, Any]
+    ) -> QueueStatus:
+        stream, delayed = names.stream(topic), names.delayed(group, topic)
         last = one[b"last-delivered-id"]
         replies = await self._client.run(
             command("XINFO", "CONSUMERS", stream, group),

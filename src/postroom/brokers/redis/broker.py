@@ -21,18 +21,24 @@ from postroom.brokers.client import (
     opened,
     publish_deadline,
 )
+from postroom.brokers.partitioned import PartitionedSubscription
+from postroom.brokers.partitions import MOVE, check_partitions, mismatch
 from postroom.brokers.redis import topology
 from postroom.brokers.redis.admin import Admin
 from postroom.brokers.redis.client import Client, Options
 from postroom.brokers.redis.consumer import Consumer, GroupMissing, KnownGroups
+from postroom.brokers.redis.layout import Layout, Layouts
+from postroom.brokers.redis.partition import Members, Partition
 from postroom.brokers.redis.publisher import Publisher, PublishOptions
-from postroom.brokers.redis.subscription import Subscription
+from postroom.brokers.redis.subscription import RedisDelivery, Subscription
 from postroom.brokers.redis.topology import Names
 from postroom.brokers.redis.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
-from postroom.errors import BrokerError, BrokerUnavailable
+from postroom.errors import BrokerError, BrokerUnavailable, TopologyMissing
 from postroom.message import Message
+
+_AnySubscription = Subscription | PartitionedSubscription[RedisDelivery]
 
 
 class RedisBroker:
@@ -67,6 +73,7 @@ class RedisBroker:
         certfile: str | None = None,
         keyfile: str | None = None,
         verify: bool = True,
+        partitions: int | None = None,
     ) -> None:
         """Use the server at `url`; connections are opened on demand.
 
@@ -76,6 +83,8 @@ class RedisBroker:
         - `delete_acked` deletes a finished entry if its stream has only one group.
         - With `single_active_consumer`, one consumer per group receives at a time, which keeps keys
           in order.
+        - With `partitions`, a topic has that many streams, which a group's consumers divide among
+          themselves. Keys stay in order.
         - A consumer that sends no heartbeat for `lease` counts as dead.
 
         Raises ValueError for an invalid URL or option.
@@ -84,6 +93,7 @@ class RedisBroker:
         connect_timeout = parsed.connect_timeout or connect_timeout
         check_span("lease", lease, least=timedelta(seconds=1), most=timedelta(days=1))
         check_connect_timeout(connect_timeout)
+        check_partitions(partitions)
         if missing_stream not in {"refuse", "create"}:
             raise ValueError(f"missing_stream must be refuse or create, not {missing_stream!r}")
         if not prefix:
@@ -105,17 +115,19 @@ class RedisBroker:
             maxlen=maxlen,
             replicas=replicas,
             fsync=fsync,
+            partitions=partitions,
         )
         self._publish_options.check()
         self._declare = declare
         self._delete = delete_acked
         self._single = single_active_consumer
+        self._partitions = partitions
         self._lease = lease.total_seconds()
         self._identity = f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
         self._publishing_client: Client | None = None
         self._consuming_client: Client | None = None
         self._publisher: Publisher | None = None
-        self._subscriptions: dict[Subscription, str] = {}
+        self._subscriptions: dict[_AnySubscription, str] = {}
         self._joined: set[tuple[str, str]] = set()
         """The (group, topic) pairs subscribed so far; if one is missing later, it was deleted."""
         self._known_groups = KnownGroups()
@@ -130,8 +142,8 @@ class RedisBroker:
         return BrokerFeatures(
             durable=True,
             refusal_stops_key=True,
-            ordered_by_key=self._single,
-            spreads_keys=False,
+            ordered_by_key=self._single or self._partitions is not None,
+            spreads_keys=(self._partitions or 1) > 1,
             retry_holds_key=False,
             counts_attempts=True,
             delays_retry=True,
@@ -190,14 +202,17 @@ class RedisBroker:
         self, group: str, topics: Sequence[str], *, repair: bool
     ) -> Sequence[Problem]:
         """Report topics missing from a group that has some of the others; `repair` adds them."""
-        consumer = self._consumer(self._consuming(), group, "")
+        consumer = self._consumer(group)
         missing = []
-        for topic in topics:
-            try:
-                await consumer.check(topic)
-            except GroupMissing:
+        layouts = await self._layouts().read(topics)
+        for topic, layout in layouts.items():
+            exists = await self._exists(group, topic, self._names)
+            if layout.partitions != self._partitions and (exists or layout.partitions):
+                problem = mismatch(f"the topic {topic!r}", layout.partitions, self._partitions)
+                return [Problem(problem=problem, fix=MOVE)]
+            if not exists:
                 missing.append(topic)
-        if self._declare or len(missing) == len(topics):
+        if self._declare or len(missing) == len(layouts):
             return []
         problems = []
         for topic in missing:
@@ -207,7 +222,7 @@ class RedisBroker:
                     continue  # lost, not new: `subscribe` restores all groups of the stream
                 try:
                     # As a new stream's only group, `delete_acked` would delete what others need.
-                    await consumer.create(topic, stream=not self._delete)
+                    await self._create(group, topic, layouts[topic], stream=not self._delete)
                     await consumer.register(topic)
                     continue
                 except BrokerUnavailable as error:
@@ -217,16 +232,28 @@ class RedisBroker:
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the streams and consumer groups needed for these groups and their topics."""
-        return topology.parts(self._names, groups)
+        return topology.parts(self._names, groups, self._partitions)
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
-        """Create the missing streams and consumer groups."""
-        client = self._consuming()
+        """Create the missing streams and consumer groups, and move groups to our `partitions`.
+
+        Raises SettingsError if a topic that must move has unfinished messages or another group.
+        """
+        layouts = self._layouts()
+        wanted = [topic for topics in groups.values() for topic in topics]
+        found = await layouts.read(wanted)
+        if any(layout.partitions != self._partitions for layout in found.values()):
+            # A group moves with all its topics, also those that are not named.
+            existing = await self._admin().groups()
+            found |= await layouts.read(one for group in groups for one in existing.get(group, ()))
+            old = {topic: one for topic, one in found.items() if one.partitions != self._partitions}
+            await layouts.move(old, groups)
+            found = await layouts.read(wanted)
         for group, topics in groups.items():
-            consumer = self._consumer(client, group, "")
+            consumer = self._consumer(group)
             for topic in topics:
                 try:
-                    await consumer.create(topic)
+                    await self._create(group, topic, found[topic])
                 except GroupMissing as error:
                     raise consumer.missing_error(topic) from error
                 await consumer.register(topic)
@@ -272,68 +299,127 @@ class RedisBroker:
     async def _subscribe(
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
-        client = self._consuming()
         used = set(self._subscriptions.values())
         name = next(
             each for each in (f"{self._identity}-{n}" for n in count(1)) if each not in used
         )
-        consumer = self._consumer(client, group, name)
-        reader = Client(self._options, "postroom-reader")
-        subscription = Subscription(
-            consumer,
-            reader,
-            topics,
-            prefetch=prefetch,
-            lease=self._lease,
-            timeout=self._options.timeout,
-            single=self._single,
-        )
+        subscription = self._subscription(topics, group, name, prefetch)
         self._subscriptions[subscription] = name
         try:
-            for topic in topics:
-                await self._ensure_group(consumer, topic)
             try:
+                for topic, layout in (await self._layouts().read(topics)).items():
+                    await self._ensure_group(group, topic, layout)
                 await subscription.join()
             except GroupMissing as error:
                 raise BrokerUnavailable("a stream was deleted while subscribing") from error
             yield subscription
         finally:
-            self._subscriptions.pop(subscription, None)
-            await subscription.leave()
+            try:
+                await subscription.leave()
+            finally:
+                self._subscriptions.pop(subscription, None)
 
-    async def _ensure_group(self, consumer: Consumer, topic: str) -> None:
-        """Ensure that the group exists. Raises BrokerUnavailable."""
-        pair = (consumer.group, topic)
-        try:
-            await consumer.check(topic)
-        except GroupMissing as error:
-            if pair in self._joined:
-                await consumer.restore(topic)
+    def _subscription(
+        self, topics: Sequence[str], group: str, name: str, prefetch: int
+    ) -> _AnySubscription:
+        lease, timeout = self._lease, self._options.timeout
+        if self._partitions is None:
+            return Subscription(
+                self._consumer(group, name),
+                Client(self._options, "postroom-reader"),
+                topics,
+                prefetch=prefetch,
+                lease=lease,
+                timeout=timeout,
+                single=self._single,
+            )
+        parts = self._names.split(self._partitions)
+
+        def partition(number: int) -> Partition:
+            consumer = self._consumer(group, f"{name}-{token_hex(4)}", parts[number])
+            reader = Client(self._options, "postroom-reader")
+            return Partition(
+                consumer, reader, topics, prefetch=prefetch, lease=lease, timeout=timeout
+            )
+
+        return PartitionedSubscription(
+            Members(self._consuming(), self._names.members(group, self._partitions)),
+            partition,
+            name=name,
+            partitions=self._partitions,
+            prefetch=prefetch,
+            lease=lease,
+        )
+
+    async def _ensure_group(self, group: str, topic: str, layout: Layout) -> None:
+        """Ensure that the group exists in all partitions. Raises BrokerUnavailable."""
+        consumer, parts = self._consumer(group), self._names.split(self._partitions)
+        exists = [await self._exists(group, topic, names) for names in parts]
+        if layout.partitions != self._partitions and (exists[0] or layout.partitions):
+            raise self._mismatch(topic, layout)
+        if not all(exists):
+            if (group, topic) in self._joined:
+                await self._adopt(topic, layout, ())
+                for names in parts:
+                    await self._consumer(group, names=names).restore(topic)
                 raise BrokerUnavailable(
-                    f"the group {consumer.group!r} of topic {topic!r} no longer existed "
+                    f"the group {group!r} of topic {topic!r} no longer existed "
                     "(deleted, flushed, or lost in a failover); it was recreated, "
                     "and starts at the oldest entry"
-                ) from error
+                )
             if not self._declare:
-                raise consumer.missing_error(topic) from error
-            await consumer.create(topic)
-        self._joined.add(pair)
+                raise self._consumer(group, names=parts[exists.index(False)]).missing_error(topic)
+            await self._create(group, topic, layout)
+        self._joined.add((group, topic))
         await consumer.refresh_groups(topic)
         await consumer.register(topic)
 
-    def _consumer(self, client: Client, group: str, name: str) -> Consumer:
+    async def _exists(self, group: str, topic: str, names: Names) -> bool:
+        try:
+            await self._consumer(group, names=names).check(topic)
+        except GroupMissing:
+            return False
+        return True
+
+    async def _create(self, group: str, topic: str, layout: Layout, *, stream: bool = True) -> None:
+        """Create the group in all partitions; 0 is last, so the group is complete if it has 0."""
+        if stream:
+            layout = await self._adopt(topic, layout, [group])
+        elif layout.partitions != self._partitions:
+            raise self._mismatch(topic, layout)
+        for names in reversed(self._names.split(self._partitions)):
+            after = b"0" if names.partition else layout.since
+            await self._consumer(group, names=names).create(topic, stream=stream, after=after)
+
+    async def _adopt(self, topic: str, layout: Layout, groups: Sequence[str]) -> Layout:
+        """Give an unused topic our partitions. Raises TopologyMissing if it has others."""
+        if self._partitions and not layout.partitions:
+            layout = await self._layouts().adopt(topic, groups)
+        if layout.partitions != self._partitions:
+            raise self._mismatch(topic, layout)
+        return layout
+
+    def _mismatch(self, topic: str, layout: Layout) -> TopologyMissing:
+        problem = mismatch(f"the topic {topic!r}", layout.partitions, self._partitions)
+        return TopologyMissing(f"{problem}; {MOVE}")
+
+    def _consumer(self, group: str, name: str = "", names: Names | None = None) -> Consumer:
         return Consumer(
-            client,
-            self._names,
+            self._consuming(),
+            names or self._names,
             self._known_groups,
+            self._layouts(),
             group=group,
             name=name,
             lease=self._lease,
             delete=self._delete,
         )
 
+    def _layouts(self) -> Layouts:
+        return Layouts(self._consuming(), self._names, self._partitions)
+
     def _admin(self) -> Admin:
-        return Admin(self._consuming(), self._names)
+        return Admin(self._consuming(), self._names, self._layouts())
 
     def _consuming(self) -> Client:
         return opened(self._consuming_client)

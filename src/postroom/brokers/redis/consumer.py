@@ -9,8 +9,10 @@ from redis.exceptions import ResponseError
 
 from postroom.broker import APPLY
 from postroom.brokers.mapping import decode_text
+from postroom.brokers.partitions import MOVE, mismatch
 from postroom.brokers.redis import mapping, scripts
 from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.layout import Layouts
 from postroom.brokers.redis.mapping import Fields
 from postroom.brokers.redis.protocol import (
     MISSING_GROUP,
@@ -91,6 +93,7 @@ class Consumer:
         client: Client,
         names: Names,
         known_groups: KnownGroups,
+        layouts: Layouts,
         *,
         group: str,
         name: str,
@@ -101,7 +104,9 @@ class Consumer:
         self.group = group
         self.name = name
         self._client = client
+        self.partition = names.partition
         self._names = names
+        self._layouts = layouts
         self._known_groups = known_groups
         self._lease = int(lease * 1000)
         self._delete = "1" if delete else "0"
@@ -109,17 +114,25 @@ class Consumer:
     async def check(self, topic: str) -> None:
         """Raise GroupMissing if the stream or the group is missing."""
         [reply] = await self._client.run(command("XPENDING", self._names.stream(topic), self.group))
-        self._checked(reply)
+        self.checked(reply)
 
-    async def create(self, topic: str, *, stream: bool = True) -> None:
-        """Create the group, at the oldest entry, if missing; with `stream`, the stream too."""
+    async def check_layout(self, topics: Sequence[str]) -> None:
+        """Raise TopologyMissing if one of the topics has been moved to other partitions."""
+        for topic, layout in (await self._layouts.read(topics)).items():
+            if layout.partitions != self._names.partitions:
+                await self.check(topic)  # a server that lost its data has no layout either
+                found, ours = layout.partitions, self._names.partitions
+                raise TopologyMissing(f"{mismatch(f'the topic {topic!r}', found, ours)}; {MOVE}")
+
+    async def create(self, topic: str, *, stream: bool = True, after: bytes = b"0") -> None:
+        """Create the group, `after` an entry, if missing; with `stream`, the stream too."""
         made = command(
-            *("XGROUP", "CREATE", self._names.stream(topic), self.group, "0"),
+            *("XGROUP", "CREATE", self._names.stream(topic), self.group, after),
             *(["MKSTREAM"] if stream else []),
         )
         [reply] = await self._client.run(made)
         if not has_prefix(reply, ("BUSYGROUP",)):
-            self._checked(reply)
+            self.checked(reply)
 
     async def refresh_groups(self, topic: str) -> None:
         """Record the topic's current groups, for `restore`."""
@@ -137,7 +150,7 @@ class Consumer:
         reply = await self._client.script(
             scripts.RESTORE, [stream], self.group, *self._known_groups.of(topic)
         )
-        self._checked(reply)
+        self.checked(reply)
 
     async def register(self, topic: str) -> None:
         """Add the topic to the set that administrative commands read."""
@@ -149,7 +162,25 @@ class Consumer:
         reply = await self._client.script(
             scripts.LEASE, [key], self.name, 0 if end else self._lease
         )
-        return bool(self._checked(reply))
+        return bool(self.checked(reply))
+
+    async def fence(self) -> None:
+        """Become the partition's active consumer, whoever is now."""
+        key = self._names.active(self.group)
+        self.checked(await self._client.script(scripts.SWAP, [key], self.name))
+
+    async def read_fenced(
+        self, topics: Sequence[str], count: int
+    ) -> tuple[list[Entry], list[bytes]] | None:
+        """Return new entries, or else the ids for `wait`; None if another consumer is active."""
+        keys = [self._names.active(self.group), *map(self._names.stream, topics)]
+        reply = await self._script(scripts.READ, keys, count)
+        return None if reply is None else (self.arrived(topics, reply[0]), reply[1])
+
+    def wait(self, topics: Sequence[str], after: Sequence[bytes], block: int) -> bytes:
+        """Return the command that waits for entries after these ids, without taking them."""
+        streams = map(self._names.stream, topics)
+        return command("XREAD", "COUNT", 1, "BLOCK", block, "STREAMS", *streams, *after)
 
     async def claim(
         self, topic: str, limit: int, *, takeover: bool, everything: bool = False
@@ -163,6 +194,8 @@ class Consumer:
             self._names.delayed(self.group, topic),
             self._names.dead(self.group),
         ]
+        if self.partition is not None:
+            keys.append(self._names.active(self.group))
         found, due = await self._script(
             scripts.CLAIM,
             keys,
@@ -227,7 +260,7 @@ class Consumer:
         reply = await self._client.script(
             scripts.DELETE_IDLE_CONSUMERS, [stream], self.group, int(idle * 1000)
         )
-        self._checked(reply)
+        self.checked(reply)
 
     def read(self, topics: Sequence[str], count: int, block: int) -> bytes:
         """Return the command that waits for new entries."""
@@ -244,7 +277,7 @@ class Consumer:
         by_stream = {self._names.stream(topic): topic for topic in topics}
         found = [
             Entry(by_stream[stream], entry_id, fields or ())
-            for stream, entries in self._checked(reply) or ()
+            for stream, entries in self.checked(reply) or ()
             for entry_id, fields in entries
         ]
         found.sort(key=lambda entry: entry.order)
@@ -259,9 +292,10 @@ class Consumer:
         self, script: Script, keys: list[bytes], *arguments: str | bytes | int
     ) -> Reply:
         reply = await self._client.script(script, keys, self.group, self.name, *arguments)
-        return self._checked(reply)
+        return self.checked(reply)
 
-    def _checked(self, reply: Reply) -> Reply:
+    def checked(self, reply: Reply) -> Reply:
+        """Return the reply, or raise its error."""
         if has_prefix(reply, MISSING_GROUP) and not is_demoted(reply):
             raise GroupMissing
         if isinstance(reply, ResponseError):

@@ -7,17 +7,20 @@ all its messages alike. So within a transaction, each message key writes to only
 """
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from redis.exceptions import ResponseError
 
 from postroom.broker import APPLY
-from postroom.brokers.client import check_positive
+from postroom.brokers.client import check_positive, respond_by
 from postroom.brokers.mapping import invalid_unicode, too_large
+from postroom.brokers.partitions import LAYOUT_MAX_AGE, partition_of
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Client, ConnectionBroken
+from postroom.brokers.redis.layout import Layouts
 from postroom.brokers.redis.protocol import (
     DISCARD,
     EXEC,
@@ -65,6 +68,8 @@ class PublishOptions:
     """How many replicas must have a message."""
     fsync: bool
     """Whether a message must be on disk."""
+    partitions: int | None = None
+    """The partitions of a topic that a publish creates; other topics keep their own."""
 
     def check(self) -> None:
         """Raise ValueError for invalid options."""
@@ -104,6 +109,7 @@ class Outgoing(NamedTuple):
     topic: str
     key: str | None
     data: bytes
+    partition: int = 0
 
 
 class Publisher:
@@ -114,17 +120,22 @@ class Publisher:
         self._client = client
         self._names = names
         self._publish_options = options
-        self._heads: dict[str, tuple[int, bytes]] = {}
+        self._heads: dict[tuple[str, int, int | None], tuple[int, bytes]] = {}
+        self._layouts = Layouts(client, names, options.partitions)
+        self._partitions: dict[str, int | None] = {}
+        self._partitions_at = 0.0
         self._last = ""
 
     async def publish(self, messages: Sequence[Message], until: float) -> list[BrokerError | None]:
         """Send the messages and return one result for each; nothing is sent after `until`."""
-        batch = Batch(len(messages))
+        batch, layouts = Batch(len(messages)), {}
         try:
             await self._client.ready(until)
+            async with respond_by(self._client.place, until):
+                layouts = await self._read_layouts({message.topic for message in messages})
         except BrokerUnavailable as error:
             batch.fail(error)
-        todo = self._encode_all(messages, batch)
+        todo = self._encode_all(messages, batch, layouts)
         while todo:
             part, todo = batch.divide(todo, self._publish_options.window)
             if not part:
@@ -139,7 +150,7 @@ class Publisher:
 
         Queues a message in a transaction and discards it, which runs the server's usual checks.
         """
-        count, head = self._head(self._last)
+        count, head = self._head(self._last, 0, None)
         entry = b"*%d\r\n%b" % (count + 2, head) + bulk(b"") * 2
         confirm = (
             self._publish_options.confirm(_PROBING) if self._publish_options.confirmed else b""
@@ -154,32 +165,50 @@ class Publisher:
                 f"{self._client.place} cannot confirm as `replicas` and `fsync` require: {missing}"
             )
 
-    def _encode_all(self, messages: Sequence[Message], batch: "Batch") -> list[Outgoing]:
+    async def _read_layouts(self, topics: set[str]) -> dict[str, int]:
+        """Return the partitioned topics. Without the option, others are checked periodically."""
+        now, options = asyncio.get_running_loop().time(), self._publish_options
+        if now - self._partitions_at > LAYOUT_MAX_AGE:
+            self._partitions, self._partitions_at = {}, now
+        if options.partitions is None:
+            topics = {topic for topic in topics if self._partitions.get(topic, 1) is not None}
+        found = await self._layouts.read(topics)
+        for topic, layout in found.items():
+            if options.create and options.partitions and not layout.partitions:
+                with suppress(UnicodeEncodeError):  # `_encode` refuses such a topic
+                    found[topic] = await self._layouts.adopt(topic, ())
+        self._partitions |= {topic: layout.partitions for topic, layout in found.items()}
+        return {topic: count for topic, layout in found.items() if (count := layout.partitions)}
+
+    def _encode_all(
+        self, messages: Sequence[Message], batch: "Batch", layouts: Mapping[str, int]
+    ) -> list[Outgoing]:
         found = []
         for position, message in enumerate(messages):
             if batch.stops(position, message.key):
                 batch.refuse(position, message.key, _KEY_BLOCKED)
                 continue
             try:
-                found.append(self._encode(position, message))
+                found.append(self._encode(position, message, layouts.get(message.topic)))
             except RefusedForGood as error:
                 batch.refuse(position, message.key, error)
         return found
 
-    def _encode(self, position: int, message: Message) -> Outgoing:
+    def _encode(self, position: int, message: Message, partitions: int | None) -> Outgoing:
         size = len(message.payload)
         if size > self._publish_options.limit:
             raise too_large(size, self._publish_options.limit)
         count, fields = mapping.encode(message, self._client.max_bulk_bytes)
-        before, head = self._heads.get(message.topic) or self._head(message.topic)
-        return Outgoing(
-            position, message.topic, message.key, b"*%d\r\n%b%b" % (before + count, head, fields)
-        )
+        partition = partition_of(message, partitions) if partitions else 0
+        place = (message.topic, partition, partitions)
+        before, head = self._heads.get(place) or self._head(*place)
+        data = b"*%d\r\n%b%b" % (before + count, head, fields)
+        return Outgoing(position, message.topic, message.key, data, partition)
 
-    def _head(self, topic: str) -> tuple[int, bytes]:
+    def _head(self, topic: str, partition: int, partitions: int | None) -> tuple[int, bytes]:
         """Return the XADD arguments before the fields: their number and their encoded bytes."""
         try:
-            parts: list[bytes] = [b"XADD", self._names.stream(topic)]
+            parts: list[bytes] = [b"XADD", self._names.split(partitions)[partition].stream(topic)]
         except UnicodeEncodeError as error:
             raise invalid_unicode("its topic") from error
         if not self._publish_options.create:
@@ -189,7 +218,7 @@ class Publisher:
         parts.append(b"*")
         if len(self._heads) >= _MAX_CACHED_TOPICS:
             self._heads.clear()
-        found = self._heads[topic] = len(parts), b"".join(map(bulk, parts))
+        found = self._heads[topic, partition, partitions] = len(parts), b"".join(map(bulk, parts))
         return found
 
     async def _send(self, part: list[Outgoing], batch: "Batch", until: float) -> list[Outgoing]:
@@ -258,6 +287,9 @@ class Publisher:
     def _record_result(self, one: Outgoing, reply: Reply, batch: "Batch", missing: str) -> None:
         if isinstance(reply, bytes) and b"-" in reply:
             batch.sent(one, missing)
+        elif reply is None and one.partition:
+            reason = f"partition {one.partition} of its topic has no stream; {APPLY}"
+            batch.refuse(one.position, one.key, RefusedForNow(reason))
         elif reply is None:
             stream = self._names.stream(one.topic).decode()
             batch.refuse(

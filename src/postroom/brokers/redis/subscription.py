@@ -11,6 +11,7 @@ from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.consumer import AckBatcher, Consumer, Entry, GroupMissing, Trimmed
+from postroom.brokers.redis.protocol import Reply
 from postroom.brokers.subscription import BufferedSubscription
 from postroom.errors import BrokerUnavailable, DeliveryLost, printable
 from postroom.message import Message
@@ -147,9 +148,15 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
                 self._room.clear()
                 await self._room.wait()
             count = max(1, (self._prefetch - self.unacknowledged) // len(self._topics))
-            wanted = self.consumer.read(self._topics, count, int(self._block * 1000))
-            [reply] = await self._reader.run(wanted, timeout=self._block + self._timeout)
-            await self._receive(self.consumer.arrived(self._topics, reply))
+            await self._receive(await self._fetch(count))
+
+    async def _fetch(self, count: int) -> list[Entry]:
+        wanted = self.consumer.read(self._topics, count, int(self._block * 1000))
+        return self.consumer.arrived(self._topics, await self._blocking(wanted))
+
+    async def _blocking(self, command: bytes) -> Reply:
+        [reply] = await self._reader.run(command, timeout=self._block + self._timeout)
+        return self.consumer.checked(reply)
 
     async def _receive(self, entries: Iterable[Entry]) -> None:
         """Buffer entries for delivery; acknowledge those that were replayed for another group."""
@@ -201,6 +208,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         self._ready = [one for one in self._ready if not one.lost]
         self._in_flight = {one for one in self._in_flight if not one.lost}
         self._heartbeat_at = at
+        await self.consumer.check_layout(self._topics)
         for topic in self._topics:
             await self.consumer.refresh_groups(topic)
         now = asyncio.get_running_loop().time()
@@ -323,13 +331,16 @@ class RedisDelivery:
 
     @property
     def native_id(self) -> str | None:
-        """The topic and the entry id, which starts with a timestamp."""
-        return f"{self.entry.topic}/{self.entry.id.decode()}"
+        """The topic, the entry id, which starts with a timestamp, and any partition but 0."""
+        partition = self._subscription.consumer.partition
+        return f"{self.entry.topic}/{self.entry.id.decode()}{f'@{partition}' if partition else ''}"
 
     @property
     def broker_position(self) -> str:
-        """The topic and the entry id in its stream."""
-        return f"topic {self.entry.topic}, entry {self.entry.id.decode()}"
+        """The topic, the partition if there is one, and the entry id in its stream."""
+        partition = self._subscription.consumer.partition
+        part = "" if partition is None else f", partition {partition}"
+        return f"topic {self.entry.topic}{part}, entry {self.entry.id.decode()}"
 
     def deliver(self) -> Self:
         """Mark the delivery as open and in flight, and return it."""

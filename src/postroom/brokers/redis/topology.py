@@ -14,10 +14,34 @@ class Names:
     """The names of the driver's keys, which all start with one prefix."""
 
     prefix: str
+    partition: int | None = None
+    """The partition to which streams, retries and the active consumer belong."""
+    partitions: int | None = None
+
+    def split(self, partitions: int | None) -> list["Names"]:
+        """Return the names of each partition; without partitions, only the plain names."""
+        if partitions is None:
+            return [Names(self.prefix)]
+        return [Names(self.prefix, number, partitions) for number in range(partitions)]
+
+    @property
+    def _base(self) -> str:
+        """Partition 0 uses the plain keys, so it also receives from other programs."""
+        return (
+            f"{self.prefix}.{self.partition}of{self.partitions}" if self.partition else self.prefix
+        )
+
+    def layout(self, topic: str) -> bytes:
+        """Return the key that holds a topic's number of partitions."""
+        return f"{self.prefix}.partitions:{topic}".encode("utf-8", "backslashreplace")
+
+    def members(self, group: str, partitions: int) -> bytes:
+        """Return the key that lists a group's subscriptions and their partitions."""
+        return f"{self.prefix}.members.{partitions}:{group}".encode()
 
     def stream(self, topic: str) -> bytes:
         """Return the stream of a topic. Raises UnicodeEncodeError."""
-        return f"{self.prefix}:{topic}".encode()
+        return f"{self._base}:{topic}".encode()
 
     def dead(self, group: str) -> bytes:
         """Return the stream of a group's dead letters."""
@@ -25,11 +49,12 @@ class Names:
 
     def delayed(self, group: str, topic: str) -> bytes:
         """Return the sorted set of the entries that wait for a retry, scored by due time."""
-        return f"{self.prefix}.delayed:{_escaped(group)}:{topic}".encode()
+        return f"{self._base}.delayed:{_escaped(group)}:{topic}".encode()
 
     def active(self, group: str) -> bytes:
         """Return the key that names a group's single active consumer."""
-        return f"{self.prefix}.active:{group}".encode()
+        part = "" if self.partition is None else f".{self.partition}of{self.partitions}"
+        return f"{self.prefix}{part}.active:{group}".encode()
 
     @property
     def topics(self) -> bytes:
@@ -42,21 +67,23 @@ def _escaped(group: str) -> str:
     return group.replace("%", "%25").replace(":", "%3A")
 
 
-def parts(names: Names, groups: Mapping[str, Sequence[str]]) -> list[TopologyPart]:
+def parts(
+    names: Names, groups: Mapping[str, Sequence[str]], partitions: int | None
+) -> list[TopologyPart]:
     """Return the streams and groups needed for these groups and topics, in creation order.
 
     Raises ValueError for names that cannot be encoded as UTF-8.
     """
     found: dict[tuple[str, str], TopologyPart] = {}
+    content = "one topic" if partitions is None else "one partition of a topic"
     for group, topics in groups.items():
-        for topic in topics:
-            stream = _text(names, topic)
+        for stream in (_text(one, topic) for topic in topics for one in names.split(partitions)):
             group.encode()
             for part in (
                 TopologyPart(
                     kind="stream",
                     name=stream,
-                    detail="holds one topic; trimmed only with maxlen or delete_acked",
+                    detail=f"holds {content}; trimmed only with maxlen or delete_acked",
                 ),
                 TopologyPart(
                     kind="group",

@@ -28,14 +28,18 @@ local function done(stream, group, id, delete)
   end
 end
 
-local function consumers(stream, group)
+local function records(...)
   local found = {}
-  for _, flat in ipairs(redis.call('XINFO', 'CONSUMERS', stream, group)) do
+  for _, flat in ipairs(redis.call('XINFO', ...)) do
     local one = {}
     for at = 1, #flat, 2 do one[flat[at]] = flat[at + 1] end
     found[#found + 1] = one
   end
   return found
+end
+
+local function consumers(stream, group)
+  return records('CONSUMERS', stream, group)
 end
 
 local function milliseconds()

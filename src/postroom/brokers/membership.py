@@ -1,0 +1,76 @@
+"""Record a group's live subscriptions and their partitions, and divide the partitions evenly.
+
+The record is one JSON document in the broker, which every member changes by compare-and-set.
+"""
+
+import json
+from collections.abc import Collection, Sequence
+from dataclasses import asdict, dataclass
+from typing import Protocol
+
+from postroom.brokers.partitions import fair_share
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    """One subscription of a group."""
+
+    name: str
+    until: int
+    """When its lease ends, in milliseconds since 1970 by the broker's clock."""
+    owns: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Snapshot:
+    """A group's record as read from the broker."""
+
+    data: bytes
+    now: int
+    """The broker's time, in milliseconds since 1970."""
+    revision: int = 0
+    """For a broker that compares revisions instead of contents."""
+
+    def members(self) -> list[Member]:
+        """Return the live members in the order of joining; none if the record is unreadable."""
+        try:
+            found = [
+                Member(
+                    name=str(one["name"]), until=int(one["until"]), owns=(*map(int, one["owns"]),)
+                )
+                for one in json.loads(self.data)
+            ]
+        except (ValueError, TypeError, KeyError, OverflowError):
+            return []
+        return [one for one in found if one.until > self.now]
+
+
+class MemberStore(Protocol):
+    """Keeps a group's record. Both methods raise BrokerUnavailable."""
+
+    async def read(self) -> Snapshot:
+        """Return the record, which is empty if it does not exist."""
+        ...
+
+    async def replace(self, old: Snapshot, data: bytes) -> bool:
+        """Write the record unless it has changed since `old`; return whether it was written."""
+        ...
+
+
+def encode(members: Sequence[Member]) -> bytes:
+    """Return the record of these members."""
+    return json.dumps([asdict(one) for one in members]).encode() if members else b""
+
+
+def assignment(
+    partitions: int, members: Sequence[Member], rank: int, reading: Collection[int]
+) -> list[int]:
+    """Return the partitions that the member at `rank` should read: its own first, then free ones.
+
+    Ranks follow the order of joining. So a join never raises another member's share and a leave
+    never lowers one, and only the partitions that must move do so.
+    """
+    taken = {number for one in members for number in one.owns}
+    own = sorted(members[rank].owns, key=lambda number: (number not in reading, number))
+    free = [number for number in range(partitions) if number not in taken]
+    return [*own, *free][: fair_share(partitions, len(members), rank)]

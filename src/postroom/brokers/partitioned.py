@@ -1,0 +1,219 @@
+"""Read a fair share of a group's partitions as one subscription, and hand partitions over.
+
+Leases decide who should read a partition. They cannot keep its order, because a frozen owner may
+resume at any moment, so each driver's `PartitionReader` protects the order by itself.
+"""
+
+import asyncio
+from abc import abstractmethod
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Generic, TypeVar
+
+from postroom._clock import SystemClock
+from postroom.brokers.membership import Member, MemberStore, assignment, encode
+from postroom.brokers.subscription import BufferedSubscription
+from postroom.errors import BrokerUnavailable
+
+D = TypeVar("D")
+
+_POLL = 0.2
+"""Seconds between checks for members that have joined or left."""
+_VALID = 0.9
+"""The fraction of a lease that its owner uses, as a margin for the clocks."""
+_CLOCK = SystemClock()
+
+
+class PartitionReader(BufferedSubscription[D]):
+    """Reads one partition in order, starting at its oldest unacknowledged message."""
+
+    valid_until = 0.0
+    """When the lease ends, in seconds of `Clock.elapsed`."""
+    interrupted = False
+    """Whether another reader has interfered, so that only a new reader can restore the order."""
+
+    @abstractmethod
+    async def join(self) -> None:
+        """Start reading. Raises BrokerUnavailable."""
+
+    @abstractmethod
+    async def leave(self) -> None:
+        """Stop, and return the unacknowledged messages to the broker."""
+
+    @property
+    def usable(self) -> bool:
+        """Whether it may still read and deliver."""
+        return not self.interrupted and _CLOCK.elapsed() < self.valid_until
+
+    @property
+    def delivered(self) -> int:
+        """The number of deliveries that the application holds."""
+        return len(self._in_flight)
+
+    def attach(self, changed: asyncio.Event, fail: Callable[[str], None]) -> None:
+        """Report changes and failures to the subscription that this reader is part of."""
+        self._changed, self._fail = changed, fail
+
+    def fail(self, reason: str) -> None:
+        """Fail the whole subscription, unless the partition is already given up."""
+        if self.usable and not self.closed:
+            self._fail(reason)
+
+    def take(self) -> D | None:
+        """Return the next delivery, if one is ready."""
+        return self._next() if self._ready and self.usable else None
+
+
+class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
+    """Delivers from its partitions in turn, with one prefetch limit for all of them."""
+
+    def __init__(
+        self,
+        store: MemberStore,
+        reader: Callable[[int], PartitionReader[D]],
+        *,
+        name: str,
+        partitions: int,
+        prefetch: int,
+        lease: float,
+    ) -> None:
+        """Be the member `name`; `lease` seconds also bound the wait before a handover."""
+        super().__init__()
+        self._store = store
+        self._reader = reader
+        self._name = name
+        self._partitions = partitions
+        self._prefetch = prefetch
+        self._lease = lease
+        self._readers: dict[int, PartitionReader[D]] = {}
+        self._turns: deque[int] = deque()
+        """The partitions that deliver. The other readers are being handed over."""
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._wake = asyncio.Event()
+        self._renewed_at = -lease
+
+    async def join(self) -> None:
+        """Join the group, and read the partitions that are free. Raises BrokerUnavailable."""
+        await self.step()
+        self._spawn(self._tasks, self._run())
+
+    async def leave(self) -> None:
+        """Return all messages to the broker, then give up the partitions. Idempotent."""
+        if self.closed:
+            return
+        self.closed = True
+        self._changed.set()
+        for task in self._tasks:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+        await asyncio.gather(*(reader.leave() for reader in self._readers.values()))
+        if self._moves:
+            await asyncio.wait(self._moves)
+        with suppress(BrokerUnavailable, TimeoutError):  # the lease expires instead
+            async with asyncio.timeout(self._lease):
+                while not await self._resign():
+                    pass
+
+    async def step(self) -> None:
+        """Renew the lease if due, and start and stop readers to match our share."""
+        while (wanted := await self._negotiate()) is None:
+            pass
+        for number in tuple(self._turns):
+            if number not in wanted or not self._readers[number].usable:
+                self._turns.remove(number)
+                self._spawn(self._moves, self._hand_over(number))
+        for number in wanted:
+            if number not in self._readers:
+                reader = self._readers[number] = self._reader(number)
+                reader.attach(self._changed, self.fail)
+                reader.valid_until = self._valid_until
+                await reader.join()
+                self._turns.append(number)
+                self._changed.set()
+                if self._renewal_due:
+                    self._wake.set()
+                    return
+
+    def _next(self) -> D | None:
+        if sum(reader.delivered for reader in self._readers.values()) >= self._prefetch:
+            return None
+        for _ in range(len(self._turns)):
+            self._turns.rotate(-1)
+            if (delivery := self._readers[self._turns[-1]].take()) is not None:
+                return delivery
+        return None
+
+    def _task_done(self, task: asyncio.Task[None]) -> None:
+        super()._task_done(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self.fail(f"assigning partitions failed: {error!r}")
+
+    async def _run(self) -> None:
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(_POLL, self._lease / 6)):
+                    await self._wake.wait()
+            self._wake.clear()
+            await self.step()
+
+    @property
+    def _valid_until(self) -> float:
+        return self._renewed_at + self._lease * _VALID
+
+    @property
+    def _renewal_due(self) -> bool:
+        return _CLOCK.elapsed() - self._renewed_at > self._lease / 3
+
+    async def _negotiate(self) -> list[int] | None:
+        """Update our entry; return the partitions to read, or None if another member wrote first."""
+        began, due = _CLOCK.elapsed(), self._renewal_due
+        snapshot = await self._store.read()
+        members = snapshot.members()
+        if all(one.name != self._name for one in members):
+            members.append(Member(name=self._name, until=0, owns=()))
+            due = True
+        rank = [one.name for one in members].index(self._name)
+        before = members[rank]
+        for number, reader in self._readers.items():
+            if number not in before.owns:
+                reader.valid_until = 0.0
+        wanted = assignment(self._partitions, members, rank, self._turns)
+        # A partition stays ours until its reader has returned its messages.
+        owns = tuple(sorted({*wanted, *self._readers.keys() & before.owns}))
+        if due or owns != before.owns:
+            until = snapshot.now + round(self._lease * 1000)
+            members[rank] = replace(before, until=until, owns=owns)
+            if not await self._store.replace(snapshot, encode(members)):
+                return None
+            self._renewed_at = began
+            for reader in self._readers.values():
+                if _CLOCK.elapsed() < reader.valid_until:
+                    reader.valid_until = self._valid_until
+        return wanted
+
+    async def _hand_over(self, number: int) -> None:
+        """Let the application finish the partition's deliveries, and close its reader."""
+        reader = self._readers[number]
+        until = _CLOCK.elapsed() + self._lease
+        while reader.delivered and not self.closed:
+            left = min(until, reader.valid_until) - _CLOCK.elapsed()
+            if left <= 0:
+                break
+            self._changed.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(left):
+                    await self._changed.wait()
+        if not self.closed:
+            await reader.leave()
+            del self._readers[number]
+            self._changed.set()
+            self._wake.set()
+
+    async def _resign(self) -> bool:
+        snapshot = await self._store.read()
+        members = snapshot.members()
+        others = [one for one in members if one.name != self._name]
+        return others == members or await self._store.replace(snapshot, encode(others))

@@ -1,0 +1,129 @@
+"""Read and change the number of partitions of topics, which all clients take from the server."""
+
+import json
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+
+from redis.exceptions import NoPermissionError
+
+from postroom.brokers.mapping import decode_text
+from postroom.brokers.partitions import MAX_PARTITIONS, describe, unfinished
+from postroom.brokers.redis import mapping, scripts
+from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.protocol import command
+from postroom.brokers.redis.topology import Names
+from postroom.errors import BrokerUnavailable, SettingsError
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """The value of a topic's layout key; empty for a topic without partitions."""
+
+    value: bytes = b""
+
+    @property
+    def partitions(self) -> int | None:
+        """The number of partitions."""
+        return mapping.number(self.value.partition(b" ")[0])
+
+    @property
+    def since(self) -> bytes:
+        """The last entry of the plain stream that was written under an earlier layout."""
+        return self.value.partition(b" ")[2] or b"0"
+
+
+class Layouts:
+    """The layouts of topics. Every method can raise BrokerUnavailable."""
+
+    def __init__(self, client: Client, names: Names, wanted: int | None) -> None:
+        """Act for a client whose option `partitions` is `wanted`."""
+        self._client = client
+        self._names = names
+        self._wanted = wanted
+        self._denied = False
+
+    async def read(self, topics: Iterable[str]) -> dict[str, Layout]:
+        """Return the layout of each topic."""
+        found = dict.fromkeys(topics, Layout())
+        if self._denied or not found:
+            return found
+        replies = await self._client.run(*(command("GET", self._names.layout(t)) for t in found))
+        for topic, reply in zip(found, replies, strict=True):
+            if isinstance(reply, NoPermissionError) and self._wanted is None:
+                self._denied = True  # a client without partitions does not need this permission
+            elif self._client.checked(reply):
+                found[topic] = Layout(reply)
+                if not 1 <= (found[topic].partitions or 0) <= MAX_PARTITIONS:
+                    key = self._names.layout(topic).decode()
+                    raise BrokerUnavailable(f"the key {key!r} holds no number of partitions")
+        return found
+
+    async def adopt(self, topic: str, groups: Collection[str]) -> Layout:
+        """Give an unused topic our partitions and these groups; return its resulting layout."""
+        await self._move({topic: Layout()}, {topic: groups}, movable=())
+        return (await self.read([topic]))[topic]
+
+    async def move(self, old: Mapping[str, Layout], groups: Mapping[str, Collection[str]]) -> None:
+        """Give these topics our partitions, atomically. `groups` maps each group to its topics.
+
+        Raises SettingsError if a topic has another group or unfinished messages.
+        """
+        by_topic = {topic: [one for one in groups if topic in groups[one]] for topic in old}
+        if obstacle := await self._move(old, by_topic, movable=groups):
+            raise SettingsError(obstacle)
+
+    async def _move(
+        self,
+        old: Mapping[str, Layout],
+        groups: Mapping[str, Collection[str]],
+        *,
+        movable: Collection[str],
+    ) -> str | None:
+        keys: list[bytes] = []
+
+        def index(key: bytes) -> int:
+            keys.append(key)
+            return len(keys)
+
+        def streams(topic: str, partitions: int | None) -> list[int]:
+            return [index(part.stream(topic)) for part in self._names.split(partitions)]
+
+        topics = [
+            {
+                "layout": index(self._names.layout(topic)),
+                "was": layout.value.decode(),
+                "old": streams(topic, layout.partitions),
+                "new": streams(topic, self._wanted),
+                "groups": dict.fromkeys(groups[topic], True),
+            }
+            for topic, layout in old.items()
+        ]
+        plan = {
+            "partitions": self._wanted or 0,
+            "movable": dict.fromkeys(movable, True),
+            "topics": topics,
+        }
+        reply = await self._client.script(scripts.MOVE, keys, json.dumps(plan))
+        if not self._client.checked(reply):
+            return None
+        kind, position, group, count = reply
+        topic = list(old)[position - 1]
+        return self._obstacle(kind, topic, old[topic].partitions, decode_text(group), count)
+
+    def _obstacle(self, kind: bytes, topic: str, found: int | None, group: str, count: int) -> str:
+        if kind == b"unfinished":
+            return unfinished(group, count, found, self._wanted)
+        start = (
+            f"the topic {topic!r} cannot move from {describe(found)} to {describe(self._wanted)}"
+        )
+        if kind == b"group":
+            return (
+                f"{start} without its group {group!r}, which would miss messages: move all its "
+                f"groups in one command (add --group {group}={topic}), or drop that group"
+            )
+        if kind == b"unread":
+            return (
+                f"{start} while it has {count} entries and no group: apply with the old URL and "
+                "let the consumers finish first, or delete its streams"
+            )
+        return f"{start}, because another client has just changed it: apply again"

@@ -1,0 +1,81 @@
+"""Read one partition as its only consumer, and keep the record of a group's members."""
+
+from collections.abc import Sequence
+
+from postroom.brokers.membership import Snapshot
+from postroom.brokers.partitioned import PartitionReader
+from postroom.brokers.redis import scripts
+from postroom.brokers.redis.client import Client
+from postroom.brokers.redis.consumer import Consumer, Entry, GroupMissing
+from postroom.brokers.redis.protocol import command
+from postroom.brokers.redis.subscription import RedisDelivery, Subscription
+from postroom.errors import BrokerUnavailable
+
+_MISSING = "a stream or its group was deleted, flushed, moved, or lost in a failover"
+
+
+class Partition(Subscription, PartitionReader[RedisDelivery]):
+    """Reads and claims only while the partition's key names it, which the scripts check.
+
+    So a former owner that resumes cannot take entries from between those of its successor.
+    """
+
+    def __init__(
+        self,
+        consumer: Consumer,
+        reader: Client,
+        topics: Sequence[str],
+        *,
+        prefetch: int,
+        lease: float,
+        timeout: float,
+    ) -> None:
+        """Receive as `consumer`, whose name must never have been used before."""
+        super().__init__(consumer, reader, topics, prefetch=prefetch, lease=lease, timeout=timeout)
+        self._to_sweep = set(self._topics)
+
+    async def join(self) -> None:
+        """Shut out the previous owner, and claim its entries. Raises BrokerUnavailable."""
+        await self.consumer.fence()
+        self._active = True
+        try:
+            await super().join()
+        except GroupMissing as error:
+            raise BrokerUnavailable(_MISSING) from error
+
+    async def _fetch(self, count: int) -> list[Entry]:
+        found = await self.consumer.read_fenced(self._topics, count)
+        if found is None:
+            self.interrupted = True
+            return []
+        entries, last = found
+        if not entries:
+            # A script cannot block, so wait with a read that changes nothing.
+            await self._blocking(self.consumer.wait(self._topics, last, int(self._block * 1000)))
+        return entries
+
+    def _may_read(self) -> bool:
+        return self.usable
+
+    async def _restore(self) -> None:
+        self.fail(_MISSING)  # the next subscription restores all partitions together
+
+
+class Members:
+    """The `MemberStore` of one group."""
+
+    def __init__(self, client: Client, key: bytes) -> None:
+        """Keep the record under `key`."""
+        self._client = client
+        self._key = key
+
+    async def read(self) -> Snapshot:
+        """Return the record, with the server's time."""
+        replies = await self._client.run(command("GET", self._key), command("TIME"))
+        data, (seconds, micros) = map(self._client.checked, replies)
+        return Snapshot(data=data or b"", now=int(seconds) * 1000 + int(micros) // 1000)
+
+    async def replace(self, old: Snapshot, data: bytes) -> bool:
+        """Write the record unless it has changed since `old`; return whether it was written."""
+        reply = await self._client.script(scripts.SWAP, [self._key], data, old.data)
+        return bool(self._client.checked(reply))
