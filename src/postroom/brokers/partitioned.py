@@ -168,7 +168,7 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
         return _CLOCK.elapsed() - self._renewed_at > self._lease / 3
 
     async def _negotiate(self) -> list[int] | None:
-        """Update our entry; return the partitions to read, or None if another member wrote first."""
+        """Update our entry; return the partitions to read, or None if another wrote first."""
         began, due = _CLOCK.elapsed(), self._renewal_due
         snapshot = await self._store.read()
         members = snapshot.members()

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -11,8 +12,11 @@ from postroom.brokers.nats import mapping
 from postroom.brokers.nats.failures import encode_lines
 from postroom.brokers.nats.headers import Lines, quoted
 from postroom.brokers.nats.jetstream import JetStream, StoredMessage
+from postroom.brokers.nats.layout import Layout, partitions_of
 from postroom.brokers.nats.mapping import ParsedMessage, encode_raw, to_subject
-from postroom.brokers.nats.topology import Names, filters
+from postroom.brokers.nats.partition import Members
+from postroom.brokers.nats.topology import Names, TopologyOptions, filters
+from postroom.brokers.partitions import partition_of, total
 from postroom.errors import RefusedForGood
 
 _log = logging.getLogger(__name__)
@@ -58,12 +62,9 @@ class Admin:
         """Return the queue status of each group, with all its topics counted together."""
         api = await self._connect()
         dead = await self._dead_counts(api)
-        found = []
-        for info in await api.consumers(self._names.stream):
-            name = str(info["name"])
-            group = self._names.group(name)
-            if self._names.replay_subject(group) not in filters(info["config"]):
-                continue  # not a Postroom consumer
+        found: dict[str, list[QueueStatus]] = {}
+        for info in filter(self._names.is_ours, await api.consumers(self._names.stream)):
+            group = self._names.group(str(info["name"]))
             status = QueueStatus(
                 group=group,
                 topic=ALL_TOPICS,
@@ -73,8 +74,19 @@ class Admin:
                 dead=dead.get(self._names.dead_subject(group), 0),
                 oldest_at=await self._oldest(api, info),
             )
-            found.append(status)
-        return found
+            found.setdefault(group, []).append(status)
+        stream = await api.stream(self._names.stream)
+        return [
+            replace(total(parts), consumers=await self._members(stream, group))
+            for group, parts in found.items()
+        ]
+
+    async def _members(self, stream: Mapping[str, Any] | None, group: str) -> int | None:
+        partitions = self._names.partitions_in(stream, group)
+        if partitions is None:
+            return None
+        snapshot = await Members(self._connect, self._names, group, partitions).read()
+        return len(snapshot.members())
 
     async def _oldest(self, api: JetStream, info: Mapping[str, Any]) -> datetime | None:
         """Return when the consumer's oldest unacknowledged message was stored."""
@@ -95,14 +107,15 @@ class Admin:
     async def replay(self, group: str, positions: Sequence[int] | None, limit: int) -> int:
         """Republish dead letters to their group, skipping unreplayable ones; return how many."""
         api = await self._connect()
-        subject, wanted, done = self._names.replay_subject(group), selection(positions), 0
+        parts = self._names.split(await partitions_of(api, self._names, group))
+        wanted, done = selection(positions), 0
         async for letter in self._iterate(api, group):
             if done >= limit:
                 break
             if not wanted(letter.stored.sequence):
                 continue
             try:
-                await self._republish(api, letter, subject)
+                await self._republish(api, letter, [part.replay_subject(group) for part in parts])
             except _UnreplayableError as error:
                 _log.warning(
                     "message %r of %s was not replayed: %s", letter.read.message.id, group, error
@@ -132,25 +145,35 @@ class Admin:
     async def drop(self, group: str, topics: Sequence[str] | None) -> int:
         """Delete a group, or only its filters and dead letters for these topics."""
         api = await self._connect()
-        name = self._names.consumer(group)
-        info = await api.consumer(self._names.stream, name)
-        if topics is not None:
-            if info is not None:
+        names, partitions = self._names, await partitions_of(api, self._names, group)
+        waiting, dropped = 0, set(topics or ())
+        for part in names.split(partitions):
+            if (info := await api.consumer(names.stream, part.consumer(group))) is None:
+                continue
+            if topics is not None:
                 await self._remove_filters(api, info["config"], frozenset(topics))
+                continue
+            waiting += int(info["num_pending"]) + int(info["num_ack_pending"])
+            dropped.update(names.topics_in(filters(info["config"])))
+            await api.delete_consumer(names.stream, info["name"])
+        if topics is not None:
             return await self.discard(group, None, _ALL, topics)
-        waiting = 0 if info is None else int(info["num_pending"]) + int(info["num_ack_pending"])
-        await api.delete_consumer(self._names.stream, name)
-        await api.purge(self._names.attempts, f"{self._names.attempts}.{name}.>")
-        return waiting + await api.purge(self._names.dead, self._names.dead_subject(group))
+        if partitions is not None:
+            await Layout(api, names, TopologyOptions(), None).record(group, None, sorted(dropped))
+        await api.purge(names.attempts, names.group_attempts(group))
+        return waiting + await api.purge(names.dead, names.dead_subject(group))
 
     async def _remove_filters(
         self, api: JetStream, config: dict[str, Any], without: frozenset[str]
     ) -> None:
-        left = [each for each in filters(config) if each not in without]
+        topic_of = self._names.topic_of_lane
+        left = [each for each in filters(config) if (topic_of(each) or each) not in without]
         kept = {name: value for name, value in config.items() if name != "filter_subject"}
         await api.upsert_consumer(self._names.stream, {**kept, "filter_subjects": left})
 
-    async def _republish(self, api: JetStream, letter: StoredLetter, subject: str) -> None:
+    async def _republish(
+        self, api: JetStream, letter: StoredLetter, subjects: Sequence[str]
+    ) -> None:
         read, payload = letter.read, letter.stored.data
         name = f"dead letter {letter.stored.sequence}"
         if read.number(mapping.LEFT_OUT) is not None:
@@ -163,6 +186,7 @@ class Admin:
                 ParsedMessage(original.subject, original.headers, original.data),
                 original.data,
             )
+        subject = subjects[partition_of(read.message, len(subjects))]
         # Lets the server deduplicate a repeated replay after a lost PubAck.
         native = f"{self._names.dead}.{letter.stored.sequence}.{letter.stored.at.timestamp()}"
         extra: Lines = [

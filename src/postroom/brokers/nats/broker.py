@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
+from itertools import count
+from uuid import uuid4
 
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
@@ -14,23 +16,30 @@ from postroom.brokers.client import (
     respond_by,
     respond_within,
 )
-from postroom.brokers.mapping import too_large
-from postroom.brokers.nats import admin, diagnostics, topology
+from postroom.brokers.mapping import invalid_unicode, too_large
+from postroom.brokers.nats import admin, diagnostics, layout, topology
 from postroom.brokers.nats.client import Client, PublishingClient
 from postroom.brokers.nats.connection import Options
 from postroom.brokers.nats.jetstream import JetStream, any_covers
 from postroom.brokers.nats.mapping import EncodedMessage, encode
+from postroom.brokers.nats.partition import Members, Partition
 from postroom.brokers.nats.publisher import Outgoing, Unrouted
-from postroom.brokers.nats.subscription import Subscription
+from postroom.brokers.nats.subscription import NatsDelivery, Subscription, required_consumer
 from postroom.brokers.nats.topology import Names, TopologyOptions, check_stream_name
 from postroom.brokers.nats.url import parse
+from postroom.brokers.partitioned import PartitionedSubscription
+from postroom.brokers.partitions import LAYOUT_MAX_AGE, check_partitions
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, RefusedForNow
+from postroom.lane import lane_of
 from postroom.message import Message
 
 _REASON_BYTES = 8192
 """Bytes of `max_payload` reserved for a dead letter's reason."""
+_SECOND = 1_000_000_000
+_SHORTEST_LEASE = 1.0
+_AnySubscription = Subscription | PartitionedSubscription[NatsDelivery]
 
 
 class NatsBroker:
@@ -68,6 +77,7 @@ class NatsBroker:
         tls_first: bool = False,
         creds: str | None = None,
         max_bytes: int | None = None,
+        partitions: int | None = None,
     ) -> None:
         """Configure the broker; connections are opened on first use.
 
@@ -75,12 +85,15 @@ class NatsBroker:
         and consumers, and default to the server's settings. `max_bytes` limits the size of a new
         stream. A payload over `max_message_bytes`, or a message that does not fit the server's
         `max_payload`, is refused permanently. Certificate and key files are PEM and need a `tls://`
-        URL. `creds` is the path of a credentials or NKey seed file.
+        URL. `creds` is the path of a credentials or NKey seed file. With `partitions`, a group has
+        that many JetStream consumers, which its processes divide among themselves, and keys stay in
+        order.
 
         Raises ValueError for an invalid URL or option.
         """
         parsed = parse(url)
         check_stream_name(stream)
+        check_partitions(partitions)
         check_positive(max_in_flight=max_in_flight, max_message_bytes=max_message_bytes)
         tls = Tls(cacertfile=cacertfile, certfile=certfile, keyfile=keyfile, verify=verify)
         if not parsed.secure and (tls != Tls() or tls_first):
@@ -109,7 +122,10 @@ class NatsBroker:
         self._window = max_in_flight
         self._publishing_client: PublishingClient | None = None
         self._consuming_client: Client | None = None
-        self._subscriptions: set[Subscription] = set()
+        self._partitions = partitions
+        self._identity = uuid4().hex
+        self._subscriptions: dict[_AnySubscription, str] = {}
+        """Each with its name. A new one reuses a name, and so the lease left after an outage."""
         self._updating = asyncio.Lock()
         """JetStream updates a stream as a whole, so concurrent updates would lose subjects."""
         self._admin = admin.Admin(self._names, lambda: self._consuming().api())
@@ -124,8 +140,8 @@ class NatsBroker:
         return BrokerFeatures(
             durable=True,
             refusal_stops_key=True,
-            ordered_by_key=False,
-            spreads_keys=False,
+            ordered_by_key=self._partitions is not None,
+            spreads_keys=(self._partitions or 1) > 1,
             retry_holds_key=False,
             counts_attempts=True,
             delays_retry=True,
@@ -199,16 +215,29 @@ class NatsBroker:
             client = self._publishing()
             async with respond_by(self.place, until):
                 publisher = await client.publisher()
+                laned = await self._laned(client, {each.topic for each in messages})
         except BrokerError as error:
             return [error] * len(messages)
         limit = publisher.connection.max_payload
         outgoing: list[Outgoing] = [
-            (self._encode(each, limit), key) for each, key in zip(messages, keys, strict=True)
+            (self._encode(each, limit, laned=each.topic in laned), key)
+            for each, key in zip(messages, keys, strict=True)
         ]
         results = await publisher.publish(outgoing, until=until)
         if any(isinstance(each, Unrouted) for each in results):
             return await self._classify(results, client, until)
         return results
+
+    async def _laned(self, client: PublishingClient, topics: set[str]) -> set[str]:
+        """Return the topics that the stream takes by lane, whatever our own `partitions` is."""
+
+        def known() -> set[str]:
+            return {one for one in topics if self._names.lanes(one) in client.known_subjects}
+
+        age = asyncio.get_running_loop().time() - client.subjects_read_at
+        if age > LAYOUT_MAX_AGE or (self._partitions is not None and known() != topics):
+            await client.subjects(await client.api())
+        return known()
 
     def subscribe(
         self, topics: Sequence[str], *, group: str, prefetch: int
@@ -228,7 +257,13 @@ class NatsBroker:
         api = await self._consuming().api()
         async with self._updating:
             return await diagnostics.check_subscription(
-                api, self._names, group, topics, repair=repair
+                api,
+                self._names,
+                group,
+                topics,
+                repair=repair,
+                options=self._topology,
+                partitions=self._partitions,
             )
 
     async def diagnose(self) -> Sequence[Problem]:
@@ -237,18 +272,19 @@ class NatsBroker:
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the streams and consumers that these groups and their topics need."""
-        return topology.parts(self._names, self._topology, groups)
+        return topology.parts(self._names, self._topology, groups, self._partitions)
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing streams and consumers; add missing subjects, and remove none.
 
-        Raises SettingsError if one exists with different settings, and leaves it unchanged.
+        Moves a group that has other `partitions`. Raises SettingsError if messages are unfinished,
+        or if a stream or consumer exists with different settings, which is left unchanged.
         """
         await self._create(await self._consuming().api(), groups)
 
     async def _create(self, api: JetStream, groups: Mapping[str, Sequence[str]]) -> None:
         async with self._updating:
-            await topology.create(api, self._names, self._topology, groups)
+            await layout.Layout(api, self._names, self._topology, self._partitions).apply(groups)
 
     async def kept_for(self, topics: Sequence[str]) -> timedelta | None:  # noqa: ARG002 - one stream
         """Return the stream's `max_age`, or None if it has none."""
@@ -293,32 +329,55 @@ class NatsBroker:
     async def _subscribe(
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
-        client = self._consuming()
+        client, parts = self._consuming(), self._names.split(self._partitions)
+        api, inbox_prefix = await client.api(), self._options.inbox_prefix
+        await layout.check(api, self._names, group, self._partitions)
         if self._declare:
             await self.apply_topology({group: topics})
-        subscription = Subscription(
-            client,
-            self._names,
-            group,
-            prefetch=prefetch,
-            inbox_prefix=self._options.inbox_prefix,
-        )
-        self._subscriptions.add(subscription)
+        # Also those that others read, so that every process reports a missing partition.
+        consumers = [await required_consumer(api, part, group) for part in parts]
+        names = (f"{self._identity}-{number}" for number in count(1))
+        name = next(each for each in names if each not in self._subscriptions.values())
+        subscription: _AnySubscription
+        if self._partitions is None:
+            subscription = Subscription(
+                client, self._names, group, prefetch=prefetch, inbox_prefix=inbox_prefix
+            )
+        else:
+            subscription = PartitionedSubscription(
+                Members(client.api, self._names, group, self._partitions),
+                lambda number: Partition(
+                    client, parts[number], group, prefetch=prefetch, inbox_prefix=inbox_prefix
+                ),
+                name=name,
+                partitions=self._partitions,
+                prefetch=prefetch,
+                lease=max(consumers[0]["config"]["ack_wait"] / _SECOND, _SHORTEST_LEASE),
+            )
+        self._subscriptions[subscription] = name
         try:
             await subscription.join()
             yield subscription
         finally:
-            self._subscriptions.discard(subscription)
-            await subscription.leave()
+            try:
+                await subscription.leave()
+            finally:
+                del self._subscriptions[subscription]
 
-    def _encode(self, message: Message, limit: int) -> EncodedMessage | RefusedForGood:
+    def _encode(
+        self, message: Message, limit: int, *, laned: bool
+    ) -> EncodedMessage | RefusedForGood:
         size = len(message.payload)
         if self._limit is not None and size > self._limit:
             return too_large(size, self._limit)
+        limit -= min(_REASON_BYTES, limit // 8)
         try:
-            return encode(
-                message, stream=self._stream, limit=limit - min(_REASON_BYTES, limit // 8)
+            subject = (
+                self._names.lane(lane_of(message.key, message.id), message.topic) if laned else ""
             )
+            return encode(message, stream=self._stream, limit=limit, subject=subject)
+        except UnicodeEncodeError:
+            return invalid_unicode()
         except RefusedForGood as error:
             return error
 
@@ -334,7 +393,9 @@ class NatsBroker:
         except BrokerUnavailable as error:
             outage = error
         return [
-            _classify_unrouted(each, outage, subjects) if isinstance(each, Unrouted) else each
+            _classify_unrouted(each, outage, subjects, self._names)
+            if isinstance(each, Unrouted)
+            else each
             for each in results
         ]
 
@@ -355,7 +416,7 @@ class NatsBroker:
 
 
 def _classify_unrouted(
-    unrouted: Unrouted, outage: BrokerUnavailable | None, subjects: Sequence[str]
+    unrouted: Unrouted, outage: BrokerUnavailable | None, subjects: Sequence[str], names: Names
 ) -> BrokerError:
     if outage is not None:
         return outage
@@ -363,4 +424,6 @@ def _classify_unrouted(
         return BrokerUnavailable(
             f"no responders for {unrouted.subject!r}: its stream has no leader now"
         )
+    if (topic := names.topic_of_lane(unrouted.subject)) and any_covers(subjects, topic):
+        return BrokerUnavailable(f"the topic {topic!r} has just stopped being partitioned")
     return RefusedForNow(unrouted.reason, no_subscribers=True)

@@ -1,6 +1,7 @@
 """Manage a broker's two connections: one for publishing, and one for everything else."""
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 
 from postroom.broker import APPLY
@@ -47,6 +48,9 @@ class PublishingClient(Client):
         self._prepare = prepare
         self._opening = asyncio.Lock()
         self._publisher: Publisher | None = None
+        self.known_subjects: frozenset[str] = frozenset()
+        """The stream's subjects as last read."""
+        self.subjects_read_at = -math.inf
 
     async def publisher(self) -> Publisher:
         """Return the publisher, checking the stream once per connection.
@@ -74,4 +78,7 @@ class PublishingClient(Client):
         found = await api.stream(self._stream)
         if found is None:
             raise TopologyMissing(f"the stream {self._stream!r} does not exist; {APPLY}")
-        return list(found["config"].get("subjects") or [])
+        subjects = list(found["config"].get("subjects") or [])
+        self.known_subjects = frozenset(subjects)
+        self.subjects_read_at = asyncio.get_running_loop().time()
+        return subjects

@@ -7,8 +7,16 @@ from typing import Any
 from postroom.broker import APPLY
 from postroom.brokers.nats.connection import NotPermitted
 from postroom.brokers.nats.jetstream import JetStream, any_covers
+from postroom.brokers.nats.layout import Layout, disagreement
 from postroom.brokers.nats.mapping import is_subject
-from postroom.brokers.nats.topology import Names, add_filters, add_subjects, filters
+from postroom.brokers.nats.topology import (
+    Names,
+    TopologyOptions,
+    add_filters,
+    add_subjects,
+    filters,
+)
+from postroom.brokers.partitions import MOVE
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerUnavailable, SettingsError
 
@@ -22,19 +30,36 @@ _NEARLY_FULL = 0.8
 
 
 async def check_subscription(
-    api: JetStream, names: Names, group: str, topics: Sequence[str], *, repair: bool
+    api: JetStream,
+    names: Names,
+    group: str,
+    topics: Sequence[str],
+    *,
+    repair: bool,
+    options: TopologyOptions,
+    partitions: int | None,
 ) -> list[Problem]:
     """Report topics that the group's filter or the stream lacks; with `repair`, add them first."""
+    if problem := await disagreement(api, names, group, partitions):
+        return [Problem(problem=problem, fix=MOVE)]
+    # Partitions are extended in order, so the last one has a topic only if all have it.
+    last = names.split(partitions)[-1]
     repairs, cause = _REPAIRS if repair else 0, ""
     while True:
-        consumer = await api.consumer(names.stream, names.consumer(group))
+        consumer = await api.consumer(names.stream, last.consumer(group))
         stream = await _stream(api, names) if consumer else None
         if consumer is None or stream is None:
             return []
         unstored = [topic for topic in topics if not _stores(stream["config"], topic)]
         received = filters(consumer["config"])
+        subjects = stream["config"].get("subjects") or []
+        needed = {one: last.subjects(one, laned=names.lanes(one) in subjects) for one in topics}
         missing = [
-            topic for topic in topics if topic in unstored or not any_covers(received, topic)
+            topic
+            for topic in topics
+            if topic in unstored
+            or not all(any_covers(received, subject) for subject in needed[topic])
+            or (partitions and not any_covers(subjects, names.lanes(topic)))
         ]
         if not missing:
             return []
@@ -44,8 +69,12 @@ async def check_subscription(
             return [Problem(problem=problem, fix=APPLY)]
         repairs -= 1
         try:
-            await add_filters(api, names, consumer["config"], valid)
-            await add_subjects(api, stream["config"], [one for one in valid if one in unstored])
+            if partitions is None:
+                wanted = [subject for topic in valid for subject in needed[topic]]
+                await add_filters(api, names, consumer["config"], wanted)
+                await add_subjects(api, stream["config"], [one for one in valid if one in unstored])
+            else:
+                await Layout(api, names, options, partitions).extend(group, valid)
         except (BrokerUnavailable, SettingsError) as error:
             repairs, cause = 0, f", and the subscription could not be extended: {error.reason}"
         else:

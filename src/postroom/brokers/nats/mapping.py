@@ -25,7 +25,7 @@ DELIVER_AT, EXPIRES_AT = b"postroom-deliver-at", b"postroom-expires-at"
 
 # Headers that the driver adds to dead letters and replayed messages.
 TOPIC = b"postroom-topic"
-"""The original topic, because a copy has a different subject."""
+"""The original topic, because a copy or a lane has a different subject."""
 GROUP, SEQUENCE = b"postroom-group", b"postroom-sequence"
 REASON, DIED_AT, ATTEMPTS = b"postroom-reason", b"postroom-died-at", b"postroom-attempts"
 LEFT_OUT = b"postroom-left-out"
@@ -56,17 +56,20 @@ class EncodedMessage(NamedTuple):  # built per message, in a third of a dataclas
         return b"%b%b%b" % (self.before, reply, self.after)
 
 
-def encode(message: Message, *, stream: bytes, limit: int) -> EncodedMessage:
+def encode(message: Message, *, stream: bytes, limit: int, subject: str = "") -> EncodedMessage:
     """Encode a message for `stream`. Raises RefusedForGood, which names the invalid field.
 
-    `limit` applies to headers and payload together, in bytes.
+    `limit` applies to headers and payload together, in bytes. `subject` replaces the topic as the
+    subject, and the topic becomes a header.
     """
     try:
         before = _command_start(message.topic)
         lines = b"".join(_lines(message, stream))
     except UnicodeEncodeError as error:
         raise invalid_unicode() from error
-    return encode_raw(before, message.topic, lines, message.payload, limit=limit)
+    if subject:
+        before, lines = to_subject(subject), lines + line(TOPIC, quoted(message.topic))
+    return encode_raw(before, subject or message.topic, lines, message.payload, limit=limit)
 
 
 def encode_raw(
@@ -238,6 +241,8 @@ class Metadata(NamedTuple):
     """The message's stream sequence number."""
     timestamp: str
     """When it was stored. With `sequence`, it identifies a message even in a recreated stream."""
+    consumer_sequence: int
+    """Numbers all of the consumer's deliveries, also repeated ones, without gaps."""
 
 
 def parse_metadata(reply: bytes) -> Metadata | None:
@@ -248,6 +253,7 @@ def parse_metadata(reply: bytes) -> Metadata | None:
     try:
         if not at or words[:2] != ["$JS", "ACK"]:
             return None
-        return Metadata(words[at - 2], int(words[at]), int(words[at + 1]), words[at + 3])
+        delivered, sequence, consumer_sequence = map(int, words[at : at + 3])
+        return Metadata(words[at - 2], delivered, sequence, words[at + 3], consumer_sequence)
     except ValueError:
         return None

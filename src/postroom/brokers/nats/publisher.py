@@ -29,6 +29,7 @@ _PENDING = object()
 Outgoing = tuple[EncodedMessage | BrokerError, str | None]
 """An encoded message or its refusal, and its key."""
 _WRONG_STREAM = 10060
+_WRONG_LAST_SEQUENCE = frozenset({10071, 10164})
 _ZERO = ord("0")
 _PERMANENT = {
     10054: "it is larger than the stream allows (max_msg_size)",
@@ -45,6 +46,10 @@ class Unrouted(RefusedForNow):
         """Keep the subject, so that the cause can be found by querying the stream."""
         super().__init__(f"no stream stores messages of topic {subject!r} (no responders)")
         self.subject = subject
+
+
+class Conflict(RefusedForNow):
+    """A conditional publish was refused, because its subject has a newer message."""
 
 
 class PubAckParser:
@@ -89,6 +94,8 @@ class PubAckParser:
             return RefusedForGood(f"{_PERMANENT[number]}: {text}")
         if number in _UNAVAILABLE:
             return BrokerUnavailable(f"JetStream is not accepting messages: {text}")
+        if number in _WRONG_LAST_SEQUENCE:
+            return Conflict(f"the stream refused it: {text}")
         if number == _WRONG_STREAM:
             return RefusedForNow(
                 f"its topic belongs to a stream other than {self._stream!r}: {text}"

@@ -10,7 +10,6 @@ from postroom.brokers.nats.headers import parsed
 from postroom.brokers.nats.transport import RawMessage
 
 _SECOND = 1_000_000_000
-_EXPIRES = 30
 _HEARTBEAT = 5
 _IDLE_TIMEOUT = 2 * _HEARTBEAT + 1
 """Seconds without message or heartbeat after which a request counts as lost."""
@@ -34,15 +33,20 @@ class PullRequests:
         inbox: str,
         prefetch: int,
         lost: Callable[[str], None],
+        longest: float,
     ) -> None:
-        """Pull from `consumer` into `inbox`; `lost` is called with the reason if pulling fails."""
+        """Pull from `consumer` into `inbox`; `lost` is called with the reason if pulling fails.
+
+        A request stays open for at most `longest` seconds.
+        """
         self._connection = connection
         self._subject = f"$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}".encode()
         self._inbox = inbox.encode()
         self._prefetch = prefetch
         # The server copies its own request limits into the consumer's configuration.
         self._batch = min(prefetch, max(config.get("max_batch", 0), 0) or prefetch)
-        self._expires = min(_EXPIRES * _SECOND, config.get("max_expires") or _EXPIRES * _SECOND)
+        expires = round(longest * _SECOND)
+        self._expires = min(expires, config.get("max_expires") or expires)
         self._single = config.get("max_waiting", _FEW_WAITING) < _FEW_WAITING
         self._lost = lost
         self._outstanding = 0

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime, timedelta
+from typing import Any
 from uuid import uuid4
 
 from postroom._clock import LONGEST, SystemClock
@@ -22,6 +23,7 @@ from postroom.message import Message
 
 _TIMEOUT = 5.0
 _SECOND = 1_000_000_000
+_LONGEST_PULL = 30.0
 _TICK = 2.0
 """Maximum seconds between heartbeat checks. Progress is reported three times per `ack_wait`."""
 ACK, IN_PROGRESS, TERMINATE, NAK = b"+ACK", b"+WPI", b"+TERM", b"-NAK"
@@ -62,15 +64,8 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         """Start pulling. Raises BrokerUnavailable, or SettingsError for an unsuitable consumer."""
         api = await self._client.api()
         name = self._names.consumer(self._group)
-        found = await api.consumer(self._names.stream, name)
-        if found is None:
-            raise TopologyMissing(
-                f"stream {self._names.stream!r} has no consumer {name!r}; {APPLY}"
-            )
-        check_consumer(found["config"])
-        for stream in (self._names.dead, self._names.attempts):
-            if await api.stream(stream) is None:
-                raise TopologyMissing(f"the stream {stream!r} does not exist; {APPLY}")
+        found = await required_consumer(api, self._names, self._group)
+        await require_streams(api, self._names)
         # The server saves its delivery counts late. After a crash it may report a first delivery
         # for a message that has already failed.
         self._failed_before = await self.failure_store.failed_sequences()
@@ -83,6 +78,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
             inbox=self._inbox,
             prefetch=self._prefetch,
             lost=self.fail,
+            longest=self._longest_pull(),
         )
         self._sid = api.connection.subscribe(self._inbox.encode(), self._arrived)
         self._spawn(self._tasks, self._tick())
@@ -102,6 +98,9 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
             async with asyncio.timeout(_TIMEOUT):
                 await self._requeue_all()
 
+    def _longest_pull(self) -> float:
+        return _LONGEST_PULL
+
     async def _requeue_all(self) -> None:
         connection = self._client.current
         if connection is not None and connection.ended is None:
@@ -120,15 +119,20 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
 
     def _next(self) -> "NatsDelivery | None":
         while self._ready and self._ready[0] not in self._unknown:
+            if self._ready[0].lost:
+                self._drop_lost()
+                continue
             delivery = self._ready.pop(0)
-            if delivery.lost:
-                self._schedule_pull()
-            elif delivery.expired:
+            if delivery.expired:
                 delivery.deliver()
                 self._spawn(self._moves, delivery.dead_letter("expired", delivery.failures))
             else:
                 return delivery.deliver()
         return None
+
+    def _drop_lost(self) -> None:
+        self._ready = [one for one in self._ready if not one.lost]
+        self._schedule_pull()
 
     # Delivery callbacks
 
@@ -171,11 +175,13 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
             self._schedule_pull()
             return
         metadata = parse_metadata(arrived.reply)
-        if metadata is None:
-            return
-        delivery = NatsDelivery(self, arrived, metadata)
+        if metadata is not None:
+            self._accept(NatsDelivery(self, arrived, metadata))
+            self._schedule_pull()  # one request may be limited to less than the prefetch
+
+    def _accept(self, delivery: "NatsDelivery") -> None:
+        metadata = delivery.metadata
         self._ready.append(delivery)
-        self._schedule_pull()  # one request may be limited to less than the prefetch
         if (metadata.delivered > 1 or metadata.sequence in self._failed_before) and not self.closed:
             self._unknown.add(delivery)
             self._spawn(self._tasks, self._look_up(delivery))
@@ -204,8 +210,7 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
             await asyncio.sleep(pause)
             if self._pull_requests is not None:
                 self._pull_requests.check(self._loop.time())
-            self._ready = [one for one in self._ready if not one.lost]
-            self._schedule_pull()
+            self._drop_lost()
             if self._loop.time() - extended >= self.ack_wait / 3 - pause / 2:
                 extended = self._loop.time()
                 self._extend_deadlines()
@@ -228,7 +233,28 @@ class Subscription(BufferedSubscription["NatsDelivery"]):
         self._pulling = False
         if self._pull_requests is not None and self._failure is None and not self.closed:
             with suppress(BrokerUnavailable):  # `_watch` fails the subscription
-                self._pull_requests.request(self.unacknowledged, self._loop.time())
+                self._pull_requests.request(self._occupied(), self._loop.time())
+
+    def _occupied(self) -> int:
+        """Return how much of the prefetch is not to be requested."""
+        return self.unacknowledged
+
+
+async def required_consumer(api: JetStream, names: Names, group: str) -> dict[str, Any]:
+    """Describe a group's consumer. Raises TopologyMissing, or SettingsError if it is unsuitable."""
+    name = names.consumer(group)
+    found = await api.consumer(names.stream, name)
+    if found is None:
+        raise TopologyMissing(f"stream {names.stream!r} has no consumer {name!r}; {APPLY}")
+    check_consumer(found["config"])
+    return found
+
+
+async def require_streams(api: JetStream, names: Names) -> None:
+    """Raise TopologyMissing unless dead letters and failed attempts can be stored."""
+    for stream in (names.dead, names.attempts):
+        if await api.stream(stream) is None:
+            raise TopologyMissing(f"the stream {stream!r} does not exist; {APPLY}")
 
 
 def _ack_command(delivery: "NatsDelivery", ack: bytes) -> bytes:

@@ -3,7 +3,8 @@
 The streams hold the messages, the dead letters and the failed attempts.
 """
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -15,11 +16,13 @@ from postroom.brokers.client import check_positive
 from postroom.brokers.nats.jetstream import MAX_BYTES_REQUIRED, ApiError, JetStream, any_covers
 from postroom.brokers.nats.mapping import is_subject
 from postroom.errors import SettingsError
+from postroom.lane import LANES
 
 _LONGEST_NAME = 255
 _SECOND = 1_000_000_000
 _DEFAULT_BYTES = 2**30
 _FORBIDDEN_CHARACTERS = frozenset(" .*>/\\\t\r\n")
+_PARTITION = re.compile(r"@[0-9]+of[0-9]+$")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,11 +30,21 @@ class Names:
     """Builds the names of streams, consumers and subjects."""
 
     stream: str
+    partition: int | None = None
+    """The partition to which consumers, replays and failed attempts belong."""
+    partitions: int | None = None
+
+    def split(self, partitions: int | None) -> list["Names"]:
+        """Return the names of each partition; without partitions, only the plain names."""
+        numbers = [None] if partitions is None else range(partitions)
+        return [Names(stream=self.stream, partition=one, partitions=partitions) for one in numbers]
 
     def consumer(self, group: str) -> str:
         """Return a group's consumer name. Raises ValueError if it is empty or too long."""
-        name = quote(group, safe="").replace(".", "%2E")
-        if not name or len(name) > _LONGEST_NAME:
+        name = _token(group)
+        if self.partition is not None:
+            name += f"@{self.partition}of{self.partitions}"
+        if not group or len(name) > _LONGEST_NAME:
             raise ValueError(
                 f"the group {group[:40]!r} cannot name a consumer: it is empty or too long"
             )
@@ -39,11 +52,62 @@ class Names:
 
     def group(self, consumer: str) -> str:
         """Return the group whose consumer has that name."""
-        return unquote(consumer)
+        return unquote(_PARTITION.sub("", consumer))
+
+    def is_partition(self, consumer: str) -> bool:
+        """Whether this is the name of a partition's consumer."""
+        return _PARTITION.search(consumer) is not None
+
+    def is_ours(self, consumer: Mapping[str, Any]) -> bool:
+        """Whether a consumer, as the server describes it, belongs to a Postroom group."""
+        ours = f"{self.stream}.again.{_PARTITION.sub('', consumer['name'])}."
+        return any(f"{subject}.".startswith(ours) for subject in filters(consumer["config"]))
+
+    def lanes(self, topic: str) -> str:
+        """Return the subject pattern of a partitioned topic's lanes."""
+        return self.lane("*", topic)
+
+    def lane(self, lane: int | str, topic: str) -> str:
+        """Return the subject of one lane of a partitioned topic."""
+        return f"{self.stream}-lane.{lane}.{topic}"
+
+    def topic_of_lane(self, subject: str) -> str | None:
+        """Return the topic of a lane's subject or pattern; None for other subjects."""
+        first, _, rest = subject.partition(".")
+        return rest.partition(".")[2] if first == f"{self.stream}-lane" else None
+
+    def subjects(self, topic: str, *, laned: bool) -> list[str]:
+        """Return the subjects on which the consumer receives a topic."""
+        if self.partition is None or self.partitions is None:
+            return [topic, self.lanes(topic)] if laned else [topic]
+        lanes = [self.lane(lane, topic) for lane in range(self.partition, LANES, self.partitions)]
+        return lanes if self.partition else [topic, *lanes]
+
+    def topics_in(self, subjects: Iterable[str]) -> list[str]:
+        """Return the topics among a consumer's filter subjects."""
+        topics = (self.topic_of_lane(subject) or subject for subject in subjects)
+        return [one for one in dict.fromkeys(topics) if not one.startswith(f"{self.stream}.again.")]
+
+    def layout_key(self, group: str) -> str:
+        """Return the key of the stream's metadata that holds a group's number of partitions."""
+        return f"postroom.partitions.{_token(group)}"
+
+    def partitions_in(self, stream: Mapping[str, Any] | None, group: str) -> int | None:
+        """Return a group's number of partitions from the server's description of the stream."""
+        metadata = (stream or {}).get("config", {}).get("metadata") or {}
+        text = str(metadata.get(self.layout_key(group), ""))
+        return int(text) if text.isdecimal() and 1 <= int(text) <= LANES else None
+
+    def members_subject(self, group: str, partitions: int) -> str:
+        """Return the subject that lists a group's subscriptions and their partitions."""
+        return f"{self.attempts}.{_token(group)}.members-{partitions}"
+
+    def _scope(self, group: str) -> str:
+        return _token(group) if self.partition is None else f"{_token(group)}.{self.partition}"
 
     def replay_subject(self, group: str) -> str:
         """Return the subject of a group's replayed dead letters."""
-        return f"{self.stream}.again.{self.consumer(group)}"
+        return f"{self.stream}.again.{self._scope(group)}"
 
     @property
     def all_replays(self) -> str:
@@ -57,7 +121,7 @@ class Names:
 
     def dead_subject(self, group: str | None) -> str:
         """Return the subject of a group's dead letters, or of all."""
-        return f"{self.dead}.{'>' if group is None else self.consumer(group)}"
+        return f"{self.dead}.{'>' if group is None else _token(group)}"
 
     @property
     def attempts(self) -> str:
@@ -66,7 +130,15 @@ class Names:
 
     def attempts_subject(self, group: str, sequence: int | None) -> str:
         """Return the subject that counts the failed attempts of one message, or of all."""
-        return f"{self.attempts}.{self.consumer(group)}.{'*' if sequence is None else sequence}"
+        return f"{self.attempts}.{self._scope(group)}.{'*' if sequence is None else sequence}"
+
+    def group_attempts(self, group: str) -> str:
+        """Return the subject pattern of all of a group's records in the stream of attempts."""
+        return f"{self.attempts}.{_token(group)}.>"
+
+
+def _token(group: str) -> str:
+    return quote(group, safe="").replace(".", "%2E")
 
 
 def check_stream_name(name: str) -> None:
@@ -140,8 +212,11 @@ class TopologyOptions:
         made = self._stream(names.attempts, [f"{names.attempts}.>"])
         return {**made, "discard": "old", "max_msgs_per_subject": 1}
 
-    def consumer(self, names: Names, group: str, topics: Sequence[str]) -> dict[str, Any]:
-        """Return the configuration of a group's consumer."""
+    def consumer(
+        self, names: Names, group: str, topics: Sequence[str], laned: Collection[str] = ()
+    ) -> dict[str, Any]:
+        """Return the configuration of a group's consumer; the topics `laned` have lanes."""
+        subjects = [one for topic in topics for one in names.subjects(topic, laned=topic in laned)]
         config = {
             "durable_name": names.consumer(group),
             "deliver_policy": "all",
@@ -150,7 +225,7 @@ class TopologyOptions:
             # Postroom limits attempts itself, and waiting retries must not block other messages.
             "max_deliver": -1,
             "max_ack_pending": -1,
-            "filter_subjects": [names.replay_subject(group), *topics],
+            "filter_subjects": [names.replay_subject(group), *subjects],
         }
         if self.ack_wait is not None:
             config["ack_wait"] = _nanos(self.ack_wait)
@@ -173,19 +248,27 @@ class TopologyOptions:
 Groups = Mapping[str, Sequence[str]]
 
 
-def parts(names: Names, options: TopologyOptions, groups: Groups) -> list[TopologyPart]:
+def parts(
+    names: Names, options: TopologyOptions, groups: Groups, partitions: int | None
+) -> list[TopologyPart]:
     """Return the streams and consumers of these groups. Raises ValueError for invalid names."""
-    streams = (options.stream(names, _topics(groups)), options.dead(names), options.attempts(names))
+    main = options.stream(names, _topics(groups))
+    if partitions is not None:
+        main["subjects"] += map(names.lanes, _topics(groups))
+    streams = (main, options.dead(names), options.attempts(names))
     found = [TopologyPart(kind="stream", name=one["name"], detail=_detail(one)) for one in streams]
     for group, topics in groups.items():
-        config = options.consumer(names, group, topics)
-        name = f"{names.stream} > {config['durable_name']}"
-        found.append(TopologyPart(kind="consumer", name=name, detail=_detail(config)))
+        for part in names.split(partitions):
+            config = options.consumer(part, group, topics)
+            name = f"{names.stream} > {config['durable_name']}"
+            found.append(TopologyPart(kind="consumer", name=name, detail=_detail(config)))
     return found
 
 
-async def create(api: JetStream, names: Names, options: TopologyOptions, groups: Groups) -> None:
-    """Create the missing streams and consumers; add missing subjects, and remove none.
+async def create_streams(
+    api: JetStream, names: Names, options: TopologyOptions, groups: Groups
+) -> None:
+    """Create the missing streams of these groups; add missing subjects, and remove none.
 
     Raises SettingsError if one exists with different settings.
     """
@@ -193,8 +276,6 @@ async def create(api: JetStream, names: Names, options: TopologyOptions, groups:
     await _stream(api, options.stream(names, topics), topics)
     await _stream(api, options.dead(names), [f"{names.dead}.>"])
     await _stream(api, options.attempts(names), [f"{names.attempts}.>"])
-    for group, wanted in groups.items():
-        await _consumer(api, names, options.consumer(names, group, wanted))
 
 
 async def _stream(api: JetStream, wanted: Mapping[str, Any], subjects: Sequence[str]) -> None:
@@ -252,10 +333,13 @@ async def add_subjects(api: JetStream, config: Mapping[str, Any], subjects: Sequ
         await api.update_stream({**config, "subjects": [*kept, *missing]})
 
 
-async def _consumer(api: JetStream, names: Names, wanted: Mapping[str, Any]) -> None:
+async def create_consumer(
+    api: JetStream, names: Names, wanted: Mapping[str, Any], initial: Mapping[str, Any]
+) -> None:
+    """Create a consumer, with the further settings `initial`, or add its missing subjects."""
     found = await api.consumer(names.stream, wanted["durable_name"])
     if found is None:
-        await api.upsert_consumer(names.stream, wanted)
+        await api.upsert_consumer(names.stream, {**wanted, **initial})
         return
     config = found["config"]
     check_consumer(config)

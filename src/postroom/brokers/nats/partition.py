@@ -1,0 +1,190 @@
+"""Read one partition in order across owners, and keep the record of a group's members."""
+
+import asyncio
+from contextlib import suppress
+
+from postroom._clock import SystemClock, to_micros
+from postroom.broker import APPLY
+from postroom.brokers.membership import Snapshot
+from postroom.brokers.nats.client import Client
+from postroom.brokers.nats.failures import ApiFactory
+from postroom.brokers.nats.headers import line
+from postroom.brokers.nats.jetstream import JetStream, moment
+from postroom.brokers.nats.mapping import encode_raw, to_subject
+from postroom.brokers.nats.publisher import Conflict
+from postroom.brokers.nats.subscription import NatsDelivery, Subscription, required_consumer
+from postroom.brokers.nats.topology import Names
+from postroom.brokers.partitioned import PartitionReader
+from postroom.errors import BrokerUnavailable, TopologyMissing
+
+_EXPECTED = b"Nats-Expected-Last-Subject-Sequence"
+_FIRST_PAUSE, _LONGEST_PAUSE = 0.02, 0.25
+"""Seconds between checks for messages that a previous owner still holds."""
+_CLOCK_MAX_AGE = 5.0
+"""Seconds after which the server's time is read again."""
+_CLOCK = SystemClock()
+
+
+class Partition(Subscription, PartitionReader[NatsDelivery]):
+    """Delivers only while it holds all of the partition's unacknowledged messages.
+
+    JetStream redelivers an abandoned message only after `ack_wait`, and sends later ones meanwhile,
+    also to the open pull request of a frozen process. So a new reader first collects messages until
+    it has as many as the server counts as unacknowledged. From then on, a gap in the consumer's
+    sequence numbers shows that a message went elsewhere, and interrupts the reader.
+    """
+
+    def __init__(
+        self, client: Client, names: Names, group: str, *, prefetch: int, inbox_prefix: str
+    ) -> None:
+        """Consume the partition that `names` is for."""
+        super().__init__(client, names, group, prefetch=prefetch, inbox_prefix=inbox_prefix)
+        self._collecting = True
+        self._wanted = False
+        """While collecting: whether to pull one more message."""
+        self._arrival = asyncio.Event()
+        self._last: NatsDelivery | None = None
+        self._held: set[int] = set()
+        """The stream sequences of the deliveries that are ready or in flight."""
+
+    async def join(self) -> None:
+        """Start to collect what the previous owner left. Raises as `Subscription.join` does."""
+        await super().join()
+        self._spawn(self._tasks, self._collect())
+
+    def track(self, delivery: NatsDelivery) -> None:
+        """Count a delivery as in flight."""
+        super().track(delivery)
+        self._held.add(delivery.metadata.sequence)
+
+    def untrack(self, delivery: NatsDelivery) -> None:
+        """Stop counting a delivery as in flight."""
+        if delivery in self._in_flight:
+            self._held.discard(delivery.metadata.sequence)
+        super().untrack(delivery)
+        self._changed.set()
+
+    def requeue(self, delivery: NatsDelivery) -> None:
+        """Redeliver a message locally, ahead of all later ones."""
+        super().requeue(delivery)
+        self._held.add(delivery.metadata.sequence)
+
+    def _longest_pull(self) -> float:
+        # What a frozen owner's request receives delays its successor.
+        return self.ack_wait / 3
+
+    def _next(self) -> NatsDelivery | None:
+        return None if self._collecting else super()._next()
+
+    def _drop_lost(self) -> None:
+        if any(one.lost for one in self._ready):
+            self.interrupted = True  # later messages must not pass it
+            self._ready.clear()
+
+    def _accept(self, delivery: NatsDelivery) -> None:
+        last, self._last = self._last, delivery
+        metadata = delivery.metadata
+        if last is not None and metadata.consumer_sequence != last.metadata.consumer_sequence + 1:
+            self.interrupted = True
+        if metadata.sequence not in self._held:
+            self._held.add(metadata.sequence)
+            super()._accept(delivery)
+        if self._collecting:
+            self._wanted = False
+            self._arrival.set()
+
+    def _pull(self) -> None:
+        if self.usable and (self._wanted or not self._collecting):
+            super()._pull()
+        self._pulling = False
+
+    def _occupied(self) -> int:
+        return self._prefetch - 1 if self._collecting else super()._occupied()
+
+    async def _collect(self) -> None:
+        """Pull one message at a time, until no older one is missing."""
+        await self._pull_one(None)
+        # By then the server has queued every abandoned message for redelivery.
+        until = self._loop.time() + 2 * self.ack_wait
+        pause, redelivering = _FIRST_PAUSE, True
+        while True:
+            missing, floor = await self._missing()
+            if missing <= 0:
+                break
+            if not redelivering:
+                # A message that waits for a retry does not hold up its key.
+                failed = await self.failure_store.failed_sequences()
+                waiting = sum(sequence > floor for sequence in failed - self._held)
+                if missing <= waiting or self._loop.time() > until:
+                    break
+                await asyncio.sleep(pause)
+                pause = min(pause * 2, _LONGEST_PAUSE)
+            for _ in range(missing):
+                if not (redelivering := await self._pull_one(pause)):
+                    break
+        self._ready.sort(key=lambda one: one.metadata.sequence)
+        self._collecting = False
+        self._schedule_pull()
+        self._changed.set()
+
+    async def _pull_one(self, timeout: float | None) -> bool:
+        """Wait for one more message; return whether a redelivered one arrived."""
+        self._arrival.clear()
+        self._wanted = True
+        self._schedule_pull()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await self._arrival.wait()
+            return self._last is not None and self._last.metadata.delivered > 1
+        return False
+
+    async def _missing(self) -> tuple[int, int]:
+        """Return the number of unacknowledged messages that we lack, and the ack floor."""
+        held = tuple(self._held)  # before the request, so that the server counts all of them
+        info = await required_consumer(await self._client.api(), self._names, self._group)
+        floor = int(info["ack_floor"]["stream_seq"])
+        return int(info["num_ack_pending"]) - sum(sequence > floor for sequence in held), floor
+
+
+class Members:
+    """The `MemberStore` of one group: one subject of a stream that keeps each subject's newest."""
+
+    def __init__(self, connect: ApiFactory, names: Names, group: str, partitions: int) -> None:
+        """Keep the record in the stream of failed attempts."""
+        self._connect = connect
+        self._stream = names.attempts
+        self._subject = names.members_subject(group, partitions)
+        self._server_time = 0.0
+        self._server_time_at = -_CLOCK_MAX_AGE
+
+    async def read(self) -> Snapshot:
+        """Return the record, with the server's time."""
+        api = await self._connect()
+        now = await self._now(api)
+        found = await api.message(self._stream, {"last_by_subj": self._subject})
+        if found is None:
+            return Snapshot(data=b"", now=now)
+        return Snapshot(data=found.data, now=now, revision=found.sequence)
+
+    async def replace(self, old: Snapshot, data: bytes) -> bool:
+        """Write the record unless it has changed since `old`; return whether it was written."""
+        api, subject = await self._connect(), self._subject
+        expected, limit = line(_EXPECTED, b"%d" % old.revision), api.connection.max_payload
+        try:
+            await api.store(
+                encode_raw(to_subject(subject), subject, expected, data, limit=limit), self._stream
+            )
+        except BrokerUnavailable as error:
+            if isinstance(error.__cause__, Conflict):
+                return False
+            raise
+        return True
+
+    async def _now(self, api: JetStream) -> int:
+        if _CLOCK.elapsed() - self._server_time_at >= _CLOCK_MAX_AGE:
+            info = await api.stream(self._stream)
+            if info is None:
+                raise TopologyMissing(f"the stream {self._stream!r} does not exist; {APPLY}")
+            self._server_time = to_micros(moment(info["ts"])) / 1_000_000
+            self._server_time_at = _CLOCK.elapsed()
+        return round((self._server_time + _CLOCK.elapsed() - self._server_time_at) * 1000)
