@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from pamqp import commands
 
-from postroom.brokers.partitions import MAX_PARTITIONS
+from postroom.brokers.partitions import MAX_PARTITIONS, MOVE, describe, mismatch, unfinished
 from postroom.brokers.rabbitmq.channel import GetOk
 from postroom.brokers.rabbitmq.client import call_all, exchange_exists, passive
 from postroom.brokers.rabbitmq.connection import Connection
@@ -52,10 +52,8 @@ class Layouts:
     def problem(self, group: str, found: Names) -> Problem:
         """Describe that the group has this layout instead of the expected one."""
         return Problem(
-            problem=f"the group {group!r} has {_option(found)} in RabbitMQ, but the broker URL has "
-            f"{_option(self._names)}",
-            fix=f"use a URL with {_option(found)}, or move the group: stop the relays, let its "
-            "consumers finish, stop them, and run `postroom topology MODULE:CONSUMER --apply`",
+            problem=mismatch(f"the group {group!r}", found.partitions, self._names.partitions),
+            fix=MOVE,
         )
 
     async def others(self, group: str) -> list[Names]:
@@ -81,15 +79,15 @@ class Layouts:
                 one.consumer_count or 0
                 for one in await passive(connection, names.member_count(group))
             )
-            unfinished = delayed + sum(one.message_count or 0 for one in queues)
-            if unfinished or consumers:
+            found, wanted = names.partitions, self._names.partitions
+            if consumers:
                 raise SettingsError(
-                    f"the group {group!r} cannot move from {_option(names)} to "
-                    f"{_option(self._names)}: it has {unfinished} unfinished messages ({delayed} "
-                    f"of them wait for a retry) and {consumers} running consumers; stop the "
-                    f"relays, let consumers with {_option(names)} finish, stop them, and run "
-                    "this again"
+                    f"the group {group!r} cannot move from {describe(found)} to {describe(wanted)} "
+                    f"while consumers are running ({consumers}): stop the relays, let the "
+                    "consumers finish, stop them, and apply again"
                 )
+            if count := delayed + sum(one.message_count or 0 for one in queues):
+                raise SettingsError(unfinished(group, count, found, wanted))
 
     async def begin_move(self, group: str) -> None:
         """Record that the group may have several layouts, until `finish_move`."""
@@ -143,10 +141,6 @@ class Layouts:
             for names in candidates
             if names != self._names and await passive(connection, names.queue(group))
         ]
-
-
-def _option(names: Names) -> str:
-    return "no partitions" if names.partitions is None else f"partitions={names.partitions}"
 
 
 async def _count_delayed(connection: Connection, names: Names, group: str) -> int:

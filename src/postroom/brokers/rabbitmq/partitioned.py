@@ -17,9 +17,9 @@ from postroom.brokers.rabbitmq import mapping
 from postroom.brokers.rabbitmq.assignment import assign
 from postroom.brokers.rabbitmq.client import Client
 from postroom.brokers.rabbitmq.connection import Connection
+from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.membership import Membership
 from postroom.brokers.rabbitmq.subscription import (
-    CLOSE_TIMEOUT,
     PublishCopy,
     RabbitmqDelivery,
     Subscription,
@@ -34,45 +34,46 @@ HANDOVER_TIMEOUT = 30.0
 _ACK_GRACE = 0.1
 """Seconds for a quorum queue to apply acknowledgements; closing a channel drops buffered ones."""
 _CHECK_INTERVAL = 0.25
+_CLOSE_TIMEOUT = 5.0
 
 
 class _Partition(Subscription):
     """The subscription to one partition's queue."""
 
     def __init__(self, owner: "PartitionedSubscription", number: int) -> None:
-        super().__init__(owner.names, owner.group, owner.publish_copy, number)
-        self.held: set[int] = set()
-        """The tags of deliveries that were handed out, and are not settled or released yet."""
-        self.idle = asyncio.Event()
-        self.idle.set()
+        super().__init__(owner.names, owner.group, self._publish_copy, number)
         self.handover: asyncio.Task[None] | None = None
         self._owner = owner
         self._changed = owner.changed
+        self._copying = 0
+
+    @property
+    def held(self) -> int:
+        """The number of deliveries that are in flight, or wait for the confirm of their copy."""
+        return len(self._in_flight) + self._copying
 
     def take(self) -> RabbitmqDelivery | None:
         return None if self.handover is not None or self.ended else self._next()
 
-    def track(self, delivery: RabbitmqDelivery) -> None:
-        super().track(delivery)
-        self.held.add(delivery.tag)
-        self.idle.clear()
-
-    def requeue(self, delivery: RabbitmqDelivery) -> None:
-        super().requeue(delivery)
-        self._finished(delivery.tag)
-
-    def settle(self, tag: int, method: int, flags: bytes) -> None:
-        super().settle(tag, method, flags)
-        self._finished(tag)
+    def untrack(self, delivery: RabbitmqDelivery) -> None:
+        super().untrack(delivery)
+        self._changed.set()
 
     def fail(self, reason: str) -> None:
         self._owner.fail(reason)
 
-    def _finished(self, tag: int) -> None:
-        self.held.discard(tag)
-        if not self.held:
-            self.idle.set()
-        self._changed.set()
+    async def wait_idle(self) -> None:
+        while self.held:
+            self._changed.clear()
+            await self._changed.wait()
+
+    async def _publish_copy(self, exchange: str, key: str, copy: Copy) -> None:
+        self._copying += 1
+        try:
+            await self._owner.publish_copy(exchange, key, copy)
+        finally:
+            self._copying -= 1
+            self._changed.set()
 
 
 class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
@@ -120,11 +121,11 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
         await asyncio.gather(*(one.leave() for one in self._partitions))
         waits: list[asyncio.Future[Any]] = [*tasks, *([leaving] if leaving else [])]
         if waits:
-            await asyncio.wait(waits, timeout=CLOSE_TIMEOUT)
+            await asyncio.wait(waits, timeout=_CLOSE_TIMEOUT)
 
     def _next(self) -> RabbitmqDelivery | None:
         partitions = self._partitions
-        if sum(len(one.held) for one in partitions) >= self._prefetch:
+        if sum(one.held for one in partitions) >= self._prefetch:
             return None
         for _ in range(len(partitions)):
             partition = partitions[0]
@@ -175,14 +176,14 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
     async def _hand_over(self, partition: _Partition) -> None:
         try:
             async with asyncio.timeout(HANDOVER_TIMEOUT):
-                await partition.idle.wait()
+                await partition.wait_idle()
         except TimeoutError:
             _log.warning(
                 "partition %d of %s is handed over with %d unfinished messages, which its next "
                 "owner receives again",
                 partition.partition,
                 self.group,
-                len(partition.held),
+                partition.held,
             )
         await asyncio.sleep(_ACK_GRACE)
         await partition.leave()

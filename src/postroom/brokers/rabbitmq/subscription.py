@@ -21,7 +21,7 @@ from postroom.message import Message
 
 _log = logging.getLogger(__name__)
 
-CLOSE_TIMEOUT = 5.0
+_TIMEOUT = 5.0
 _CLOCK_TOLERANCE = timedelta(milliseconds=20)
 """Tolerance for clock differences: a message this close to its due time is delivered."""
 
@@ -49,15 +49,20 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
         self.publish_copy = publish_copy
         self._channel: Channel | None = None
 
-    async def start(self, connection: Connection, prefetch: int) -> None:
-        """Start consuming on a channel of its own. Raises BrokerUnavailable."""
-        self._channel = await connection.channel(self)
-        await consume(self._channel, self.queues[0], prefetch)
+    def attach(self, channel: Channel) -> None:
+        """Acknowledge deliveries on this channel."""
+        self._channel = channel
 
     @property
     def ended(self) -> bool:
         """Whether the subscription has ended, so that its deliveries cannot be acknowledged."""
         return self.closed or self._channel is None or self._channel.ended is not None
+
+    async def start(self, connection: Connection, prefetch: int) -> None:
+        """Start consuming on a channel of its own. Raises BrokerUnavailable."""
+        channel = await connection.channel(self)
+        self.attach(channel)
+        await consume(channel, self.queues[0], prefetch)
 
     def _next(self) -> "RabbitmqDelivery | None":
         while self._ready:
@@ -86,12 +91,12 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
 
     async def leave(self) -> None:
         """Close the channel; RabbitMQ requeues unacknowledged deliveries."""
-        await self._wait_for_moves(CLOSE_TIMEOUT)
+        await self._wait_for_moves(_TIMEOUT)
         self.closed = True
         self._changed.set()
         closing = self._channel.drop() if self._channel is not None else None
         if self._channel is not None and closing is not None:
-            await asyncio.wait((closing,), timeout=CLOSE_TIMEOUT)
+            await asyncio.wait((closing,), timeout=_TIMEOUT)
             if not closing.done():
                 self._channel.connection.abort("the broker did not answer in time")
 
