@@ -97,10 +97,10 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
     files = {
         "broker-locked": SKIP_REASONS[EMBEDDED_FILE],
         "broker-missing": SKIP_REASONS[EMBEDDED_FILE],
-        "leader-killed": SKIP_REASONS[CLUSTER],
         **{one.name: SKIP_REASONS[STAND_IN] for one in servicebus.SCENARIOS},
     }
     servers = {
+        "leader-killed": SKIP_REASONS[CLUSTER],
         "broker-killed": SKIP_REASONS[DURABLE_SERVER],
         "broker-killed-retrying": SKIP_REASONS[DURABLE_SERVER],
         "broker-frozen": SKIP_REASONS[MANAGED_SERVER],

@@ -54,7 +54,7 @@ BROKERS: Mapping[str, BrokerInfo] = {
         scheme="amqp",
         package="pamqp",
         capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, PARTITIONS}),
-        managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING, SIZE_LIMIT}),
+        managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING, SIZE_LIMIT, CLUSTER}),
     ),
     "kafka": BrokerInfo(
         scheme="kafka",

@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import secrets
 import shutil
 import signal
 import subprocess
@@ -10,6 +11,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
@@ -60,8 +62,10 @@ class RabbitmqServer:
         self._settings = {**_SETTINGS, **(settings or {})}
         self._certificates = certificates
         self._home = home
-        self._mapper_port, self._node_port = free_port(), free_port()
-        self._node = f"postroom-{os.getpid()}-{self._node_port}@localhost"
+        self.mapper_port, self._node_port = free_port(), free_port()
+        self.name = f"postroom-{os.getpid()}-{self._node_port}@localhost"
+        self.cookie = secrets.token_hex(16)
+        self._owns_mapper = True
         self._mapper: subprocess.Popen[bytes] | None = None
         self._process: subprocess.Popen[bytes] | None = None
         self.port, self.tls_port, self.api_port = free_port(), free_port(), free_port()
@@ -76,15 +80,25 @@ class RabbitmqServer:
         """The TLS URL, without credentials. It works only if `certificates` was given."""
         return f"amqps://127.0.0.1:{self.tls_port}/"
 
+    def join(self, first: "RabbitmqServer") -> None:
+        """Join the cluster of `first`, which must run when this server first starts."""
+        self.mapper_port, self._owns_mapper = first.mapper_port, False
+        self.cookie = first.cookie
+        self._settings |= {
+            "cluster_formation.peer_discovery_backend": "classic_config",
+            "cluster_formation.classic_config.nodes.1": first.name,
+            "cluster_formation.classic_config.nodes.2": self.name,
+        }
+
     def begin(self) -> None:
         """Start the server without waiting for it; see `wait`."""
         if self._home is None:
             self._home = new_home("rabbitmq")
         own(self._home)
         self._write_files(self._home)
-        if self._mapper is None:
+        if self._mapper is None and self._owns_mapper:
             self._mapper = self._run(
-                ["epmd", "-address", "127.0.0.1", "-port", str(self._mapper_port)]
+                ["epmd", "-address", "127.0.0.1", "-port", str(self.mapper_port)]
             )
             (self._home / PID_FILES[1]).write_text(str(self._mapper.pid))
         self._process = self._run([str(self._program)])
@@ -118,9 +132,10 @@ class RabbitmqServer:
         process, self._process = self._process, None
         if process is None:
             return
-        os.killpg(process.pid, how)
-        if how is not signal.SIGKILL:
-            os.killpg(process.pid, signal.SIGCONT)  # a frozen process cannot handle the signal
+        with suppress(ProcessLookupError):  # it failed to start
+            os.killpg(process.pid, how)
+            if how is not signal.SIGKILL:
+                os.killpg(process.pid, signal.SIGCONT)  # a frozen process cannot handle the signal
         try:
             process.wait(_TIMEOUT)
         except subprocess.TimeoutExpired:
@@ -172,7 +187,7 @@ class RabbitmqServer:
         """Run rabbitmqctl on this server, and return its output."""
         tool = self._program.with_name("rabbitmqctl")
         done: subprocess.CompletedProcess[str] = subprocess.run(
-            [str(tool), "--quiet", "--node", self._node, *arguments],
+            [str(tool), "--quiet", "--node", self.name, *arguments],
             env=self._environment(),
             capture_output=True,
             text=True,
@@ -210,6 +225,10 @@ class RabbitmqServer:
         (home / "advanced.config").write_text(_ADVANCED)
         (home / "plugins").write_text(f"[{', '.join(plugins)}].\n")
         (home / "environment").write_text("")
+        if not (cookie := home / ".erlang.cookie").exists():
+            cookie.write_text(self.cookie)
+            cookie.chmod(0o400)
+            own(cookie)
 
     def _run(self, command: list[str]) -> subprocess.Popen[bytes]:
         if self._home is None:
@@ -232,7 +251,7 @@ class RabbitmqServer:
             "PATH": os.environ.get("PATH", "/usr/bin:/bin"),
             "LANG": "C.UTF-8",
             "HOME": home,
-            "ERL_EPMD_PORT": str(self._mapper_port),
+            "ERL_EPMD_PORT": str(self.mapper_port),
             "ERL_EPMD_ADDRESS": "127.0.0.1",
             "RABBITMQ_CONF_ENV_FILE": f"{home}/environment",
             "RABBITMQ_CONFIG_FILE": f"{home}/rabbitmq.conf",
@@ -241,7 +260,7 @@ class RabbitmqServer:
             "RABBITMQ_MNESIA_BASE": f"{home}/data",
             "RABBITMQ_LOG_BASE": f"{home}/log",
             "RABBITMQ_PID_FILE": f"{home}/pid",
-            "RABBITMQ_NODENAME": self._node,
+            "RABBITMQ_NODENAME": self.name,
             "RABBITMQ_DIST_PORT": str(self._node_port),
             # Disable busy waiting, which starves the tests on a two-core machine.
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": (

@@ -5,6 +5,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from postroom.lab.brokers.base import BrokerBackend, UrlFactory
+from postroom.lab.brokers.rabbitmq import cluster
+from postroom.lab.brokers.rabbitmq.cluster import RabbitmqCluster
 from postroom.lab.brokers.rabbitmq.shop import DELAYS, NAMES, VHOST, RabbitmqShop, build_url
 from postroom.lab.brokers.urls import split_options
 from postroom.lab.servers.rabbitmq import PID_FILES, RabbitmqServer, any_server, ask, make_vhost
@@ -18,6 +20,11 @@ class RabbitmqBackend:
     """Isolates each shop with a virtual host, or with unique names if it cannot create one."""
 
     pid_files = PID_FILES
+    cluster_pid_files = cluster.PID_FILES
+
+    def cluster(self, home: Path) -> RabbitmqCluster:
+        """Return a cluster, not started."""
+        return RabbitmqCluster(home)
 
     def server(self, home: Path | None = None) -> RabbitmqServer:
         """Return a server, not started."""

@@ -42,9 +42,11 @@ class AmqpClient:
     """One connection with one channel. Connects on first use, and reconnects after a failure."""
 
     def __init__(self, url: str) -> None:
-        """Use the server and virtual host in this URL."""
+        """Use the virtual host in this URL, on the first of its nodes that is up."""
         parts = urlsplit(url)
-        self.host, self.port = parts.hostname or "", parts.port or 5672
+        places = [urlsplit(f"//{one}") for one in parts.netloc.rpartition("@")[2].split(",")]
+        self.nodes = [(one.hostname or "", one.port or 5672) for one in places]
+        self.host, self.port = self.nodes[0]
         self._vhost = unquote(parts.path[1:]) or "/"
         self._login = (
             f"\0{unquote(parts.username or 'guest')}\0{unquote(parts.password or 'guest')}"
@@ -66,7 +68,7 @@ class AmqpClient:
         if self._socket is not None:
             return
         with self._translated():
-            self._socket = socket.create_connection((self.host, self.port), timeout=_TIMEOUT)
+            self._socket = self._open_socket()
             self._socket.sendall(ProtocolHeader(0, 9, 1).marshal())
             self._await(commands.Connection.Start)
             start = commands.Connection.StartOk(mechanism="PLAIN", response=self._login)
@@ -97,6 +99,12 @@ class AmqpClient:
             with suppress(OSError):
                 held.shutdown(socket.SHUT_RDWR)
             held.close()
+
+    def _open_socket(self) -> socket.socket:
+        for node in self.nodes[:-1]:
+            with suppress(OSError):
+                return socket.create_connection(node, timeout=_TIMEOUT)
+        return socket.create_connection(self.nodes[-1], timeout=_TIMEOUT)
 
     def _answer(self, methods: Sequence[Frame], answer: type[F], channel: int = _CHANNEL) -> F:
         self._send(methods, channel)

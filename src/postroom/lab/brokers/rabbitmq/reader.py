@@ -31,11 +31,12 @@ class Recorded:
 class AuditReader:
     """Reads the audit queue, which records arrivals, and the dead-letter queues."""
 
-    def __init__(self, url: str, audit: str) -> None:
-        """Read the `audit` queue; set `dead` to add dead-letter queues."""
+    def __init__(self, url: str, audit: str, *, quorum: bool) -> None:
+        """Read the `audit` queue, quorum or classic; set `dead` to add dead-letter queues."""
         self.dead: Mapping[str, str] = {}
         """The group of each dead-letter queue, by queue name."""
         self._audit = audit
+        self._quorum = quorum
         self._client = AmqpClient(url)
         self._recorded = Recorded()
 
@@ -68,7 +69,7 @@ class AuditReader:
         while _consumers(self._client, self._audit) and time.monotonic() < deadline:
             time.sleep(_POLL_INTERVAL)
         for queue in queues:
-            prefetch = 0 if queue == self._audit else MAX_PREFETCH
+            prefetch = 0 if queue == self._audit and not self._quorum else MAX_PREFETCH
             self._client.call(commands.Basic.Qos(prefetch_count=prefetch), commands.Basic.QosOk)
             consume(self._client, queue)
 

@@ -73,7 +73,8 @@ class RabbitmqShop:
         self._partitions = int(options["partitions"]) if "partitions" in options else None
         self._groups: tuple[str, ...] = ()
         self._amqp = AmqpClient(self.url)
-        self._reader = AuditReader(self.url, self._audit)
+        self._clustered = len(self._amqp.nodes) > 1
+        self._reader = AuditReader(self.url, self._audit, quorum=self._clustered)
 
     @property
     def host(self) -> str:
@@ -109,8 +110,12 @@ class RabbitmqShop:
             await broker.apply_topology({group: [TOPIC] for group in groups})
         self._groups = tuple(groups)
         self._reader.dead = {self._dead(group): group for group in groups}
+        # A classic queue would refuse every message while its node is down.
+        kind = "quorum" if self._clustered else "classic"
         self._call(
-            commands.Queue.Declare(queue=self._audit, durable=True),
+            commands.Queue.Declare(
+                queue=self._audit, durable=True, arguments={"x-queue-type": kind}
+            ),
             commands.Queue.Bind(queue=self._audit, exchange=self._exchange, routing_key=TOPIC),
         )
 
