@@ -165,6 +165,7 @@ async def test_names_of_consumers_do_not_pile_up_and_take_nothing_with_them(
         broker._consuming_client,
         broker._names,
         broker._known_groups,
+        broker._layouts(),
         group="billing",
         name="me",
         lease=LEASE.seconds,

@@ -70,15 +70,15 @@ def test_any_subject_of_an_acknowledgement_can_be_read(reply: bytes) -> None:
 @pytest.mark.parametrize(
     ("reply", "expected"),
     [
-        (b"$JS.ACK.s.c.3.42.57.1796072306817144092.4", ("s", 3, 42, "1796072306817144092")),
-        (b"$JS.ACK.hub.AB12.s.c.3.42.57.1796.4.r4nd", ("s", 3, 42, "1796")),
-        (b"$JS.ACK._.AB12.s.c.3.42.57.1796.4", ("s", 3, 42, "1796")),
+        (b"$JS.ACK.s.c.3.42.57.1796072306817144092.4", ("s", 3, 42, "1796072306817144092", 57)),
+        (b"$JS.ACK.hub.AB12.s.c.3.42.57.1796.4.r4nd", ("s", 3, 42, "1796", 57)),
+        (b"$JS.ACK._.AB12.s.c.3.42.57.1796.4", ("s", 3, 42, "1796", 57)),
         (b"_INBOX.abc", None),
         (b"$JS.ACK.s.c.x.y.z.1.4", None),
     ],
 )
 def test_a_place_is_read_with_and_without_a_domain(
-    reply: bytes, expected: tuple[str, int, int, str] | None
+    reply: bytes, expected: tuple[str, int, int, str, int] | None
 ) -> None:
     assert parse_metadata(reply) == expected
 

@@ -12,6 +12,7 @@ from postroom.lab.brokers.base import (
     EMBEDDED,
     EMBEDDED_FILE,
     MANAGED_SERVER,
+    PARTITIONS,
     PROXY,
     ROUTING,
     SIZE_LIMIT,
@@ -65,13 +66,13 @@ BROKERS: Mapping[str, BrokerInfo] = {
     "nats": BrokerInfo(
         scheme="nats",
         package="nats",
-        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, SIZE_LIMIT}),
+        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, SIZE_LIMIT, PARTITIONS}),
         managed=frozenset({MANAGED_SERVER, DURABLE_SERVER}),
     ),
     "redis": BrokerInfo(
         scheme="redis",
         package="redis",
-        capabilities=frozenset({TOPOLOGY, PROXY, SIZE_LIMIT}),
+        capabilities=frozenset({TOPOLOGY, PROXY, SIZE_LIMIT, PARTITIONS}),
         managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING}),
     ),
     "servicebus": BrokerInfo(

@@ -1,5 +1,6 @@
 """NATS as a shop's broker, inspected with nats-py."""
 
+import math
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -44,6 +45,8 @@ class NatsShop:
         self._shop_url = shop_url
         self._name = options["name"]
         self.topic = f"{self._name}.order-placed"
+        self._partitions = int(options.get("partitions", 0)) or None
+        self._subject = f"{self._name}-lane.*.{self.topic}" if self._partitions else self.topic
         self.host, self.port = host_and_port(self.url, port=_PORT)
         self._groups: tuple[str, ...] = ()
         self._arrived: list[tuple[int, str]] = []
@@ -68,6 +71,7 @@ class NatsShop:
             heartbeat=timedelta(seconds=1),
             connect_timeout=timedelta(seconds=2),
             max_message_bytes=max_message_bytes,
+            partitions=self._partitions,
         )
 
     async def create(self, groups: Sequence[str]) -> None:
@@ -81,13 +85,13 @@ class NatsShop:
     def arrivals(self) -> Sequence[str]:
         """Return the ids of all messages of the stream."""
         after = self._arrived[-1][0] if self._arrived else 0
-        new = self._request(lambda stream: _read(stream, self._name, self.topic, after))
+        new = self._request(lambda stream: _read(stream, self._name, self._subject, after))
         self._arrived += [(number, _id(headers)) for number, headers in new]
         return [id_ for _, id_ in self._arrived]
 
     def left(self) -> tuple[int, str]:
         """Count each group's undelivered and unacknowledged messages."""
-        states = [self._state(group) for group in self._groups]
+        states = [state for group in self._groups for state in self._states(group)]
         return sum(map(_left, states)), repr([(one.delivered, one.ack_floor) for one in states])
 
     def waiting(self) -> Mapping[str, Collection[str]]:
@@ -95,10 +99,9 @@ class NatsShop:
         self.arrivals()
         found = {}
         for group in self._groups:
-            state = self._state(group)
-            floor = (state.ack_floor.stream_seq if state.ack_floor else 0) or 0
-            above = {id_ for number, id_ in self._arrived if number > floor}
-            found[group] = above if _left(state) else set()
+            floors = [_floor(state) for state in self._states(group) if _left(state)]
+            floor = min(floors, default=math.inf)
+            found[group] = {id_ for number, id_ in self._arrived if number > floor}
         return found
 
     def dead_letters(self) -> Sequence[DeadLetter]:
@@ -141,8 +144,13 @@ class NatsShop:
     def _others(self, config: StreamConfig) -> list[str]:
         return [subject for subject in config.subjects or [] if subject != self.topic]
 
-    def _state(self, group: str) -> ConsumerInfo:
-        state: ConsumerInfo = self._request(lambda stream: stream.consumer_info(self._name, group))
+    def _states(self, group: str) -> list[ConsumerInfo]:
+        count = self._partitions or 0
+        names = [f"{group}@{number}of{count}" for number in range(count)]
+        return [self._state(name) for name in names or [group]]
+
+    def _state(self, name: str) -> ConsumerInfo:
+        state: ConsumerInfo = self._request(lambda stream: stream.consumer_info(self._name, name))
         return state
 
     def _change(self, how: Callable[[StreamConfig], StreamConfig]) -> None:
@@ -207,6 +215,10 @@ def _deletes(name: str) -> Callable[[JetStreamContext], Awaitable[None]]:
             return
 
     return delete
+
+
+def _floor(state: ConsumerInfo) -> int:
+    return (state.ack_floor.stream_seq if state.ack_floor else 0) or 0
 
 
 def _left(state: ConsumerInfo) -> int:

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import timedelta
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -41,9 +42,12 @@ class RedisShop:
         self._prefix = options["name"]
         self._shared = bool(options.get("shared"))
         self.host, self.port = host_and_port(self.url, port=_PORT)
-        self._stream = f"{self._prefix}:{TOPIC}"
+        self._partitions = count = int(options.get("partitions", 0))
+        others = (f"{self._prefix}.{number}of{count}:{TOPIC}" for number in range(1, count))
+        self._streams = (f"{self._prefix}:{TOPIC}", *others)
         self._groups: tuple[str, ...] = ()
-        self._arrived: list[tuple[bytes, str]] = []
+        self._arrived: dict[tuple[str, bytes], str] = {}
+        self._read_to: dict[str, bytes] = {}
         self._client = Redis.from_url(self.url, socket_timeout=5, socket_connect_timeout=2)
 
     def ping(self) -> None:
@@ -62,6 +66,7 @@ class RedisShop:
             prefix=self._prefix,
             max_message_bytes=min(max_message_bytes, _SIZE_LIMIT),
             single_active_consumer=not self._shared,
+            partitions=self._partitions or None,
             lease=_LEASE,
             connect_timeout=timedelta(seconds=2),
         )
@@ -73,28 +78,30 @@ class RedisShop:
         self._groups = tuple(groups)
 
     def arrivals(self) -> Sequence[str]:
-        """Return the ids of all entries of the stream."""
-        after = b"(" + self._arrived[-1][0] if self._arrived else b"-"
-        self._arrived += [(at, _text(fields, "id")) for at, fields in self._entries(after)]
-        return [id_ for _, id_ in self._arrived]
+        """Return the ids of all entries of the topic's streams, each stream in its order."""
+        for stream in self._streams:
+            for at, fields in self._entries(self._read_to.get(stream, b"-"), stream):
+                self._arrived[stream, at] = _text(fields, "id")
+                self._read_to[stream] = b"(" + at
+        return list(self._arrived.values())
 
     def left(self) -> tuple[int, str]:
         """Count each group's unread and pending entries."""
-        states = [self._state(group) for group in self._groups]
+        states = [self._state(group, stream) for group in self._groups for stream in self._streams]
         left = sum(int(one["lag"] or 0) + int(one["pending"]) for one in states)
         return left, repr(states)
 
     def waiting(self) -> Mapping[str, Collection[str]]:
         """Return the ids of each group's unread and pending entries."""
-        ids = dict(self._arrived) if self.arrivals() else {}
-        found = {}
-        for group in self._groups:
-            read = self._state(group)["last-delivered-id"]
+        count = len(self.arrivals())
+        found: dict[str, set[str]] = {group: set() for group in self._groups}
+        for group, stream in product(self._groups, self._streams):
+            read = self._state(group, stream)["last-delivered-id"]
             with self._requesting() as redis:
-                held: Any = redis.xpending_range(self._stream, group, "-", "+", len(ids) or 1)
-            unread = [at for at, _ in self._entries(b"(" + read)]
+                held: Any = redis.xpending_range(stream, group, "-", "+", count or 1)
+            unread = [at for at, _ in self._entries(b"(" + read, stream)]
             pending = [one["message_id"] for one in held]
-            found[group] = {ids[at] for at in (*pending, *unread)}
+            found[group] |= {self._arrived[stream, at] for at in (*pending, *unread)}
         return found
 
     def dead_letters(self) -> Sequence[DeadLetter]:
@@ -126,21 +133,21 @@ class RedisShop:
         with self._requesting() as redis:
             for key in redis.scan_iter(f"{self._prefix}[.:]*", count=1000):
                 redis.delete(key)
-        self._arrived, self._groups = [], ()
+        self._arrived, self._read_to, self._groups = {}, {}, ()
         self.close()
 
     def close(self) -> None:
         """Disconnect."""
         self._client.close()
 
-    def _state(self, group: str) -> Mapping[str, Any]:
+    def _state(self, group: str, stream: str) -> Mapping[str, Any]:
         with self._requesting() as redis:
-            states: Any = redis.xinfo_groups(self._stream)
+            states: Any = redis.xinfo_groups(stream)
         return next(one for one in states if one["name"] == group.encode())
 
-    def _entries(self, after: bytes, stream: str = "") -> Sequence[tuple[bytes, Fields]]:
+    def _entries(self, after: bytes, stream: str) -> Sequence[tuple[bytes, Fields]]:
         with self._requesting() as redis:
-            found: Any = redis.xrange(stream or self._stream, after, "+")
+            found: Any = redis.xrange(stream, after, "+")
             return [(at, fields) for at, fields in found]
 
     @contextmanager
