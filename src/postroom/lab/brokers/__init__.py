@@ -67,13 +67,13 @@ BROKERS: Mapping[str, BrokerInfo] = {
     "nats": BrokerInfo(
         scheme="nats",
         package="nats",
-        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, SIZE_LIMIT}),
+        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, SIZE_LIMIT, PARTITIONS}),
         managed=frozenset({MANAGED_SERVER, DURABLE_SERVER}),
     ),
     "redis": BrokerInfo(
         scheme="redis",
         package="redis",
-        capabilities=frozenset({TOPOLOGY, PROXY, SIZE_LIMIT}),
+        capabilities=frozenset({TOPOLOGY, PROXY, SIZE_LIMIT, PARTITIONS}),
         managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING}),
     ),
     "servicebus": BrokerInfo(
