@@ -99,6 +99,23 @@ async def test_a_full_queue_is_refused_for_now(
     assert kinds(results) == [None, RefusedForNow]
 
 
+async def test_a_negative_confirm_after_a_lost_connection_is_an_outage(
+    client: Client, rabbit: Ground, exchange: str
+) -> None:
+    full = {"x-max-length": 0, "x-overflow": "reject-publish"}
+    await bound_queue(rabbit.url, exchange, TOPIC, arguments=full)
+    broker = client()
+    await broker.open()
+    first = await broker._publishing().confirms(copies=False)
+    before = [*await outcome(broker, message("a")), *await outcome(broker, message("a"))]
+    assert not first.usable
+
+    first.connection.abort("cut by the test")
+
+    after = await outcome(broker, message("a"))
+    assert kinds(before + after) == [RefusedForNow, RefusedForNow, OutcomeUnknown]
+
+
 async def test_without_its_exchange_nothing_is_sent(client: Client) -> None:
     broker = client()
     await broker.open()

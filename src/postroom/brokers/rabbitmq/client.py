@@ -22,6 +22,8 @@ from postroom.brokers.tls import Tls
 from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing
 
 MISSING, REFUSED, DIFFERENT = 404, 403, 406
+_FAILOVER_SECONDS = 30.0
+"""How long after a lost connection or a timeout a quorum queue may still lack a leader."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -91,6 +93,7 @@ class PublishingClient(Client):
         self._window = window
         self._opening = asyncio.Lock()
         self._confirms: dict[bool, Publisher] = {}
+        self._failover_until = 0.0
 
     async def confirms(self, *, copies: bool) -> Publisher:
         """Return the confirm channel for messages, or the one for copies.
@@ -106,7 +109,11 @@ class PublishingClient(Client):
             if found is None or not found.usable or found.connection is not connection:
                 if not copies:
                     await self._check(connection, self._exchange)
-                found = Publisher(connection, window=self._window)
+                if found is not None and (found.timed_out or found.connection is not connection):
+                    self._failover_until = asyncio.get_running_loop().time() + _FAILOVER_SECONDS
+                found = Publisher(
+                    connection, window=self._window, failover_until=self._failover_until
+                )
                 await found.open()
                 self._confirms[copies] = found
             return found

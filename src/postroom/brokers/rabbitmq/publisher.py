@@ -103,9 +103,15 @@ class _Batch:
 class Publisher:
     """A channel in confirm mode that allows concurrent `publish` calls."""
 
-    def __init__(self, connection: Connection, *, window: int) -> None:
-        """Allow at most `window` unconfirmed messages."""
+    def __init__(self, connection: Connection, *, window: int, failover_until: float = 0) -> None:
+        """Allow at most `window` unconfirmed messages.
+
+        Until the event loop time `failover_until`, a negative confirm counts as an outage.
+        """
         self.connection = connection
+        self.timed_out = False
+        """Whether a call has timed out."""
+        self._failover_until = failover_until
         self._window = window
         self._batches: deque[_Batch] = deque()
         self._published = 0
@@ -173,6 +179,9 @@ class Publisher:
 
     def acknowledged(self, tag: int, *, multiple: bool, positive: bool) -> None:
         """Record the confirm of one message, or with `multiple` of all up to `tag`."""
+        if not positive:
+            # A channel that first used a quorum queue while its leader was down is refused forever.
+            self._retired = True
         before = self._in_flight
         for batch in self._batches:
             position = tag - batch.first
@@ -237,7 +246,7 @@ class Publisher:
         """
         if self.connection.blocked is not None:
             return
-        self._retired = True
+        self._retired = self.timed_out = True
         if self.connection.last_read_at <= began:
             self.connection.abort("the broker did not answer in time", timed_out=True)
 
@@ -245,7 +254,7 @@ class Publisher:
         self, result: BrokerError | object | None, sent: Outgoing, *, timed_out: bool
     ) -> BrokerError | None:
         if result is None or isinstance(result, BrokerError):
-            return result
+            return result and self._refusal(result)
         if timed_out:
             blocked = self.connection.blocked
             why = f"; it is blocking publishers ({blocked})" if blocked else ""
@@ -259,6 +268,13 @@ class Publisher:
                 f"{limit} (406 PRECONDITION_FAILED)"
             )
         return OutcomeUnknown(how.reason, error_reply=how.error_reply, timed_out=how.timed_out)
+
+    def _refusal(self, error: BrokerError) -> BrokerError:
+        """Excuse a negative confirm during a failover: a queue without a leader sends it too."""
+        nacked = isinstance(error, RefusedForNow) and not error.no_subscribers
+        if nacked and self._now() < self._failover_until:
+            return OutcomeUnknown(f"{error.reason}, as while a queue elects a new leader")
+        return error
 
     def _unsent_error(self) -> BrokerError:
         if self._ended is not None:
