@@ -18,6 +18,7 @@ from tests.brokers.rabbit import (
     TOPIC,
     Client,
     at_port,
+    bound_queue,
     broker,
     client,
     count,
@@ -27,6 +28,7 @@ from tests.brokers.rabbit import (
     outcome,
     put,
     queue_type,
+    raw,
     receive,
 )
 from tests.brokers.timing import NEVER
@@ -330,3 +332,14 @@ async def test_dropping_a_topic_leaves_the_others(
     assert await count(rabbit.url, f"{exchange}.billing") == 1
     late = await outcome(broker, message("d"), message("e", topic="other"))
     assert [type(one) for one in late] == [RefusedForNow, type(None)]
+
+
+async def test_a_channel_closes_while_its_consume_is_unanswered(rabbit: Ground, exchange: str):
+    queue = await bound_queue(rabbit.url, exchange, TOPIC)
+
+    async with raw(rabbit.url) as first, asyncio.timeout(15):
+        for _ in range(10):
+            channel = await first.connection.channel()
+            channel.begin(commands.Basic.Consume(queue=queue))
+
+            assert isinstance(await channel.drop(), commands.Channel.CloseOk)

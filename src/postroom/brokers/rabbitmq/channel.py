@@ -234,6 +234,9 @@ class Channel:
                 else:
                     self.connection.forget(self)
                     self.end(closed_by(method))
+            case commands.Channel.CloseOk() if self._closing is not None:
+                self._calls = deque([self._closing])  # a closing channel may skip `consume-ok`
+                self.answered(method)
             case commands.Basic.Cancel():
                 if self.listener is not None:
                     self.listener.cancelled()
