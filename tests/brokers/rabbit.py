@@ -140,12 +140,14 @@ def set_policy(rabbit: Ground, queue: str, definition: Mapping[str, object]) -> 
 
 
 @contextmanager
-def restricted(rabbit: Ground, *, read: str, write: str = "^$") -> Iterator[str]:
-    """Yield the URL of a user who may not configure anything."""
+def restricted(
+    rabbit: Ground, *, read: str, write: str = "^$", configure: str = "^$"
+) -> Iterator[str]:
+    """Yield the URL of a user who by default may not write or configure anything."""
     user = f"user-{uuid4().hex[:8]}"
     rabbit.api("PUT", f"/users/{user}", {"password": "pw", "tags": ""})
     try:
-        rights = {"configure": "^$", "write": write, "read": read}
+        rights = {"configure": configure, "write": write, "read": read}
         rabbit.api("PUT", f"/permissions/{{vhost}}/{user}", rights)
         yield at_port(rabbit.url, urlsplit(rabbit.url).port or 0, user=f"{user}:pw")
     finally:

@@ -31,6 +31,7 @@ from postroom.brokers.rabbitmq.client import (
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.layouts import Layouts
 from postroom.brokers.rabbitmq.mapping import Copy
+from postroom.brokers.rabbitmq.membership import Unseen
 from postroom.brokers.rabbitmq.partitioned import PartitionedSubscription
 from postroom.brokers.rabbitmq.publisher import Encoder, Outgoing, encode_copy
 from postroom.brokers.rabbitmq.subscription import OversizedError, Subscription
@@ -129,6 +130,7 @@ class RabbitmqBroker:
         self._publishing_client: PublishingClient | None = None
         self._consuming_client: Client | None = None
         self._subscriptions: set[Subscription | PartitionedSubscription] = set()
+        self._unseen: dict[str, Unseen] = {}
         self._encoder = Encoder(exchange, max_message_bytes)
         self._layouts = Layouts(self._names, lambda: self._consuming().connection())
         self._admin = admin.Admin(
@@ -336,7 +338,13 @@ class RabbitmqBroker:
         subscription = (
             Subscription(self._names, group, self._copy)
             if self._names.partitions is None
-            else PartitionedSubscription(self._names, group, self._copy, self._publishing())
+            else PartitionedSubscription(
+                self._names,
+                group,
+                self._copy,
+                self._publishing(),
+                self._unseen.setdefault(group, {}),
+            )
         )
         self._groups.add(group)
         self._subscriptions.add(subscription)

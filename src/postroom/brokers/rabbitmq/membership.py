@@ -7,8 +7,9 @@ as during a resource alarm, claims every partition and is a standby on those tha
 
 import asyncio
 import secrets
+import struct
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -26,10 +27,18 @@ INTERVAL = 1.0
 """Seconds between a member's announcements, unless its claims change."""
 EXPIRY = 3 * INTERVAL
 """Seconds of silence after which the others claim a member's partitions."""
-_LEFT = b"\xff"
-"""The announcement of a member that leaves. Any other has one byte per claimed partition."""
+# An announcement has the member as its routing key, and starts with one of these bytes.
+_CLAIMS = b"C"
+"""Followed by one byte per claimed partition."""
+_UNSEEN = b"U"
+"""Followed by one byte for the partition, and four for each fingerprint."""
+_LEFT = b"L"
 _MAX_BACKLOG = 1000
 _MIN_FRAME_MAX = 4096
+
+
+Unseen = dict[int, set[int]]
+"""By partition, the fingerprints of messages that the last owner prefetched but never delivered."""
 
 
 class _Heard(NamedTuple):
@@ -46,6 +55,7 @@ class Membership:
         group: str,
         publishing: Client,
         *,
+        unseen: Unseen,
         changed: Callable[[], None],
         fail: Callable[[str], None],
     ) -> None:
@@ -55,6 +65,7 @@ class Membership:
         self._names = names
         self._group = group
         self._publishing = publishing
+        self._unseen = unseen
         self._changed = changed
         self._fail = fail
         self._claims: Sequence[int] = ()
@@ -97,7 +108,11 @@ class Membership:
     def claims(self) -> Mapping[str, Sequence[int]]:
         """Return the claims of all live members, including this one."""
         oldest = time.monotonic() - EXPIRY
-        self._others = {one: heard for one, heard in self._others.items() if heard.at > oldest}
+        for member, heard in list(self._others.items()):
+            if heard.at < oldest:
+                del self._others[member]
+                for partition in heard.claims:  # it may have crashed on any of their messages
+                    self._unseen.pop(partition, None)
         return {self.id: self._claims} | {one: heard.claims for one, heard in self._others.items()}
 
     def claim(self, partitions: Sequence[int]) -> None:
@@ -105,6 +120,14 @@ class Membership:
         if partitions != self._claims:
             self._claims = partitions
             self._due.set()
+
+    def announce_unseen(self, partition: int, fingerprints: Collection[int]) -> None:
+        """Tell the partition's next owner, if possible, which messages were never delivered."""
+        self._unseen[partition] = set(fingerprints)
+        if self._outgoing is not None:
+            packed = struct.pack(f">B{len(fingerprints)}I", partition, *fingerprints)
+            with suppress(ChannelLost):
+                self._send(self._outgoing, _UNSEEN + packed)
 
     def leave(self) -> "asyncio.Future[Frame] | None":
         """Tell the others, and start closing; return a future for the broker's confirmation."""
@@ -136,7 +159,7 @@ class Membership:
                 exchange = self._names.members(self._group)
                 self._fail(translate(ended, f"the exchange {exchange!r}").reason)
             self._outgoing = await connection.channel()
-        self._send(self._outgoing, bytes(self._claims))
+        self._send(self._outgoing, _CLAIMS + bytes(self._claims))
 
     def _send(self, channel: Channel, body: bytes) -> None:
         exchange = self._names.members(self._group)
@@ -152,16 +175,20 @@ class Membership:
         member = content.routing_key.decode(errors="replace")
         if member == self.id:
             return
-        before = self._others.pop(member, None)
-        if content.body != _LEFT:
-            claims = list(dict.fromkeys(content.body))
+        kind, rest = content.body[:1], content.body[1:]
+        if kind == _CLAIMS:
+            before, claims = self._others.get(member), list(dict.fromkeys(rest))
             self._others[member] = _Heard(claims, time.monotonic())
             if before is None:
                 self._due.set()
-            elif before.claims == claims:
-                return
-        self._heard.set()
-        self._changed()
+                self._heard.set()
+            if before is None or before.claims != claims:
+                self._changed()
+        elif kind == _LEFT:
+            self._others.pop(member, None)
+            self._changed()
+        elif kind == _UNSEEN and rest:
+            self._unseen[rest[0]] = set(struct.unpack_from(f">{len(rest[1:]) // 4}I", rest, 1))
 
     def acknowledged(self, tag: int, *, multiple: bool, positive: bool) -> None:
         """Do nothing: this channel does not publish."""

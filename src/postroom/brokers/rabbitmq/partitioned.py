@@ -4,6 +4,9 @@ Each partition is consumed on its own channel. A new owner subscribes at once, a
 owner closes its channel when the application has finished what it holds; RabbitMQ then requeues
 the prefetched messages and activates the standby. `basic.cancel` would activate it while those are
 still unacknowledged, and so reorder them.
+
+RabbitMQ flags every requeued message as redelivered, and a consumer handles those one at a time,
+as suspects of a crash. So the old owner announces the messages that it had only prefetched.
 """
 
 import asyncio
@@ -11,6 +14,7 @@ import logging
 from collections import deque
 from contextlib import suppress
 from typing import Any
+from zlib import crc32
 
 from postroom.brokers.partitions import partition_of
 from postroom.brokers.rabbitmq import mapping
@@ -18,7 +22,7 @@ from postroom.brokers.rabbitmq.assignment import assign
 from postroom.brokers.rabbitmq.client import Client
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.mapping import Copy
-from postroom.brokers.rabbitmq.membership import Membership
+from postroom.brokers.rabbitmq.membership import Membership, Unseen
 from postroom.brokers.rabbitmq.subscription import (
     PublishCopy,
     RabbitmqDelivery,
@@ -33,6 +37,8 @@ HANDOVER_TIMEOUT = 30.0
 """Seconds that a handover waits for the deliveries that the application holds."""
 _ACK_GRACE = 0.1
 """Seconds for a quorum queue to apply acknowledgements; closing a channel drops buffered ones."""
+_ANNOUNCEMENT_LEAD = 0.05
+"""Seconds by which the announcement of unseen messages precedes their redelivery."""
 _CHECK_INTERVAL = 0.25
 _CLOSE_TIMEOUT = 5.0
 
@@ -53,7 +59,24 @@ class _Partition(Subscription):
         return len(self._in_flight) + self._copying
 
     def take(self) -> RabbitmqDelivery | None:
-        return None if self.handover is not None or self.ended else self._next()
+        if not self._ready or self.handover is not None or self.ended:
+            return None
+        delivery = self._next()
+        if delivery is not None:
+            self._clear_if_unseen(delivery)
+        return delivery
+
+    def unseen(self) -> list[int]:
+        """Return the fingerprints of the buffered messages that no application has received."""
+        for delivery in self._ready:
+            self._clear_if_unseen(delivery)
+        return [_fingerprint(one) for one in self._ready if not one.redelivered]
+
+    def _clear_if_unseen(self, delivery: RabbitmqDelivery) -> None:
+        unseen = self._owner.unseen.get(self.partition)
+        if unseen and delivery.redelivered and (found := _fingerprint(delivery)) in unseen:
+            unseen.remove(found)
+            delivery.mark_unseen()
 
     def untrack(self, delivery: RabbitmqDelivery) -> None:
         super().untrack(delivery)
@@ -76,24 +99,37 @@ class _Partition(Subscription):
             self._changed.set()
 
 
+def _fingerprint(delivery: RabbitmqDelivery) -> int:
+    return crc32(delivery.message.payload, crc32(delivery.message.id.encode(errors="replace")))
+
+
 class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
     """Iterates over the deliveries of its partitions, taking from each in turn."""
 
     def __init__(
-        self, names: Names, group: str, publish_copy: PublishCopy, publishing: Client
+        self,
+        names: Names,
+        group: str,
+        publish_copy: PublishCopy,
+        publishing: Client,
+        unseen: Unseen,
     ) -> None:
-        """Consume for `group`; copies and announcements are published on another connection."""
+        """Consume for `group`; copies and announcements are published on another connection.
+
+        `unseen` outlives the subscription, so that the next one in this process can use it.
+        """
         super().__init__()
         self.names = names
         self.group = group
         self.publish_copy = publish_copy
+        self.unseen = unseen
         self.changed = self._changed
         self._count = names.partitions or 1
         self._prefetch = 0
         self._partitions: deque[_Partition] = deque()
         self._stale = asyncio.Event()
         self._membership = Membership(
-            names, group, publishing, changed=self._stale.set, fail=self.fail
+            names, group, publishing, unseen=unseen, changed=self._stale.set, fail=self.fail
         )
         self._balancing: set[asyncio.Task[None]] = set()
         self._warned = False
@@ -117,6 +153,9 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
         tasks = [*self._balancing, *(one.handover for one in self._partitions if one.handover)]
         for task in tasks:
             task.cancel()
+        for one in self._partitions:
+            if not one.closed:
+                self._membership.announce_unseen(one.partition, one.unseen())
         leaving = self._membership.leave()
         await asyncio.gather(*(one.leave() for one in self._partitions))
         waits: list[asyncio.Future[Any]] = [*tasks, *([leaving] if leaving else [])]
@@ -186,6 +225,8 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
                 partition.held,
             )
         await asyncio.sleep(_ACK_GRACE)
+        self._membership.announce_unseen(partition.partition, partition.unseen())
+        await asyncio.sleep(_ANNOUNCEMENT_LEAD)
         await partition.leave()
         self._partitions.remove(partition)
         self._changed.set()

@@ -143,7 +143,7 @@ class RabbitmqDelivery:
         self._failed = max(self.properties.number(mapping.ATTEMPTS) or 0, 0)
         self._subscription = subscription
         self._content = content
-        self._redelivered = False
+        self._redelivered = content.redelivered
         self._open = False
 
     @property
@@ -159,7 +159,7 @@ class RabbitmqDelivery:
     @property
     def redelivered(self) -> bool:
         """Whether the message was delivered before, and so may already have been handled."""
-        return self._redelivered or self._content.redelivered or self._failed > 0
+        return self._redelivered or self._failed > 0
 
     @property
     def native_id(self) -> str | None:
@@ -171,6 +171,10 @@ class RabbitmqDelivery:
         self._open = True
         self._subscription.track(self)
         return self
+
+    def mark_unseen(self) -> None:
+        """Ignore RabbitMQ's redelivered flag, because the message was only prefetched before."""
+        self._redelivered = False
 
     def redelivery(self) -> "RabbitmqDelivery":
         """Return a redelivery of the same message."""
