@@ -68,7 +68,9 @@ def topology(
     ] = DEFAULT_BROKER,
     apply: Annotated[
         bool,
-        typer.Option("--apply", help="Create missing resources; existing ones are not changed."),
+        typer.Option(
+            "--apply", help="Create missing resources, and move groups to the URL's partitions."
+        ),
     ] = False,
     as_json: Json = False,
 ) -> None:
