@@ -90,3 +90,23 @@ async def test_a_full_pooler_pauses_the_consumer(server, at_start):
             full = False
             assert await until(billing.effects) == [("ann", 1)]
         assert billing.count(events.HandlerFailed) == 0
+
+
+async def test_a_first_probe_that_was_idle_for_too_long_pauses_the_consumer(server):
+    """As when the process is frozen while it starts."""
+    async with postgresql_billing("psycopg", server) as billing:
+        real, frozen = billing.begin, True
+
+        @contextmanager
+        def begin():
+            if frozen:
+                raise psycopg.errors.IdleInTransactionSessionTimeout("terminating connection")
+            with real() as connection:
+                yield connection
+
+        billing.begin = begin
+        async with running(billing.consumer(probe=PROBE), billing.broker) as task:
+            await until(lambda: task.done() or billing.count(events.ConsumerPaused))
+            assert not task.done()
+            frozen = False
+            await until(lambda: billing.count(events.Subscribed))

@@ -142,7 +142,8 @@ def caused_by_server(error: BaseException) -> bool:
 
     A handler can cause such an error too, with a slow statement, so it is not always an outage.
     """
-    in_class = (code_of(error) or "").startswith(("XX", "53", "55", "57"))
+    # 25P03 ends a transaction that was idle for too long, as in a process that was frozen.
+    in_class = (code_of(error) or "").startswith(("XX", "53", "55", "57", "25P03"))
     return in_class or mysql_errors.interrupted(mysql_number(error))
 
 
