@@ -21,6 +21,11 @@ D = TypeVar("D")
 
 _POLL = 0.2
 """Seconds between checks for members that have joined or left."""
+_FLUSH = 0.3
+"""Seconds for which a partition that is handed over still delivers what it has read ahead.
+
+Its next owner would get those as redeliveries, which a consumer handles one at a time.
+"""
 _VALID = 0.9
 """The fraction of a lease that its owner uses, as a margin for the clocks."""
 _CLOCK = SystemClock()
@@ -33,6 +38,8 @@ class PartitionReader(BufferedSubscription[D]):
     """When the lease ends, in seconds of `Clock.elapsed`."""
     interrupted = False
     """Whether another reader has interfered, so that only a new reader can restore the order."""
+    read_ahead = 0
+    """The most messages to buffer beyond those that the application holds."""
 
     @abstractmethod
     async def join(self) -> None:
@@ -41,6 +48,16 @@ class PartitionReader(BufferedSubscription[D]):
     @abstractmethod
     async def leave(self) -> None:
         """Stop, and return the unacknowledged messages to the broker."""
+
+    @abstractmethod
+    def refill(self) -> None:
+        """Read more, if `buffer_room` allows it."""
+
+    @property
+    def buffer_room(self) -> int:
+        """How many messages to read; 0 until the buffer is half empty, to read in batches."""
+        buffered = len(self._ready)
+        return self.read_ahead - buffered if buffered * 2 <= self.read_ahead else 0
 
     @property
     def usable(self) -> bool:
@@ -63,7 +80,11 @@ class PartitionReader(BufferedSubscription[D]):
 
     def take(self) -> D | None:
         """Return the next delivery, if one is ready."""
-        return self._next() if self._ready and self.usable else None
+        if not (self._ready and self.usable):
+            return None
+        delivery = self._next()
+        self.refill()
+        return delivery
 
 
 class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
@@ -90,6 +111,7 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
         self._readers: dict[int, PartitionReader[D]] = {}
         self._turns: deque[int] = deque()
         """The partitions that deliver. The other readers are being handed over."""
+        self._flushing: list[PartitionReader[D]] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._wake = asyncio.Event()
         self._renewed_at = -lease
@@ -125,11 +147,14 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
             if number not in wanted or not self._readers[number].usable:
                 self._turns.remove(number)
                 self._spawn(self._moves, self._hand_over(number))
+        read_ahead = -(-self._prefetch // max(len(wanted), 1))
+        for number, reader in self._readers.items():
+            reader.read_ahead = read_ahead if number in self._turns else 0
         for number in wanted:
             if number not in self._readers:
                 reader = self._readers[number] = self._reader(number)
                 reader.attach(self._changed, self.fail)
-                reader.valid_until = self._valid_until
+                reader.valid_until, reader.read_ahead = self._valid_until, read_ahead
                 await reader.join()
                 self._turns.append(number)
                 self._changed.set()
@@ -140,6 +165,9 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
     def _next(self) -> D | None:
         if sum(reader.delivered for reader in self._readers.values()) >= self._prefetch:
             return None
+        for reader in self._flushing:
+            if (delivery := reader.take()) is not None:
+                return delivery
         for _ in range(len(self._turns)):
             self._turns.rotate(-1)
             if (delivery := self._readers[self._turns[-1]].take()) is not None:
@@ -180,6 +208,7 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
         for number, reader in self._readers.items():
             if number not in before.owns:
                 reader.valid_until = 0.0
+                self._changed.set()
         wanted = assignment(self._partitions, members, rank, self._turns)
         # A partition stays ours until its reader has returned its messages.
         owns = tuple(sorted({*wanted, *self._readers.keys() & before.owns}))
@@ -197,20 +226,24 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
     async def _hand_over(self, number: int) -> None:
         """Let the application finish the partition's deliveries, and close its reader."""
         reader = self._readers[number]
-        until = _CLOCK.elapsed() + self._lease
-        while reader.delivered and not self.closed:
-            left = min(until, reader.valid_until) - _CLOCK.elapsed()
-            if left <= 0:
-                break
-            self._changed.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(left):
-                    await self._changed.wait()
+        self._flushing.append(reader)
+        await self._wait_while(lambda: reader.usable and reader.unacknowledged > 0, _FLUSH)
+        self._flushing.remove(reader)
+        await self._wait_while(
+            lambda: reader.delivered > 0 and _CLOCK.elapsed() < reader.valid_until, self._lease
+        )
         if not self.closed:
             await reader.leave()
             del self._readers[number]
             self._changed.set()
             self._wake.set()
+
+    async def _wait_while(self, condition: Callable[[], bool], seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                while condition() and not self.closed:
+                    self._changed.clear()
+                    await self._changed.wait()
 
     async def _resign(self) -> bool:
         snapshot = await self._store.read()

@@ -61,6 +61,8 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
         """Stop counting a delivery as in flight."""
         if delivery in self._in_flight:
             self._held.discard(delivery.metadata.sequence)
+            # It cannot be released any more, and later messages must not pass it.
+            self.interrupted |= delivery.lost
         super().untrack(delivery)
         self._changed.set()
 
@@ -68,6 +70,10 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
         """Redeliver a message locally, ahead of all later ones."""
         super().requeue(delivery)
         self._held.add(delivery.metadata.sequence)
+
+    def refill(self) -> None:
+        """Pull more, if `buffer_room` allows it."""
+        self._schedule_pull()
 
     def _longest_pull(self) -> float:
         # What a frozen owner's request receives delays its successor.
@@ -99,7 +105,9 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
         self._pulling = False
 
     def _occupied(self) -> int:
-        return self._prefetch - 1 if self._collecting else super()._occupied()
+        if self._collecting:
+            return self._prefetch - 1
+        return max(super()._occupied(), self._prefetch - self.buffer_room)
 
     async def _collect(self) -> None:
         """Pull one message at a time, until no older one is missing."""

@@ -43,6 +43,13 @@ class Partition(Subscription, PartitionReader[RedisDelivery]):
         except GroupMissing as error:
             raise BrokerUnavailable(_MISSING) from error
 
+    def refill(self) -> None:
+        """Read more, if `buffer_room` allows it."""
+        self._freed()
+
+    def _capacity(self) -> int:
+        return min(super()._capacity(), self.buffer_room)
+
     async def _fetch(self, count: int) -> list[Entry]:
         found = await self.consumer.read_fenced(self._topics, count)
         if found is None:

@@ -144,10 +144,10 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
 
     async def _read(self) -> None:
         while True:
-            while self._behind or self.unacknowledged >= self._prefetch or not self._may_read():
+            while self._behind or self._capacity() <= 0 or not self._may_read():
                 self._room.clear()
                 await self._room.wait()
-            count = max(1, (self._prefetch - self.unacknowledged) // len(self._topics))
+            count = max(1, self._capacity() // len(self._topics))
             await self._receive(await self._fetch(count))
 
     async def _fetch(self, count: int) -> list[Entry]:
@@ -229,7 +229,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
             return
         behind = False
         for topic in self._topics:
-            room = self._prefetch - self.unacknowledged
+            room = self._capacity()
             if room <= 0:
                 behind = True
                 break
@@ -253,6 +253,10 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
             self._to_sweep = set(self._topics)
         return self._active
 
+    def _capacity(self) -> int:
+        """Return how many more entries may be read or claimed."""
+        return self._prefetch - self.unacknowledged
+
     def _may_read(self) -> bool:
         if not self._single:
             return True
@@ -260,7 +264,7 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
 
     def _freed(self) -> None:
         """If the prefetch has room, trigger a claim of older entries, or else a new read."""
-        if self.unacknowledged < self._prefetch:
+        if self._capacity() > 0:
             if self._behind:
                 if self._active or not self._single:
                     self._claim_now()

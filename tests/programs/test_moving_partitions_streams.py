@@ -1,0 +1,119 @@
+"""A group on NATS or Redis moves between partitions while a writer never stops."""
+
+import asyncio
+import subprocess
+import sys
+from contextlib import ExitStack
+
+import psycopg
+import pytest
+
+from tests import nats
+from tests.brokers.streams import forget
+from tests.programs.shop import Shop
+from tests.servers import nats_servers, needed, redis_servers
+from tests.waiting import until
+
+pytestmark = [pytest.mark.soak, pytest.mark.crash]
+
+PROGRAM = """
+import itertools, os, time
+
+from psycopg_pool import ConnectionPool
+
+from postroom import Consumer, Message, Postroom
+from postroom.connections import psycopg_transactions
+
+postroom = Postroom.from_settings()
+begin = psycopg_transactions(ConnectionPool(postroom.settings.store, max_size=10, open=False))
+consumer = Consumer("billing", begin=begin, store=postroom.store)
+TOPIC = os.environ["TOPIC"]
+
+
+@consumer.on(TOPIC)
+def bill(message, context):
+    row = (message.key, int(message.payload), os.getpid())
+    context.connection.execute("INSERT INTO bills (key, number, pid) VALUES (%s, %s, %s)", row)
+
+
+if __name__ == "__main__":
+    for number in itertools.count():
+        with begin() as connection:
+            connection.execute("INSERT INTO orders VALUES (%s)", (number,))
+            order = Message(type=TOPIC, key=str(number % 40), payload=b"%d" % number)
+            postroom.sync_outbox.put(connection, order)
+        time.sleep(0.01)
+"""
+
+
+@pytest.fixture(params=[*needed(nats_servers(), "NATS"), *needed(redis_servers()[:1], "Redis")])
+async def broker(request):
+    """A URL with names of this test's own, and a topic."""
+    url = request.param.url
+    ground = nats.ground(url)
+    if url.startswith("nats"):
+        yield f"{url}?stream={ground.stream}", ground.topic
+        await ground.remove()
+    else:
+        yield f"{url}?prefix={ground.stream}", ground.topic
+        forget(url, ground.stream)
+
+
+async def test_a_group_moves_while_orders_are_placed(broker, postgresql, tmp_path):
+    url, topic = broker
+    shop = Shop(tmp_path)
+    shop.environ |= {"POSTROOM_STORE": postgresql, "POSTROOM_BROKER": url, "TOPIC": topic}
+    (tmp_path / "billing.py").write_text(PROGRAM)
+    apply = ("topology", "billing:consumer", "--apply")
+
+    async def finish(process, code=0):
+        out, err = await asyncio.to_thread(process.communicate, timeout=60)
+        assert process.returncode == code, err
+        return out + err
+
+    with ExitStack() as stack, psycopg.connect(postgresql, autocommit=True) as database:
+
+        def owned(process):
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            return process
+
+        def start(*arguments, url=url):
+            return owned(shop.process(*arguments, POSTROOM_BROKER=url))
+
+        def has_billed(process):
+            return database.execute("SELECT 1 FROM bills WHERE pid = %s", (process.pid,)).rowcount
+
+        database.execute("CREATE TABLE orders (number int)")
+        database.execute("CREATE TABLE bills (at serial, key text, number int, pid int)")
+        await finish(start("init"))
+        await finish(start(*apply))
+        command = [sys.executable, "billing.py"]
+        writer = owned(subprocess.Popen(command, cwd=tmp_path, env=shop.environ))  # noqa: ASYNC220
+        old = url
+        for new in (f"{url}&partitions=4", f"{url}&partitions=6", url):
+            relay = start("relay", url=old)
+            count = 1 if old == url else 2
+            consumers = [start("consume", "billing:consumer", url=old) for _ in range(count)]
+            await until(lambda consumers=consumers: all(map(has_billed, consumers)))
+            for process in consumers:
+                process.terminate()
+                await finish(process)
+            refusal = await finish(start(*apply, url=new), code=2)
+            assert "unfinished message" in " ".join(refusal.split())
+
+            relay.terminate()
+            await finish(relay)
+            await finish(start("consume", "billing:consumer", "--until-empty", url=old))
+            await finish(start(*apply, url=new))
+            old = new
+        assert writer.poll() is None
+        writer.kill()
+        writer.wait()
+        await finish(start("relay", "--until-empty"))
+        await finish(start("consume", "billing:consumer", "--until-empty"))
+
+        orders = [number for (number,) in database.execute("SELECT number FROM orders")]
+        bills = database.execute("SELECT key, number FROM bills ORDER BY key, at").fetchall()
+    assert sorted(number for _, number in bills) == sorted(orders)
+    assert bills == sorted(bills)
