@@ -34,7 +34,7 @@ class Hooks:
         self.ground = jetstream
         self.ack_wait = timedelta(seconds=1 if "frozen" in request.node.name else 30)
 
-    def make_partitioned(self, directory, partitions, **options):
+    def make_partitioned(self, _directory, partitions, **options):
         url, stream = self.ground.url, self.ground.stream
         return NatsBroker(
             url, stream=stream, ack_wait=self.ack_wait, partitions=partitions, **options

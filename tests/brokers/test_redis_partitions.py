@@ -23,7 +23,7 @@ class Hooks:
         yield
         forget(redis_url, prefix)
 
-    def make_partitioned(self, directory, partitions, **options):
+    def make_partitioned(self, _directory, partitions, **options):
         return RedisBroker(
             self.url, prefix=self.prefix, lease=self.lease, partitions=partitions, **options
         )

@@ -115,7 +115,8 @@ class Admin:
             for names in reversed(self._names.split(partitions)):
                 for one in await self._groups_of(names, topic):
                     if decode_text(one[b"name"]) == group:
-                        done += int(one.get(b"lag") or 0) + int(one[b"pending"])
+                        status = await self._status(names, topic, group, one)
+                        done += status.ready + status.out + (status.delayed or 0)
                         await self._client.call("XGROUP", "DESTROY", names.stream(topic), group)
                 await self._client.call("DEL", names.delayed(group, topic))
                 if partitions is not None and topics is None:
