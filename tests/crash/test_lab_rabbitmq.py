@@ -12,6 +12,7 @@ import pytest
 from postroom.lab import runner
 from postroom.lab.brokers.base import (
     BLOCKING,
+    CLUSTER,
     DURABLE_SERVER,
     EMBEDDED_FILE,
     MANAGED_SERVER,
@@ -99,6 +100,7 @@ def test_what_does_not_apply_to_a_broker_is_known_with_the_reason() -> None:
         **{one.name: SKIP_REASONS[STAND_IN] for one in servicebus.SCENARIOS},
     }
     servers = {
+        "leader-killed": SKIP_REASONS[CLUSTER],
         "broker-killed": SKIP_REASONS[DURABLE_SERVER],
         "broker-killed-retrying": SKIP_REASONS[DURABLE_SERVER],
         "broker-frozen": SKIP_REASONS[MANAGED_SERVER],

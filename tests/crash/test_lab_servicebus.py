@@ -6,6 +6,7 @@ from typer.testing import CliRunner
 from postroom.cli.main import app
 from postroom.lab import runner
 from postroom.lab.brokers.base import (
+    CLUSTER,
     DURABLE_SERVER,
     EMBEDDED_FILE,
     PARTITIONS,
@@ -70,6 +71,7 @@ def test_scenarios_that_cannot_apply_are_skipped_with_the_reason():
         "broker-killed-retrying": SKIP_REASONS[DURABLE_SERVER],
         "broker-unbound": SKIP_REASONS[ROUTING],
         "partition-storm": SKIP_REASONS[PARTITIONS],
+        "leader-killed": SKIP_REASONS[CLUSTER],
     }
 
 
