@@ -8,6 +8,8 @@ _PATTERNS = (
     r"test_field_14_a_short_outage_burns_no_delivery_budget\[postgresql-(kafka|redis|embedded)",
     r"test_field_11_a_message_that_kills_the_process\[postgresql-(kafka|redis)",
     r"test_field_19_outage_spends_no_attempts\[postgresql",
+    r"test_redis_partitions.*(spread_evenly|a_standby|a_live_owner|\[asyncio.*-4-3\])",
+    r"test_nats_partitions.*(come_first\[nats-before|\[asyncio.*-4-3\])",
     r"test_secrets\.py::.*\[.*(redis|nats)",
     r"test_other_keys_pass_a_full_prefetch_window\[.*(broker-False|direct-False)",
     r"test_a_handler_that_ignores_its_timeout_commits_nothing_on_p.*\[.*(session|connection)",
