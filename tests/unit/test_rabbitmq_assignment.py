@@ -28,3 +28,11 @@ def test_only_the_partitions_of_a_joining_or_leaving_member_move(partitions, mem
     left = assign(partitions, {one: joined[one] for one in before})
 
     assert all(set(joined[one]) <= set(before[one]) & set(left[one]) for one in before)
+
+
+def test_members_that_join_in_turn_get_about_as_many_lanes():
+    owned = {}
+    for member in "abc":
+        owned = assign(12, {**owned, member: []})
+
+    assert max(sum(lane % 12 in one for lane in range(64)) for one in owned.values()) == 22
