@@ -113,7 +113,7 @@ async def test_a_negative_confirm_after_a_lost_connection_is_an_outage(
     first.connection.abort("cut by the test")
 
     after = await outcome(broker, message("a"))
-    assert kinds(before + after) == [RefusedForNow, RefusedForNow, OutcomeUnknown]
+    assert kinds(before + after) == [RefusedForNow, RefusedForNow, BrokerUnavailable]
 
 
 async def test_without_its_exchange_nothing_is_sent(client: Client) -> None:

@@ -51,6 +51,6 @@ async def test_partitions_keep_their_order_when_leaders_are_killed(server, tmp_p
 
     [result] = (await runner.run(plan, tmp_path, lambda _: None, keep=True)).scenarios
 
-    assert list(result.failed) == []
     assert result.verdict.clean, result.verdict
+    assert list(result.failed) == []
     assert result.killed == {"broker": 3}

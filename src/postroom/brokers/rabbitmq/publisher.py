@@ -273,7 +273,7 @@ class Publisher:
         """Excuse a negative confirm during a failover: a queue without a leader sends it too."""
         nacked = isinstance(error, RefusedForNow) and not error.no_subscribers
         if nacked and self._now() < self._failover_until:
-            return OutcomeUnknown(f"{error.reason}, as while a queue elects a new leader")
+            return BrokerUnavailable(f"{error.reason}, as while a queue elects a new leader")
         return error
 
     def _unsent_error(self) -> BrokerError:
