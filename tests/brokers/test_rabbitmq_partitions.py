@@ -309,6 +309,7 @@ async def test_a_running_consumer_prevents_a_move(connect):
             await connect(3, "billing")
 
 
+@soak
 async def test_the_retries_of_another_group_neither_prevent_a_move_nor_get_lost(connect):
     plain = await connect(None, "billing", "audit")
     await publish(plain, "a")
