@@ -110,3 +110,17 @@ async def test_a_first_probe_that_was_idle_for_too_long_pauses_the_consumer(serv
             assert not task.done()
             frozen = False
             await until(lambda: billing.count(events.Subscribed))
+
+
+async def test_a_first_probe_that_times_out_pauses_the_consumer(server):
+    """As with asyncpg's `command_timeout`, while a frozen process locks the probe's row."""
+    async with postgresql_billing("psycopg", server) as billing:
+
+        def begin():
+            raise TimeoutError
+
+        billing.begin = begin
+        async with running(billing.consumer(probe=PROBE), billing.broker) as task:
+            await until(lambda: task.done() or billing.count(events.ConsumerPaused))
+
+            assert not task.done()

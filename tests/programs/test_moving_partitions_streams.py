@@ -1,4 +1,4 @@
-"""A group on NATS or Redis moves between partitions while a writer never stops."""
+"""A group on RabbitMQ, NATS or Redis moves between partitions while a writer never stops."""
 
 import asyncio
 import subprocess
@@ -8,10 +8,10 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
-from tests import nats
+from tests import nats, rabbitmq
 from tests.brokers.streams import forget
 from tests.programs.shop import Shop
-from tests.servers import nats_servers, needed, redis_servers
+from tests.servers import nats_servers, needed, rabbitmq_servers, redis_servers
 from tests.waiting import until
 
 pytestmark = [pytest.mark.soak, pytest.mark.crash]
@@ -46,10 +46,20 @@ if __name__ == "__main__":
 """
 
 
-@pytest.fixture(params=[*needed(nats_servers(), "NATS"), *needed(redis_servers()[:1], "Redis")])
+@pytest.fixture(
+    params=[
+        *needed(rabbitmq_servers(), "RabbitMQ"),
+        *needed(nats_servers(), "NATS"),
+        *needed(redis_servers()[:1], "Redis"),
+    ]
+)
 async def broker(request):
     """A URL with names of this test's own, and a topic."""
     url = request.param.url
+    if url.startswith("amqp"):
+        with rabbitmq.ground(url) as own:
+            yield f"{own.url}?exchange=shop", "shop.order-placed"
+        return
     ground = nats.ground(url)
     if url.startswith("nats"):
         yield f"{url}?stream={ground.stream}", ground.topic

@@ -92,6 +92,8 @@ class ConsumerDatabase:
         except Exception as error:
             if (reason := outage(error)) is not None:
                 return printable(reason)
+            if isinstance(error, TimeoutError):
+                return _TIMED_OUT
             if caused_by_server(error):
                 return reason_of(error)
             if self.has_worked:
