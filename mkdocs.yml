@@ -48,6 +48,7 @@ nav:
       - guides/alembic.md
       - guides/fastapi.md
       - guides/consumers.md
+      - guides/partitions.md
       - guides/slow-handlers.md
       - guides/failures.md
       - guides/one-database.md
