@@ -11,6 +11,8 @@ from postroom._clock import LONGEST, to_micros
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.acks import AckBuffer
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
+from postroom.brokers.rabbitmq.client import consume
+from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.frames import Table
 from postroom.brokers.rabbitmq.mapping import Copy
 from postroom.brokers.rabbitmq.topology import MAX_DELAY, Names, delay_route
@@ -36,12 +38,15 @@ class OversizedError(Exception):
 class Subscription(BufferedSubscription["RabbitmqDelivery"]):
     """Iterates over deliveries until `leave`. Raises BrokerUnavailable if the channel is lost."""
 
-    def __init__(self, names: Names, group: str, publish_copy: PublishCopy) -> None:
+    def __init__(
+        self, names: Names, group: str, publish_copy: PublishCopy, partition: int = 0
+    ) -> None:
         """Consume for `group`; retries and dead letters are published with `publish_copy`."""
         super().__init__()
         self.names = names
         self.group = group
-        self.queues = names.queues(group)
+        self.partition = partition
+        self.queues = names.queue(group, partition), names.dead(group)
         self.publish_copy = publish_copy
         self._channel: Channel | None = None
         self._acks: AckBuffer | None = None
@@ -55,6 +60,12 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
     def ended(self) -> bool:
         """Whether the subscription has ended, so that its deliveries cannot be acknowledged."""
         return self.closed or self._channel is None or self._channel.ended is not None
+
+    async def start(self, connection: Connection, prefetch: int) -> None:
+        """Start consuming on a channel of its own. Raises BrokerUnavailable."""
+        channel = await connection.channel(self)
+        self.attach(channel)
+        await consume(channel, self.queues[0], prefetch)
 
     def _next(self) -> "RabbitmqDelivery | None":
         while self._ready:
@@ -141,7 +152,7 @@ class RabbitmqDelivery:
         self._failed = max(self.properties.number(mapping.ATTEMPTS) or 0, 0)
         self._subscription = subscription
         self._content = content
-        self._redelivered = False
+        self._redelivered = content.redelivered
         self._open = False
 
     @property
@@ -157,7 +168,7 @@ class RabbitmqDelivery:
     @property
     def redelivered(self) -> bool:
         """Whether the message was delivered before, and so may already have been handled."""
-        return self._redelivered or self._content.redelivered or self._failed > 0
+        return self._redelivered or self._failed > 0
 
     @property
     def native_id(self) -> str | None:
@@ -169,6 +180,10 @@ class RabbitmqDelivery:
         self._open = True
         self._subscription.track(self)
         return self
+
+    def mark_unseen(self) -> None:
+        """Ignore RabbitMQ's redelivered flag, because the message was only prefetched before."""
+        self._redelivered = False
 
     def redelivery(self) -> "RabbitmqDelivery":
         """Return a redelivery of the same message."""
@@ -213,7 +228,8 @@ class RabbitmqDelivery:
         headers = mapping.extras(
             attempts=failed, topic=self.message.topic, reason=reason, due_at=due
         )
-        exchange, key = delay_route(self._subscription.names, self._subscription.group, delay)
+        source = self._subscription
+        exchange, key = delay_route(source.names, source.group, delay, source.partition)
         await self._replace(exchange, key, headers, reason)
 
     async def _dead_letter(self, reason: str, failed: int) -> None:

@@ -13,6 +13,7 @@ from postroom.lab.brokers.base import (
     EMBEDDED,
     EMBEDDED_FILE,
     MANAGED_SERVER,
+    PARTITIONS,
     PROXY,
     ROUTING,
     SIZE_LIMIT,
@@ -52,8 +53,8 @@ BROKERS: Mapping[str, BrokerInfo] = {
     "rabbitmq": BrokerInfo(
         scheme="amqp",
         package="pamqp",
-        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING}),
-        managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING, SIZE_LIMIT}),
+        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, PARTITIONS}),
+        managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING, SIZE_LIMIT, CLUSTER}),
     ),
     "kafka": BrokerInfo(
         scheme="kafka",
@@ -66,13 +67,13 @@ BROKERS: Mapping[str, BrokerInfo] = {
     "nats": BrokerInfo(
         scheme="nats",
         package="nats",
-        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, SIZE_LIMIT}),
+        capabilities=frozenset({TOPOLOGY, PROXY, ROUTING, SIZE_LIMIT, PARTITIONS}),
         managed=frozenset({MANAGED_SERVER, DURABLE_SERVER}),
     ),
     "redis": BrokerInfo(
         scheme="redis",
         package="redis",
-        capabilities=frozenset({TOPOLOGY, PROXY, SIZE_LIMIT}),
+        capabilities=frozenset({TOPOLOGY, PROXY, SIZE_LIMIT, PARTITIONS}),
         managed=frozenset({MANAGED_SERVER, DURABLE_SERVER, BLOCKING}),
     ),
     "servicebus": BrokerInfo(

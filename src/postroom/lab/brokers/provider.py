@@ -19,6 +19,7 @@ from postroom.lab.brokers.base import (
     UrlFactory,
 )
 from postroom.lab.brokers.embedded import EmbeddedProvider
+from postroom.lab.brokers.urls import with_partitions
 from postroom.lab.cleanup import CleanupManifest, running_server
 from postroom.lab.errors import BrokerUnreachable, DriverMissing, Unavailable
 
@@ -40,18 +41,21 @@ class ManagedServerProvider:
 
     @asynccontextmanager
     async def provide(
-        self, root: Path, *, dedicated: bool, shared: bool
+        self, root: Path, *, dedicated: bool, shared: bool, partitions: int = 0
     ) -> AsyncIterator[BrokerLocation]:
         """Provide an isolated namespace on a server."""
         async with self._dedicated_server() if dedicated else self._common_server() as server:
             url = self._backend.url_factory(server.url)(f"lab-{root.name}", shared)
+            url = with_partitions(url, partitions)
             yield BrokerLocation(url=url, server=server)
             with suppress(Unavailable):  # the server is removed at the end anyway
                 # In a thread: it can take seconds, and other scenarios share the event loop.
                 await run_shielded(self._backend.shop(url).remove)
 
     @asynccontextmanager
-    async def provide_cluster(self, root: Path) -> AsyncIterator[BrokerLocation]:
+    async def provide_cluster(
+        self, root: Path, *, partitions: int
+    ) -> AsyncIterator[BrokerLocation]:
         """Provide a cluster for one shop, and remove it after the block."""
         backend = self._backend
         if not isinstance(backend, ClusterBackend):
@@ -59,7 +63,7 @@ class ManagedServerProvider:
         pid_files = backend.cluster_pid_files
         async with running_server(self._manifest, self.name, pid_files, backend.cluster) as cluster:
             url = self._backend.url_factory(cluster.url)(f"lab-{root.name}", False)  # noqa: FBT003 - `UrlFactory` is positional
-            yield BrokerLocation(url=url, server=cluster)
+            yield BrokerLocation(url=with_partitions(url, partitions), server=cluster)
 
     @asynccontextmanager
     async def _common_server(self) -> AsyncIterator[Server]:
@@ -96,11 +100,11 @@ class ExternalServerProvider:
 
     @asynccontextmanager
     async def provide(
-        self, root: Path, *, dedicated: bool, shared: bool
+        self, root: Path, *, dedicated: bool, shared: bool, partitions: int = 0
     ) -> AsyncIterator[BrokerLocation]:
         """Provide an isolated namespace on the server; `dedicated` is ignored."""
         del dedicated
-        url = self._make_url(f"{self._prefix}-{root.name}", shared)
+        url = with_partitions(self._make_url(f"{self._prefix}-{root.name}", shared), partitions)
         with _removed(self._backend, self._manifest, url):
             yield BrokerLocation(url=url)
 

@@ -12,6 +12,7 @@ from postroom.lab.scenarios import (
     database_servers,
     failover,
     ordering,
+    partitions,
     relays,
     servicebus,
     writers,
@@ -27,6 +28,7 @@ SCENARIOS: Sequence[Scenario] = (
     *ordering.SCENARIOS,
     *contention.SCENARIOS,
     *consumers.SCENARIOS,
+    *partitions.SCENARIOS,
     *database_servers.SCENARIOS,
     *failover.SCENARIOS,
 )
