@@ -32,6 +32,14 @@ def test_a_join_or_leave_moves_only_that_members_partitions(partitions):
         members = after
 
 
+def test_partitions_with_one_more_lane_go_to_different_members():
+    members = settled(12, [Member(name=name, until=1, owns=()) for name in "abc"])
+
+    lanes = [sum(lane % 12 in one.owns for lane in range(64)) for one in members]
+
+    assert sorted(lanes) == [21, 21, 22]
+
+
 def test_a_member_whose_lease_has_ended_is_left_out():
     members = [Member(name="a", until=10, owns=(0,)), Member(name="b", until=11, owns=(1,))]
 
