@@ -14,6 +14,7 @@ from typing import Generic, TypeVar
 
 from postroom._clock import SystemClock
 from postroom.brokers.membership import Member, MemberStore, assignment, encode
+from postroom.brokers.partitions import fair_share
 from postroom.brokers.subscription import BufferedSubscription
 from postroom.errors import BrokerUnavailable
 
@@ -21,6 +22,8 @@ D = TypeVar("D")
 
 _POLL = 0.2
 """Seconds between checks for members that have joined or left."""
+_SHORT_POLL = 0.05
+"""The same, while other members still hold some of our share."""
 _FLUSH = 0.3
 """Seconds for which a partition that is handed over still delivers what it has read ahead.
 
@@ -115,6 +118,7 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
         self._tasks: set[asyncio.Task[None]] = set()
         self._wake = asyncio.Event()
         self._renewed_at = -lease
+        self._poll = _POLL
 
     async def join(self) -> None:
         """Join the group, and read the partitions that are free. Raises BrokerUnavailable."""
@@ -182,7 +186,7 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
     async def _run(self) -> None:
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(min(_POLL, self._lease / 6)):
+                async with asyncio.timeout(min(self._poll, self._lease / 6)):
                     await self._wake.wait()
             self._wake.clear()
             await self.step()
@@ -210,6 +214,8 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
                 reader.valid_until = 0.0
                 self._changed.set()
         wanted = assignment(self._partitions, members, rank, self._turns)
+        complete = len(wanted) == fair_share(self._partitions, len(members), rank)
+        self._poll = _POLL if complete else _SHORT_POLL
         # A partition stays ours until its reader has returned its messages.
         owns = tuple(sorted({*wanted, *self._readers.keys() & before.owns}))
         if due or owns != before.owns:
