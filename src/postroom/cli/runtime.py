@@ -21,6 +21,7 @@ import typer
 from postroom import _signals
 from postroom.app import Postroom
 from postroom.cli.confirmation import confirm
+from postroom.cli.event_loop import LoopFactory
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.loader import add_working_directory
 from postroom.cli.outbox_choice import settings_of_one
@@ -247,14 +248,17 @@ async def logging_summaries(observer: LogObserver) -> AsyncIterator[None]:
             await task
 
 
-def run(work: Coroutine[object, object, T]) -> T:
+def run(work: Coroutine[object, object, T], loop: LoopFactory | None = None) -> T:
     """Run a command's work on an event loop of its own.
 
     Ctrl-C, SIGTERM and SIGHUP cancel it, so that it cleans up; the exit code is 128 + the signal.
     """
     interruption = _Interruption()
     try:
-        return asyncio.run(interruption.watch(work))
+        if loop is None:
+            return asyncio.run(interruption.watch(work))
+        with asyncio.Runner(loop_factory=loop) as runner:
+            return runner.run(interruption.watch(work))
     except KeyboardInterrupt:
         raise typer.Exit(128 + signal.SIGINT) from None
     except asyncio.CancelledError:

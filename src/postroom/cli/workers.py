@@ -11,6 +11,7 @@ from postroom import events
 from postroom._tasks import task_group
 from postroom.app import Postroom, require_unique_names
 from postroom.cli.counters import EventCounter
+from postroom.cli.event_loop import Loop, loop_factory
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.gc_tuning import raised_gc_threshold
 from postroom.cli.loader import load_consumers
@@ -147,6 +148,9 @@ def consume(
     until_empty: UntilEmpty = False,
     timeout: Timeout = None,
     health: HealthAddress = None,
+    loop: Annotated[
+        Loop, typer.Option("--loop", help="The event loop; auto prefers uvloop.")
+    ] = Loop.AUTO,
     as_json: Json = False,
 ) -> None:
     """Run consumers until SIGTERM or Ctrl-C; then exit with 0.
@@ -159,6 +163,7 @@ def consume(
     require_unique_names(map(sample_of, consumers))
     until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
     _require_in_outbox(context, consumers)
+    factory = loop_factory(loop)
 
     async def work() -> tuple[Summary, Results[Summary]]:
         many = covers_all(context)
@@ -181,7 +186,7 @@ def consume(
                             group.create_task(host.run_consumer(consumer, until.stop))
         return _consumer_counts(consumers, counter), Results()
 
-    done, results = run(work())
+    done, results = run(work(), factory)
     _print_summary(done, as_json=as_json)
     results.exit_if_failed()
 

@@ -1,0 +1,43 @@
+"""Choose the event loop of `postroom consume`."""
+
+import asyncio
+import sys
+import warnings
+from collections.abc import Callable
+from enum import StrEnum
+
+from postroom.cli.exit_codes import CommandFailed, Exit
+
+LoopFactory = Callable[[], asyncio.AbstractEventLoop]
+
+
+class Loop(StrEnum):
+    """The values of `--loop`."""
+
+    AUTO = "auto"
+    ASYNCIO = "asyncio"
+    UVLOOP = "uvloop"
+
+
+def loop_factory(choice: Loop) -> LoopFactory | None:
+    """Return what creates the loop; None for `asyncio.run`. Call it after importing the app."""
+    if choice is Loop.ASYNCIO or (choice is Loop.AUTO and _application_has_chosen()):
+        return None
+    try:
+        import uvloop  # noqa: PLC0415 - not available on every platform
+    except ImportError as error:
+        if choice is Loop.AUTO:
+            return None
+        fix = "pip install uvloop, or leave out --loop"
+        raise CommandFailed(Exit.USAGE, "uvloop is not installed", fix=fix) from error
+    factory: LoopFactory = uvloop.new_event_loop
+    return factory
+
+
+def _application_has_chosen() -> bool:
+    """Whether the application has set a loop policy, or uses a library that patches asyncio."""
+    if not {"nest_asyncio", "nest_asyncio2", "gevent", "eventlet"}.isdisjoint(sys.modules):
+        return True
+    with warnings.catch_warnings(action="ignore"):  # policies are deprecated since Python 3.14
+        policy = getattr(asyncio, "get_event_loop_policy", None)
+        return policy is not None and not type(policy()).__module__.startswith("asyncio.")
