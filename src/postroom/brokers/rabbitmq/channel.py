@@ -77,7 +77,7 @@ class ChannelLost(BrokerUnavailable):
         self.closed = closed
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)  # not frozen, which would triple the cost of each one
 class RawMessage:
     """A message received from the broker, with the fields of the method that carried it."""
 

@@ -9,6 +9,7 @@ import math
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from struct import Struct
 from struct import error as StructError  # noqa: N812 - it is a class
 
@@ -122,7 +123,7 @@ def message_frames(
     return b"".join((method, head, *properties, END, *bodies))
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)  # not frozen, which would triple the cost of each one
 class Properties:
     """The properties of a message, still encoded."""
 
@@ -165,10 +166,8 @@ def read_header(content: bytes) -> tuple[int, Properties]:
         if flags & 1:
             raise Malformed("more properties than AMQP 0-9-1 has")
         at, fields, headers = _CONTENT.size, {}, Table()
-        for flag, kind in _PROPERTIES.items():
-            if not flags & flag:
-                continue
-            end = _property_end(content, at, kind)
+        for flag, kind in _present(flags):
+            end = at + 1 + content[at] if kind == "s" else _property_end(content, at, kind)
             if end > len(content):
                 raise Malformed("a truncated property")
             if flag == HEADERS:
@@ -181,10 +180,13 @@ def read_header(content: bytes) -> tuple[int, Properties]:
     return size, Properties(fields=fields, headers=headers)
 
 
+@lru_cache(maxsize=256)
+def _present(flags: int) -> tuple[tuple[int, str], ...]:
+    return tuple((flag, kind) for flag, kind in _PROPERTIES.items() if flags & flag)
+
+
 def _property_end(content: bytes, at: int, kind: str) -> int:
     match kind:
-        case "s":
-            return at + 1 + content[at]
         case "t":
             return at + 4 + int(LONG.unpack_from(content, at)[0])
         case "o":

@@ -193,6 +193,8 @@ class RabbitmqDelivery:
 
     def move_if_untimely(self) -> Coroutine[Any, Any, None] | None:
         """Return a coroutine that dead-letters or delays it if expired or not due, else None."""
+        if self.message.expires_at is None and mapping.DUE_AT not in self.properties.headers:
+            return None
         now = datetime.now(UTC)
         if self.message.expires_at is not None and self.message.expires_at <= now:
             self.deliver()
