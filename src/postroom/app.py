@@ -45,6 +45,19 @@ _HOUR = 3600.0
 _OPEN_BACKOFF = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(seconds=10))
 
 
+class _FirstCommit(asyncio.Event):
+    """An observer that is set once a consumer has committed a message."""
+
+    def __call__(self, event: Event) -> None:
+        if isinstance(event, Committed):
+            self.set()
+
+    def _tally(self, first: Event, _count: int) -> bool:
+        """See `Observers.emit_each`."""
+        self(first)
+        return True
+
+
 class Postroom:
     """All components of one process, built from one `Settings`.
 
@@ -232,13 +245,8 @@ class Postroom:
 
         The consumer is first configured by `prepare`.
         """
-        effect = asyncio.Event()
-
-        def observe(event: Event) -> None:
-            if isinstance(event, Committed):
-                effect.set()
-
-        consumer = (await self.prepare(consumer)).within(observers=[observe])
+        effect = _FirstCommit()
+        consumer = (await self.prepare(consumer)).within(observers=[effect])
         broker = self.broker_of(consumer)
         if consumer.broker == DEFAULT_BROKER:
             self._report(self.implicit_broker())

@@ -1,10 +1,13 @@
 """Dispatch events to observers."""
 
 import logging
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from typing import TypeVar
 
 from postroom.events import Event, Observer
+
+T = TypeVar("T")
 
 
 class Observers:
@@ -21,6 +24,40 @@ class Observers:
                 observer(event)
             except Exception:
                 _log.exception("observer %r failed on %s", observer, type(event).__name__)
+
+    def emit_each(self, make: Callable[[T], Event], items: Sequence[T]) -> None:
+        """Emit an event for each item. They must have the same type, and route or consumer.
+
+        An observer's class can define `_tally(first, count)`, which returns True if the first event
+        and the count are enough for it. If they are for all, the other events are never built.
+        """
+        if len(items) <= 1:
+            for item in items:
+                self.emit(make(item))
+            return
+        first = make(items[0])
+        others = [one for one in self._flattened() if not _tallied(one, first, len(items))]
+        if any(not isinstance(one, _Naming) for one in others):
+            emit = Observers(others).emit
+            for item in items:
+                emit(make(item))
+
+    def _flattened(self) -> Iterator[Observer]:
+        for observer in self._observers:
+            if type(observer) is Subscribers:
+                yield from observer._flattened()  # noqa: SLF001 - the same class
+            else:
+                yield observer
+
+
+def _tallied(observer: Observer, first: Event, count: int) -> bool:
+    # Not inherited: a subclass may override `__call__`, and expect every event.
+    tally = vars(type(observer)).get("_tally")
+    try:
+        return tally is not None and bool(tally(observer, first, count))
+    except Exception:
+        _log.exception("observer %r failed on %s", observer, type(first).__name__)
+        return True
 
 
 class Subscribers(Observers):
@@ -42,12 +79,20 @@ class Subscribers(Observers):
 
 def naming(outbox: str) -> Observer:
     """Return an observer that sets `Event.outbox` for the observers after it."""
+    return _Naming(outbox)
 
-    def name(event: Event) -> None:
+
+class _Naming:
+    def __init__(self, outbox: str) -> None:
+        self._outbox = outbox
+
+    def __call__(self, event: Event) -> None:
         # Nobody has seen the event yet, and a copy would slow down every message.
-        object.__setattr__(event, "outbox", outbox)
+        object.__setattr__(event, "outbox", self._outbox)
 
-    return name
+    def _tally(self, first: Event, _count: int) -> bool:
+        self(first)
+        return False
 
 
 _log = logging.getLogger(__name__)

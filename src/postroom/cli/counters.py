@@ -33,6 +33,12 @@ class EventCounter:
             case _:
                 pass
 
+    def _tally(self, first: events.Event, count: int) -> bool:
+        """See `Observers.emit_each`."""
+        self(first)
+        self._counts[type(first)] += count - 1
+        return True
+
     def count(self, kind: type[events.Event]) -> int:
         """Return the number of events of this type."""
         return self._counts[kind]

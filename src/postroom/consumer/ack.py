@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from postroom import events
 from postroom.broker import Delivery
 from postroom.errors import BrokerUnavailable, DeliveryLost, PostroomError
+from postroom.message import Message
 from postroom.observers import Observers
 
 
@@ -54,19 +55,20 @@ class Acknowledger:
     async def ack(self, delivery: Delivery) -> None:
         """Acknowledge the delivery."""
         if await self.send(delivery, delivery.ack()):
-            self.observers.emit(
-                events.Acknowledged(consumer=self._consumer, message=delivery.message)
-            )
+            self.observers.emit(self._acknowledged(delivery.message))
 
     async def ack_all(self, deliveries: Sequence[Delivery]) -> None:
         """Acknowledge the deliveries; concurrently, unless `ack` never waits for the broker."""
         if getattr(deliveries[0], "acks_locally", False):
-            for delivery in deliveries:
-                await self.ack(delivery)
+            acknowledged = [one.message for one in deliveries if await self.send(one, one.ack())]
+            self.observers.emit_each(self._acknowledged, acknowledged)
             return
         async with asyncio.TaskGroup() as group:
             for delivery in deliveries:
                 group.create_task(self.ack(delivery))
+
+    def _acknowledged(self, message: Message) -> events.Acknowledged:
+        return events.Acknowledged(consumer=self._consumer, message=message)
 
     async def requeue(self, delivery: Delivery, reason: str) -> None:
         """Requeue the delivery without counting an attempt, and end the subscription."""

@@ -304,9 +304,14 @@ class AttemptRunner:
         work = partial(self._apply_batch, [*calls.values()], is_head)
         alone = await (self._crash_loops.run_batch(suspects, work) if suspects else work())
         if alone is None:
-            seconds = self._clock.elapsed() - began
-            for call in calls.values():
-                self._committed(Result.DONE, call.message, seconds)
+            seconds, consumer = self._clock.elapsed() - began, self._consumer
+            done = [call.message for call in calls.values()]
+            for message in done:
+                self._outages.forget(message.id)
+                self._versions.committed(message)
+            self._observers.emit_each(
+                lambda one: events.Committed(consumer=consumer, message=one, seconds=seconds), done
+            )
         return alone
 
     def forget(self, message: Message) -> None:

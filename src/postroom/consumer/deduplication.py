@@ -52,7 +52,7 @@ class BatchFailedError(Exception):
         self.index = index
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # not frozen, which would triple the cost of each one
 class Call:
     """A message, and the handler that takes its event."""
 
@@ -62,7 +62,7 @@ class Call:
     attempt: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Invocation:
     """One run of a handler, for one message or for several."""
 
@@ -340,8 +340,8 @@ class Deduplicator:
         self._observers.emit(warning(self._options.name, problem, fix))
 
     def _emit(self, event: type[Handled | RolledBack], messages: Sequence[Message]) -> None:
-        for message in messages:
-            self._observers.emit(event(consumer=self._options.name, message=message))
+        name = self._options.name
+        self._observers.emit_each(lambda message: event(consumer=name, message=message), messages)
 
 
 def is_cancelled() -> bool:

@@ -46,6 +46,10 @@ class FailureRecorder:
             self._queues[id(store)] = _Queue(store, self._warn)
         self._queues[id(store)].add(failure)
 
+    def _tally(self, first: events.Event, _count: int) -> bool:
+        """See `Observers.emit_each`."""
+        return type(first) not in _FAILURES
+
     async def close(self) -> None:
         """Write what is queued, within a short deadline; call it before the stores close."""
         queues, self._queues = self._queues, {}

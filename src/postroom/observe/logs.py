@@ -149,6 +149,16 @@ class LogObserver:
             if kind in _LAST:
                 self._log_due(everything=True)
 
+    def _tally(self, first: events.Event, count: int) -> bool:
+        """See `Observers.emit_each`."""
+        if self._logger.isEnabledFor(_LEVELS.get(type(first), _DEBUG)):
+            return False
+        with self._lock:
+            self._log_due()
+            if type(first) in _SUMMED:
+                self._add(first, count)
+        return True
+
     def tick(self) -> None:
         """Log the summaries of the windows that have ended; call it periodically while idle."""
         with self._lock:
@@ -159,14 +169,14 @@ class LogObserver:
         with self._lock:
             self._log_due(everything=True)
 
-    def _add(self, event: events.Event) -> None:
+    def _add(self, event: events.Event, times: int = 1) -> None:
         group, count = _group_of(event)
         if event.outbox is not None:
             group = (("outbox", event.outbox), *group)
         sums = self._sums.get(type(event))
         if sums is None:
             sums = self._sums[type(event)] = _Sums(self._begin())
-        sums.by_group[group] = sums.by_group.get(group, 0) + count
+        sums.by_group[group] = sums.by_group.get(group, 0) + count * times
 
     def _allowed(self, kind: type[events.Event], outbox: str | None, level: int) -> bool:
         if level == _DEBUG:

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import assert_never
+from itertools import groupby
+from typing import assert_never, cast
 
 from postroom import events
 from postroom._clock import Clock
@@ -15,7 +16,7 @@ from postroom.errors import BrokerUnavailable, OutcomeUnknown
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.observers import Observers
-from postroom.outcome import Dead, Outcome, Retry, Sent, Settled
+from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.relay.batch_size import BatchSize
 from postroom.relay.in_flight import Batch, InFlight
 from postroom.relay.leases import LaneLeases
@@ -383,9 +384,13 @@ class Dispatcher:
     async def _settle(self, batch: Batch, settled: Sequence[Settled]) -> None:
         """Record the outcomes in the store and emit their events."""
         done = await self._write(batch, settled, keep=self._options.keep_sent)
-        for one in settled:
-            if one.entry.seq in done:
-                self._report(one.entry, one.outcome)
+        ours = [one for one in settled if one.entry.seq in done]
+        for kind, run in groupby(ours, key=lambda one: type(one.outcome)):
+            if kind is Sent:
+                self._observers.emit_each(lambda one: events.Sent(entry=one.entry), list(run))
+            else:
+                for one in run:
+                    self._report_failure(one.entry, cast("Retry | Dead", one.outcome))
 
     async def _write(
         self, batch: Batch, settled: Sequence[Settled], *, keep: bool
@@ -396,17 +401,14 @@ class Dispatcher:
         """
         lanes = tuple(batch.lanes.values())
         done = await to_its_end(self._store.settle(lanes, settled, keep=keep))
-        refused = tuple(one.entry for one in settled if one.entry.seq not in done)
-        if refused:
+        if len(done) < len(settled):
+            refused = tuple(one.entry for one in settled if one.entry.seq not in done)
             self._observers.emit(events.SettleRefused(route=self.route.name, entries=refused))
             self._suspects.forget()
             self._leases.invalidate()
         return done
 
-    def _report(self, entry: Entry, outcome: Outcome) -> None:
-        if isinstance(outcome, Sent):
-            self._observers.emit(events.Sent(entry=entry))
-            return
+    def _report_failure(self, entry: Entry, outcome: Retry | Dead) -> None:
         if outcome.attempted:
             entry = replace(entry, attempts=entry.attempts + 1)
         match outcome:
