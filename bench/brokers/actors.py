@@ -8,13 +8,14 @@ import asyncpg
 
 from bench import stage
 from bench.actors import stop_on_sigterm
-from bench.brokers.latency import CONFIRMED, HANDLING, PUBLISHING, READ, RELAY
+from bench.brokers.latency import CONFIRMED, CONSUMER, HANDLING, PUBLISHING, READ, RELAY
+from bench.brokers.partitions import HANDLER_SECONDS, PARTITIONS, SLOW_CONSUMER
 from bench.brokers.suite import COURSES
 from bench.notes import Notes
 from bench.postgresql.ground import Ground
 from bench.postgresql.running import opened
 from bench.shop import EFFECTS
-from postroom import AsyncContext, Consumer, events
+from postroom import AsyncContext, Consumer, Message, events
 from postroom.broker import Broker
 from postroom.connections import asyncpg_transactions
 from postroom.relay import Relay
@@ -77,10 +78,27 @@ async def consume(ground: Ground, broker: Broker) -> None:
         await consumer.run(broker, stop_on_sigterm())
 
 
+async def consume_slowly(ground: Ground, broker: Broker) -> None:
+    """Wait, then write a row, for each message until SIGTERM."""
+    settings = {"search_path": ground.schema}
+    async with (
+        opened(ground.store()) as store,
+        asyncpg.create_pool(ground.url, server_settings=settings) as pool,
+    ):
+        consumer = Consumer(stage.GROUP, begin=asyncpg_transactions(pool), store=store)
+
+        @consumer.on(stage.topic())
+        async def handle(message: Message, context: AsyncContext[asyncpg.Connection]) -> None:
+            await asyncio.sleep(HANDLER_SECONDS)
+            await context.connection.execute("insert into effects values ($1)", message.id)
+
+        await consumer.run(broker, stop_on_sigterm())
+
+
 async def _play(part: str, ground: Ground, broker: Broker) -> None:
     await broker.open()
     try:
-        await (relay if part == RELAY else consume)(ground, broker)
+        await {RELAY: relay, CONSUMER: consume, SLOW_CONSUMER: consume_slowly}[part](ground, broker)
     finally:
         await broker.close()
 
@@ -90,7 +108,8 @@ def main(part: str, title: str, url: str, name: str, *where: str) -> None:
     course = next(course for course in COURSES.values() if course.title == title)
     database, schema, directory = where
     ground = Ground(database, schema, Path(directory))
-    asyncio.run(_play(part, ground, course.broker(url, name)))
+    options = {"partitions": PARTITIONS} if part == SLOW_CONSUMER else {}
+    asyncio.run(_play(part, ground, course.broker(url, name, **options)))
 
 
 if __name__ == "__main__":

@@ -50,8 +50,10 @@ class Course:
     """Makes a place of that name for the messages, and removes it afterwards."""
     forget: Callable[[str, str], Coroutine[Any, Any, None]]
     """Removes from there what the driver made for a group."""
-    broker: Callable[[str, str], Broker]
-    """Returns our driver, not open."""
+    broker: Callable[..., Broker]
+    """Returns our driver, not open, for an address, a name and further options."""
+    has_partitions: bool = True
+    """Whether the driver divides a group into partitions itself."""
     bare: Mapping[str, Way]
     """Without the driver; the first is the baseline."""
     received: Way | None = None

@@ -116,6 +116,7 @@ COURSE = Course(
     made=made,
     forget=forget,
     broker=lambda url, _: KafkaBroker(url, partitions=PARTITIONS),
+    has_partitions=False,
     bare={
         f"librdkafka with {WINDOW} at a time": partial(bare, size=WINDOW),
         "librdkafka in one go": bare,

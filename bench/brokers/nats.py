@@ -89,7 +89,7 @@ COURSE = Course(
     version=version,
     made=made,
     forget=forget,
-    broker=lambda url, name: NatsBroker(url, stream=name),
+    broker=lambda url, name, **more: NatsBroker(url, stream=name, **more),
     bare={"nats-py": bare},
     received=fetched,
 )

@@ -165,12 +165,16 @@ CLASSIC = Course(
     version=version,
     made=partial(made, queue_type="classic"),
     forget=forget,
-    broker=lambda url, name: RabbitmqBroker(url, exchange=name, queue_type="classic"),
+    broker=lambda url, name, **more: RabbitmqBroker(
+        url, exchange=name, queue_type="classic", **more
+    ),
     bare={"frames made beforehand": ceiling, "frames by pamqp": by_pamqp},
 )
 QUORUM = replace(
     CLASSIC,
     title="RabbitMQ, quorum queue",
     made=partial(made, queue_type="quorum"),
-    broker=lambda url, name: RabbitmqBroker(url, exchange=name, queue_type="quorum"),
+    broker=lambda url, name, **more: RabbitmqBroker(
+        url, exchange=name, queue_type="quorum", **more
+    ),
 )

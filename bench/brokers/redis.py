@@ -97,7 +97,7 @@ COURSE = Course(
     version=version,
     made=made,
     forget=forget,
-    broker=lambda url, name: RedisBroker(url, prefix=name, missing_stream="create"),
+    broker=lambda url, name, **more: RedisBroker(url, prefix=name, missing_stream="create", **more),
     bare={"redis-py": bare, "commands made beforehand": ceiling},
 )
 ON_DISK = replace(

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from bench.brokers import kafka, latency, nats, publish, rabbitmq, redis, relay
+from bench.brokers import kafka, latency, nats, partitions, publish, rabbitmq, redis, relay
 from bench.brokers.course import Course
 from bench.postgresql import suite as postgresql
 from bench.postgresql.ground import prepared
@@ -29,7 +29,7 @@ SCHEMES: Mapping[str, str] = {
     "redis": "redis",
 }
 """The course of a server whose address is given."""
-NAMES = ("publish", "receive", "relay", "latency")
+NAMES = ("publish", "receive", "relay", "latency", "partitions")
 
 Measure = Callable[[Path], Iterator[Result]]
 
@@ -42,7 +42,8 @@ def course_of(broker: str) -> Course | None:
 
 def names(course: Course) -> Sequence[str]:
     """Return what is measured on that course."""
-    return [name for name in NAMES if name != "receive" or course.received is not None]
+    possible = {"receive": course.received is not None, "partitions": course.has_partitions}
+    return [name for name in NAMES if possible.get(name, True)]
 
 
 @contextmanager
@@ -72,10 +73,15 @@ def opened(
             ):
                 yield from latency.measure(course, url, shop, billing, scale)
 
+        def scaling(directory: Path) -> Iterator[Result]:
+            with prepared(database, "partitions", directory) as ground:
+                yield from partitions.measure(course, url, ground, scale)
+
         measurements: dict[str, Measure] = {
             "publish": lambda _: publish.measure(course, url, scale),
             "receive": lambda _: publish.measure_receive(course, url, scale),
             "relay": relays,
             "latency": journeys,
+            "partitions": scaling,
         }
         yield ", ".join(facts), {name: measurements[name] for name in names(course)}
