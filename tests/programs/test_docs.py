@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
+from itertools import takewhile
 from pathlib import Path
 from typing import Any
 
@@ -220,10 +221,9 @@ def refused(line: str) -> str:
         return "a character that the shell reads is not quoted"
     words = shlex.split(line, comments=True)
     words = words[words.index("postroom") + 1 :]
+    words = list(takewhile(lambda word: word not in {">", "|"}, words))
     command, known = COMMANDS, {"--help"}
     for word in words:
-        if word in {">", "|"}:
-            break
         known |= {name for each in command.params for name in each.opts}
         children = getattr(command, "commands", {})
         if word.startswith("-"):
