@@ -316,3 +316,21 @@ async def test_a_silent_wire_is_noticed(
             proxy.silence()
             with pytest.raises(BrokerUnavailable, match="heartbeat"):
                 await receive(box)
+
+
+@pytest.mark.both_loops
+async def test_an_ack_just_after_the_socket_closed_is_an_outage(broker: NatsBroker, topic: str):
+    """The socket closes a few loop iterations before the client reports it."""
+    await outcome(broker, *(message(str(number), topic=topic) for number in range(5)))
+    async with broker.subscribe([topic], group="billing", prefetch=5) as box:
+        deliveries = [await receive(box) for _ in range(5)]
+        broker._consuming().current._socket.abort()
+        acks = []
+        for delivery in deliveries:
+            acks.append(asyncio.create_task(delivery.ack()))
+            await asyncio.sleep(0)
+
+        results = await asyncio.gather(*acks, return_exceptions=True)
+
+    assert isinstance(results[0], BrokerUnavailable)
+    assert [one for one in results if not isinstance(one, BrokerUnavailable | None)] == []

@@ -74,7 +74,8 @@ class SocketTransport(Transport):
         """Send bytes. Raises instead if TLS is required and not active, to protect credentials."""
         if self._secure and not self._encrypted:
             raise errors.Error(NO_TLS)
-        self._writer.write(payload)
+        if not self._writer.is_closing():  # uvloop would raise; `read` reports the loss
+            self._writer.write(payload)
 
     def writelines(self, payload: list[bytes]) -> None:
         """Send bytes in pieces."""
