@@ -7,7 +7,7 @@ database passes only them to the connector.
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Protocol, runtime_checkable
 
 from postroom.errors import InvalidMessage
@@ -76,6 +76,10 @@ class Replicating(Protocol):
 
     async def replication_status(self) -> ReplicationStatus:
         """Inspect the server, the publication and the slot; changes nothing."""
+        ...
+
+    async def has_external(self, *, before: datetime) -> bool:
+        """Return whether the oldest sent rows include one of an external route before this time."""
         ...
 
 

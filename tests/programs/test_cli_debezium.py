@@ -17,6 +17,7 @@ from postroom.operations.gauges import gauges_of
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.recording import SyncRecordingOutbox
+from tests.waiting import until
 
 ORDERS = Route(name="orders", types=("order.*",), external=True)
 ROUTE = '[[routes]]\nname = "orders"\ntypes = ["order.*"]\nexternal = true\n'
@@ -117,6 +118,33 @@ def test_no_relay_takes_the_rows_and_no_prune_deletes_them(shop, postgresql):
     assert relayed.json["sent"] == 0
     assert "external routes were kept" in pruned.err
     assert rows(postgresql) == before
+
+
+@pytest.mark.soak
+async def test_a_prune_does_not_read_the_rows_that_are_too_new(shop, postgresql):
+    def rows_read():
+        with psycopg.connect(postgresql) as connection:
+            return connection.execute(
+                "select n_tup_del, seq_tup_read + idx_tup_fetch from pg_stat_user_tables"
+                " where relid = cast('postroom_outbox' as regclass)"
+            ).fetchone()
+
+    with psycopg.connect(postgresql, autocommit=True) as connection:
+        connection.execute("alter table postroom_outbox set (autovacuum_enabled = false)")
+        connection.execute(
+            "insert into postroom_outbox (id, route, lane, state, created_at, settled_at, type,"
+            " topic, content_type, headers, payload)"
+            " select n, 'default', 0, 'sent', 1, case when n <= 500 then n else %s end, 't', 't',"
+            " 'c', '{}', '' from generate_series(1, 10000) as n",
+            [int(LATER.timestamp() * 1e6)],
+        )
+        connection.execute("analyze postroom_outbox")
+
+    pruned = await asyncio.to_thread(shop.cli, "--config", "other.toml", "prune")
+
+    assert pruned.code == 0
+    await until(lambda: rows_read()[0] == 500)
+    assert rows_read()[1] < 5000
 
 
 def test_a_replay_goes_through_a_relay(shop, postgresql):

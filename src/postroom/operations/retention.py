@@ -9,11 +9,9 @@ from postroom._clock import LONGEST, span
 from postroom.app import Postroom
 from postroom.desk import Desk
 from postroom.errors import InvalidOperation
-from postroom.external import Replicating, is_external
-from postroom.message import State
+from postroom.external import Replicating
 from postroom.operations.changes import desk_for, enforce_guard
 from postroom.operations.notices import Notice
-from postroom.store import Query
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,18 +73,18 @@ class Prune:
                 dry_run=dry_run,
             )
         if not dry_run:
-            warnings += await self._unconfirmed(desk, began)
+            warnings += await self._unconfirmed(began)
         return PruneResult(sent=sent, inbox=inbox, warnings=tuple(warnings))
 
-    async def _unconfirmed(self, desk: Desk, began: datetime) -> list[Notice]:
+    async def _unconfirmed(self, began: datetime) -> list[Notice]:
         """Say so if old messages of external routes were kept."""
         age = self._sent
         if age is None and self._inbox is None:
             age = self._postroom.settings.retention.sent
-        if age is None or not isinstance(self._postroom.store, Replicating):
+        store = self._postroom.store
+        if age is None or not isinstance(store, Replicating):
             return []
-        old = Query(states=(State.SENT,), settled_before=began - age)
-        if not any(map(is_external, await desk.find(old, limit=1))):
+        if not await store.has_external(before=began - age):
             return []
         message = (
             "old messages of external routes were kept, until a later prune finds that the "

@@ -1162,6 +1162,17 @@ where {is-external} and {unconfirmed}
     and age(entry.xmin) > age(xid(pg_snapshot_xmin(pg_current_snapshot())))
 limit 1;
 
+-- name: old-external
+-- Ordered by time, because just after a prune the planner expects many old rows, and would search
+-- the whole table for the first one.
+select true from (
+    select error, attempts from postroom_outbox
+    where state = 'sent' and settled_at < :before
+    order by settled_at limit 1000
+) as entry
+where {is-external}
+limit 1;
+
 -- name: last-detail
 select detail from postroom_audit where action = :action order by number desc limit 1;
 

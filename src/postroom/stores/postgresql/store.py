@@ -211,6 +211,13 @@ class PostgresqlStore(SqlStore):
         """Inspect the server, the publication and the slot; changes nothing."""
         return await self._database.read(replication.status, slow=True)
 
+    async def has_external(self, *, before: datetime) -> bool:
+        """Return whether the oldest sent rows include one of an external route before this time."""
+        found = await self._database.read(
+            lambda tx: tx.value("old-external", before=to_micros(before)), slow=True
+        )
+        return bool(found)
+
     async def _confirmed_horizon(self, *, actor: str, dry_run: bool) -> int | None:
         find = partial(replication.confirmed_horizon, actor=actor, dry_run=dry_run)
         return await (self._database.read(find) if dry_run else self._database.write(find))
