@@ -115,6 +115,26 @@ async def test_each_missing_part_is_reported_and_keeps_the_rows(slot):
     assert (await slot.store.replication_status()).lag_bytes is None
 
 
+async def test_a_repaired_publication_needs_a_new_slot(slot):
+    run = slot.connection.execute
+    source = await slot.store.replication_source()
+    run(setup_sql(source))
+    slot.create()
+    run(f"alter publication {slot.name} drop table postroom_outbox")
+    slot.put()
+    fix = (await slot.store.replication_status()).fix
+
+    run(f"drop publication {slot.name}; {setup_sql(source)}")
+
+    changes = run(
+        "select from pg_logical_slot_peek_binary_changes"
+        "(%s, null, null, 'proto_version', '1', 'publication_names', %s)",
+        [slot.name, slot.name],
+    )
+    assert changes.fetchall() == []
+    assert "pg_drop_replication_slot" in fix
+
+
 async def test_a_new_slot_that_never_advances_proves_nothing(slot):
     slot.connection.execute(setup_sql(await slot.store.replication_source()))
     slot.put()

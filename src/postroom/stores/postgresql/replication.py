@@ -16,6 +16,10 @@ _OBSERVED = "observe"
 """The audit action that records where the slot stood when a prune first saw its reader."""
 _SQL = "run the output of `postroom debezium --sql`"
 _RESEND = "it then publishes all retained messages of external routes"
+_NEW_SLOT = (
+    "The slot would skip the messages put meanwhile, so stop the connector first, and drop the "
+    f"slot with pg_drop_replication_slot before you restart it; {_RESEND}"
+)
 
 
 async def source(tx: Transaction, dsn: str) -> ReplicationSource:
@@ -63,12 +67,14 @@ def _server_problem(row: Any) -> tuple[str, str] | None:
             f"wal_level is {row['wal_level']}, so no connector can read the messages",
             "set wal_level = logical, and restart PostgreSQL",
         )
+    # A slot filters each row by the publication as it was when the row was written.
+    fix = f"{_SQL}. {_NEW_SLOT}" if row["has_slot"] else _SQL
     if row["publishes"] is None:
-        return f"the publication {row['name']} is missing, or lacks the outbox table", _SQL
+        return f"the publication {row['name']} is missing, or lacks the outbox table", fix
     if not row["publishes"]:
         return (
             f"the publication {row['name']} does not select just the inserts of external routes",
-            f"drop it, and {_SQL}",
+            f"drop it, and {fix}",
         )
     return None
 
