@@ -361,3 +361,17 @@ async def test_a_move_can_be_repeated_after_a_crash_at_any_step(
     queues = rabbit.api("GET", "/queues/{vhost}")
     assert step > 5
     assert [one["name"] for one in queues if one["name"].startswith(exchange)] == []
+
+
+@pytest.mark.parametrize("partitions", [None, 2])
+async def test_closing_the_broker_sends_delayed_acknowledgements(connect, partitions):
+    broker = await connect(partitions, "billing")
+    await publish(broker, *"abcdefgh")
+    async with subscribe(broker, prefetch=8) as box:
+        deliveries = [await receive(box) for _ in range(8)]
+        await deliveries[0].ack()
+
+        await broker.close()
+
+    async with subscribe(await connect(partitions)) as box:
+        assert (await receive(box)).message.id == "b"

@@ -184,6 +184,7 @@ class RabbitmqBroker:
         incoming, self._consuming_client = self._consuming_client, None
         outgoing, self._publishing_client = self._publishing_client, None
         for subscription in list(self._subscriptions):
+            subscription.flush()
             subscription.fail(CLOSED)
         for client in (incoming, outgoing):
             if client is not None:

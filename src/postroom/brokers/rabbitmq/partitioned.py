@@ -146,6 +146,11 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
         await self._balance(connection)
         self._spawn(self._balancing, self._keep_balanced(connection))
 
+    def flush(self) -> None:
+        """Send the delayed acknowledgements."""
+        for one in self._partitions:
+            one.flush()
+
     async def leave(self) -> None:
         """Close all channels; RabbitMQ requeues unacknowledged deliveries."""
         self.closed = True

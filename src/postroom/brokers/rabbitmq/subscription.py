@@ -92,11 +92,15 @@ class Subscription(BufferedSubscription["RabbitmqDelivery"]):
             raise _lost()
         return self._acks
 
+    def flush(self) -> None:
+        """Send the delayed acknowledgements."""
+        if not self.ended:
+            self.acks.flush()
+
     async def leave(self) -> None:
         """Close the channel; RabbitMQ requeues unacknowledged deliveries."""
         await self._wait_for_moves(_TIMEOUT)
-        if not self.ended:
-            self.acks.flush()
+        self.flush()
         self.closed = True
         self._changed.set()
         closing = self._channel.drop() if self._channel is not None else None
