@@ -116,6 +116,23 @@ async def test_a_negative_confirm_after_a_lost_connection_is_an_outage(
     assert kinds(before + after) == [RefusedForNow, RefusedForNow, BrokerUnavailable]
 
 
+async def test_a_full_queue_is_an_outage_only_until_the_failover_time_ends(
+    client: Client, rabbit: Ground, exchange: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("postroom.brokers.rabbitmq.client._FAILOVER_SECONDS", 0.2)
+    full = {"x-max-length": 0, "x-overflow": "reject-publish"}
+    await bound_queue(rabbit.url, exchange, TOPIC, arguments=full)
+    broker = client()
+    await broker.open()
+    (await broker._publishing().confirms(copies=False)).connection.abort("cut by the test")
+
+    async def refused() -> bool:
+        await broker.ping()  # as a paused relay does
+        return kinds(await outcome(broker, message("a"))) == [RefusedForNow]
+
+    assert await until(refused)
+
+
 async def test_without_its_exchange_nothing_is_sent(client: Client) -> None:
     broker = client()
     await broker.open()

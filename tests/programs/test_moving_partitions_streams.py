@@ -1,6 +1,7 @@
 """A group on RabbitMQ, NATS or Redis moves between partitions while a writer never stops."""
 
 import asyncio
+import json
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -8,6 +9,8 @@ from contextlib import ExitStack
 import psycopg
 import pytest
 
+from postroom import Message, SyncOutbox
+from postroom.stores.postgresql import PostgresqlStore
 from tests import nats, rabbitmq
 from tests.brokers.streams import forget
 from tests.programs.shop import Shop
@@ -58,7 +61,7 @@ async def broker(request):
     url = request.param.url
     if url.startswith("amqp"):
         with rabbitmq.ground(url) as own:
-            yield f"{own.url}?exchange=shop", "shop.order-placed"
+            yield f"{own.url}?exchange=shop", "orders.placed"
         return
     ground = nats.ground(url)
     if url.startswith("nats"):
@@ -127,3 +130,43 @@ async def test_a_group_moves_while_orders_are_placed(broker, postgresql, tmp_pat
         bills = database.execute("SELECT key, number FROM bills ORDER BY key, at").fetchall()
     assert sorted(number for _, number in bills) == sorted(orders)
     assert bills == sorted(bills)
+
+
+async def test_processes_that_join_stop_and_drain_repeat_nothing(broker, postgresql, tmp_path):
+    url, topic = broker
+    shop, total = Shop(tmp_path), 2000
+    url += "&partitions=6"
+    shop.environ |= {"POSTROOM_STORE": postgresql, "POSTROOM_BROKER": url, "TOPIC": topic}
+    (tmp_path / "billing.py").write_text(PROGRAM)
+
+    with ExitStack() as stack, psycopg.connect(postgresql, autocommit=True) as database:
+
+        def start(*arguments):
+            process = stack.enter_context(shop.process(*arguments))
+            stack.callback(process.kill)
+            return process
+
+        async def finish(process):
+            out, err = await asyncio.to_thread(process.communicate, timeout=120)
+            assert process.returncode == 0, err
+            return out
+
+        database.execute("CREATE TABLE bills (at serial, key text, number int, pid int)")
+        await finish(start("init"))
+        await finish(start("topology", "billing:consumer", "--apply"))
+        with database.transaction():
+            orders = (Message(type=topic, key=str(n % 40), payload=b"%d" % n) for n in range(total))
+            SyncOutbox(PostgresqlStore(postgresql)).put(database, *orders)
+        await finish(start("relay", "--until-empty"))
+
+        consume = ("consume", "billing:consumer", "--until-empty", "--json")
+        processes = [start(*consume) for _ in range(3)]
+        await until(lambda: database.execute("SELECT FROM bills OFFSET 200").rowcount)
+        [pid] = database.execute("SELECT pid FROM bills ORDER BY at DESC LIMIT 1").fetchone()
+        next(one for one in processes if one.pid == pid).terminate()
+        processes.append(start(*consume))
+        summaries = [json.loads(await finish(one)) for one in processes]
+
+        bills = database.execute("SELECT number FROM bills ORDER BY key::int, at").fetchall()
+    assert [number for (number,) in bills] == sorted(range(total), key=lambda n: n % 40)
+    assert sum(one["duplicates"] for one in summaries) == 0
