@@ -8,8 +8,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass
 from typing import Protocol
 
-from postroom.brokers.partitions import fair_share
-from postroom.lane import LANES
+from postroom.brokers.partitions import fair_share, interleaved
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,20 +71,8 @@ def assignment(
     never lowers one, and only the partitions that must move do so.
     """
     taken = {number for one in members for number in one.owns}
-    order = _interleaved(partitions)
+    order = interleaved(partitions)
     own = [number for number in order if number in members[rank].owns]
     own.sort(key=lambda number: number not in reading)
     free = [number for number in order if number not in taken]
     return [*own, *free][: fair_share(partitions, len(members), rank)]
-
-
-def _interleaved(partitions: int) -> list[int]:
-    """Order the partitions so that those with one more lane are spread evenly among the others."""
-    larger = LANES % partitions
-
-    def position(number: int) -> float:
-        if number < larger:
-            return (number + 0.5) / larger
-        return (number - larger + 0.5) / (partitions - larger)
-
-    return sorted(range(partitions), key=position)

@@ -34,6 +34,18 @@ def fair_share(partitions: int, members: int, rank: int) -> int:
     return each + (rank < extra)
 
 
+def interleaved(partitions: int) -> list[int]:
+    """Order the partitions so that those with one more lane are spread evenly among the others."""
+    larger = LANES % partitions
+
+    def position(number: int) -> float:
+        if number < larger:
+            return (number + 0.5) / larger
+        return (number - larger + 0.5) / (partitions - larger)
+
+    return sorted(range(partitions), key=position)
+
+
 def total(parts: Sequence[QueueStatus]) -> QueueStatus:
     """Return the first status with the backlog of all these partitions."""
     return replace(

@@ -2,8 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from postroom.brokers.partitions import fair_share
-from postroom.lane import LANES
+from postroom.brokers.partitions import fair_share, interleaved
 
 
 def assign(partitions: int, claims: Mapping[str, Sequence[int]]) -> dict[str, list[int]]:
@@ -19,15 +18,7 @@ def assign(partitions: int, claims: Mapping[str, Sequence[int]]) -> dict[str, li
     for member in members:
         owned[member] = [one for one in claims[member][: shares[member]] if one in free]
         free -= set(owned[member])
-    remaining = iter(sorted(free, key=lambda one: _position(one, partitions)))
+    remaining = (one for one in interleaved(partitions) if one in free)
     for member in members:
         owned[member] += [next(remaining) for _ in range(shares[member] - len(owned[member]))]
     return owned
-
-
-def _position(partition: int, partitions: int) -> float:
-    """Interleave the first partitions, which have an extra lane, so no member gets them all."""
-    larger = LANES % partitions
-    if partition < larger:
-        return partition / larger
-    return (partition - larger + 0.5) / (partitions - larger)
