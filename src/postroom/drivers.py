@@ -162,7 +162,7 @@ _NATS = _Driver(
         "tls_first": flag,
         "creds": str,
         "max_bytes": size,
-        "partitions": _count,
+        "partitions": int,
     },
 )
 _REDIS = _Driver(
@@ -184,7 +184,7 @@ _REDIS = _Driver(
         "replicas": _count,
         "fsync": flag,
         "delete_acked": flag,
-        "partitions": _count,
+        "partitions": int,
         "single_active_consumer": flag,
         "lease": duration,
         "connect_timeout": duration,

@@ -94,6 +94,11 @@ async def test_a_group_moves_while_orders_are_placed(broker, postgresql, tmp_pat
         def start(*arguments, url=url):
             return owned(shop.process(*arguments, POSTROOM_BROKER=url))
 
+        async def refusal(*flags, url):
+            text = " ".join((await finish(start(*apply, *flags, url=url), code=2)).split())
+            assert "postroom init" not in text
+            return text
+
         def has_billed(process):
             return database.execute("SELECT 1 FROM bills WHERE pid = %s", (process.pid,)).rowcount
 
@@ -109,16 +114,19 @@ async def test_a_group_moves_while_orders_are_placed(broker, postgresql, tmp_pat
             count = 1 if old == url else 2
             consumers = [start("consume", "billing:consumer", url=old) for _ in range(count)]
             await until(lambda consumers=consumers: all(map(has_billed, consumers)))
+            assert "while relays are running" in await refusal(url=new)
+            relay.terminate()
+            await finish(relay)
+            if old != url:
+                assert "while consumers are running (2)" in await refusal(url=new)
             for process in consumers:
                 process.terminate()
                 await finish(process)
-            refusal = await finish(start(*apply, url=new), code=2)
-            assert "unfinished message" in " ".join(refusal.split())
+            await finish(start("relay", "--once", url=old))
+            assert "unfinished message" in await refusal("--force", url=new)
 
-            relay.terminate()
-            await finish(relay)
             await finish(start("consume", "billing:consumer", "--until-empty", url=old))
-            await finish(start(*apply, url=new))
+            assert "moved the group 'billing' from" in await finish(start(*apply, url=new))
             old = new
         assert writer.poll() is None
         writer.kill()

@@ -1,7 +1,8 @@
-"""Partitions of a consumer group, for brokers that have none of their own. Pure functions."""
+"""Partitions of a consumer group, for brokers that have none of their own."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import NamedTuple, Protocol, runtime_checkable
 
 from postroom.broker import QueueStatus
 from postroom.lane import LANES, lane_of
@@ -17,10 +18,34 @@ MOVE = (
 )
 
 
+class Move(NamedTuple):
+    """A change of an existing group's number of partitions."""
+
+    group: str
+    found: int | None
+    wanted: int | None
+
+    def __str__(self) -> str:
+        """Describe it for a message."""
+        return f"the group {self.group!r} from {describe(self.found)} to {describe(self.wanted)}"
+
+
+@runtime_checkable
+class Moving(Protocol):
+    """For a `Builder` whose `apply_topology` moves groups to the option `partitions`."""
+
+    async def moves(self, groups: Mapping[str, Sequence[str]]) -> Sequence[Move]:
+        """Return the moves that applying these groups would make. Raises BrokerUnavailable."""
+        ...
+
+
 def check_partitions(partitions: int | None) -> None:
     """Raise ValueError unless this is a valid value of the option `partitions`."""
     if partitions is not None and not 1 <= partitions <= MAX_PARTITIONS:
-        raise ValueError(f"partitions must be from 1 to {MAX_PARTITIONS}, not {partitions}")
+        raise ValueError(
+            f"partitions must be from 1 to {MAX_PARTITIONS}, not {partitions}; leave the option "
+            "out to have none"
+        )
 
 
 def partition_of(message: Message, partitions: int) -> int:

@@ -8,13 +8,16 @@ import typer
 
 from postroom._redact import redacted
 from postroom.broker import Broker, Builder, TopologyPart
+from postroom.brokers.partitions import Move, Moving
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.loader import add_working_directory, load_consumer
+from postroom.cli.moves import require_stopped
 from postroom.cli.outboxes import Results, discovery_failures
 from postroom.cli.output import echo, eprint, print_json, print_table
 from postroom.cli.runtime import Json, chosen_settings, covers_all, examples, global_options, run
 from postroom.consumer import Consumer
 from postroom.drivers import broker_of
+from postroom.errors import SettingsError
 from postroom.operations.members import AnyConsumer
 from postroom.operations.notices import broker_title
 from postroom.outboxes import Outboxes, TenantConsumer
@@ -72,6 +75,9 @@ def topology(
             "--apply", help="Create missing resources, and move groups to the URL's partitions."
         ),
     ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Move a group although relays or consumers seem to run.")
+    ] = False,
     as_json: Json = False,
 ) -> None:
     """Show or create broker resources: exchanges, queues, bindings, streams and consumers.
@@ -87,9 +93,10 @@ def topology(
     tenants = run(_tenants(context)) if per_tenant or chosen else Results[None]()
     runs = [(path, one) for path, given in named.items() for one in _for_each(given, tenants.done)]
     topologies = _topologies(settings, _groups(settings, runs, group or (), broker))
-    if apply:
-        run(_apply(topologies))
+    moves = run(_apply(settings, topologies, force=force)) if apply else []
     _print_topologies(topologies, applied=apply, as_json=as_json)
+    for move in moves:
+        eprint(f"moved {move}")
     tenants.exit_if_failed()
 
 
@@ -127,14 +134,29 @@ def _topologies(settings: Settings, wanted: Mapping[str, Groups]) -> Sequence[_B
     return topologies
 
 
-async def _apply(topologies: Sequence[_BrokerTopology]) -> None:
+async def _apply(
+    settings: Settings, topologies: Sequence[_BrokerTopology], *, force: bool
+) -> list[Move]:
+    """Apply the topologies; return the moves that this made."""
+    made: list[Move] = []
     for needed in topologies:
-        await needed.broker.open()
+        broker = needed.broker
+        await broker.open()
         try:
-            if isinstance(needed.broker, Builder):
-                await needed.broker.apply_topology(needed.groups)
+            moves = await broker.moves(needed.groups) if isinstance(broker, Moving) else ()
+            if moves and not force:
+                await require_stopped(settings, needed.name, broker, moves)
+            try:
+                if isinstance(broker, Builder):
+                    await broker.apply_topology(needed.groups)
+            except SettingsError as error:
+                if not moves:
+                    raise
+                raise CommandFailed(Exit.USAGE, error.reason) from error  # it names its own fix
+            made += moves
         finally:
-            await needed.broker.close()
+            await broker.close()
+    return made
 
 
 def _groups(

@@ -28,7 +28,7 @@ from postroom.brokers.nats.subscription import NatsDelivery, Subscription, requi
 from postroom.brokers.nats.topology import Names, TopologyOptions, check_stream_name
 from postroom.brokers.nats.url import parse
 from postroom.brokers.partitioned import PartitionedSubscription
-from postroom.brokers.partitions import LAYOUT_MAX_AGE, check_partitions
+from postroom.brokers.partitions import LAYOUT_MAX_AGE, Move, check_partitions
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, RefusedForNow
@@ -273,6 +273,17 @@ class NatsBroker:
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the streams and consumers that these groups and their topics need."""
         return topology.parts(self._names, self._topology, groups, self._partitions)
+
+    async def moves(self, groups: Mapping[str, Sequence[str]]) -> Sequence[Move]:
+        """Return the existing groups that `apply_topology` would move to our `partitions`."""
+        api, names, wanted = await self._consuming().api(), self._names, self._partitions
+        if await api.stream(names.stream) is None:
+            return []
+        return [
+            Move(group, await layout.partitions_of(api, names, group), wanted)
+            for group in groups
+            if await layout.disagreement(api, names, group, wanted)
+        ]
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing streams and consumers; add missing subjects, and remove none.

@@ -17,7 +17,7 @@ from postroom.brokers.client import (
     respond_by,
     respond_within,
 )
-from postroom.brokers.partitions import check_partitions
+from postroom.brokers.partitions import Move, check_partitions
 from postroom.brokers.rabbitmq import admin
 from postroom.brokers.rabbitmq.bindings import Bindings, Management
 from postroom.brokers.rabbitmq.client import (
@@ -249,6 +249,14 @@ class RabbitmqBroker:
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the exchanges, queues and bindings that these groups and their topics need."""
         return [each.part for each in declarations(self._names, groups) if not each.temporary]
+
+    async def moves(self, groups: Mapping[str, Sequence[str]]) -> Sequence[Move]:
+        """Return the existing groups that `apply_topology` would move to our `partitions`."""
+        return [
+            Move(group, old[0].partitions, self._names.partitions)
+            for group in groups
+            if (old := await self._layouts.others(group))
+        ]
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing exchanges, queues and bindings.

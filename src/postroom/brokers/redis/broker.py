@@ -22,7 +22,7 @@ from postroom.brokers.client import (
     publish_deadline,
 )
 from postroom.brokers.partitioned import PartitionedSubscription
-from postroom.brokers.partitions import MOVE, check_partitions, mismatch
+from postroom.brokers.partitions import MOVE, Move, check_partitions, mismatch
 from postroom.brokers.redis import topology
 from postroom.brokers.redis.admin import Admin
 from postroom.brokers.redis.client import Client, Options
@@ -233,6 +233,19 @@ class RedisBroker:
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the streams and consumer groups needed for these groups and their topics."""
         return topology.parts(self._names, groups, self._partitions)
+
+    async def moves(self, groups: Mapping[str, Sequence[str]]) -> Sequence[Move]:
+        """Return the existing groups that `apply_topology` would move to our `partitions`."""
+        found = await self._layouts().read(topic for topics in groups.values() for topic in topics)
+        old = {topic: one for topic, one in found.items() if one.partitions != self._partitions}
+        existing = await self._admin().groups() if old else {}
+        moves = {
+            group: Move(group, old[topic].partitions, self._partitions)
+            for group in groups
+            for topic in existing.get(group, ())
+            if topic in old
+        }
+        return list(moves.values())
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
         """Create the missing streams and consumer groups, and move groups to our `partitions`.
