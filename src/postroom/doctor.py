@@ -298,8 +298,8 @@ def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding
 
 
 async def replication_status(store: Store, routes: Routes) -> ReplicationStatus | None:
-    """Return the state of the connector; None without an external route."""
-    if routes.external and isinstance(store, Replicating):
+    """Return the state of the connector; None without an external route or a publication."""
+    if isinstance(store, Replicating) and (routes.external or await store.has_publication()):
         return await store.replication_status()
     return None
 

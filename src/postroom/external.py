@@ -78,6 +78,14 @@ class Replicating(Protocol):
         """Inspect the server, the publication and the slot; changes nothing."""
         ...
 
+    async def has_publication(self) -> bool:
+        """Return whether the connector's publication exists."""
+        ...
+
+    async def last_external(self) -> int | None:
+        """Return the highest seq of the rows that were left to the connector."""
+        ...
+
     async def has_external(self, *, before: datetime) -> bool:
         """Return whether the oldest sent rows include one of an external route before this time."""
         ...

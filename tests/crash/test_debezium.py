@@ -236,9 +236,9 @@ async def test_a_route_moves_to_debezium_and_back_in_order(shop):
         shop.postroom = plain
         await shop.put_orders(50)
         await shop.command("debezium", "--wait", "3m")
+        removal = await shop.command("debezium", "--remove-sql")
         await shop.kill_connector()
-        for statement in (await shop.command("debezium", "--remove-sql")).split(";")[:-1]:
-            await shop.connection.execute(statement)
+        await shop.connection.execute(removal)
         async with plain.running_relay():
             await shop.wait_until_handled()
 

@@ -193,6 +193,33 @@ def test_the_configuration_names_the_table_and_has_no_password(shop, postgresql)
     assert sql.startswith(f"create publication {config['publication.name']} ")
 
 
+def test_removal_keeps_messages_that_may_be_unpublished(shop, postgresql):
+    put(postgresql, order())
+
+    refused = shop.cli("debezium", "--remove-sql")
+    forced = shop.cli("debezium", "--remove-sql", "--force").out
+    put(postgresql, order())
+
+    assert (refused.code, refused.out) == (1, "")
+    assert "may not be in Kafka" in " ".join(refused.err.split())
+    with psycopg.connect(postgresql, autocommit=True) as connection:
+        with pytest.raises(psycopg.errors.RaiseException, match="still has external = true"):
+            connection.execute(forced)
+        assert connection.execute("select count(error) from postroom_outbox").fetchone() == (2,)
+        connection.execute(shop.cli("debezium", "--remove-sql", "--force").out)
+        assert connection.execute("select count(error) from postroom_outbox").fetchone() == (0,)
+
+
+def test_the_connector_is_checked_for_as_long_as_its_publication_exists(shop, postgresql):
+    status = ("--config", "other.toml", "status", "--check")
+    with psycopg.connect(postgresql, autocommit=True) as connection:
+        connection.execute(shop.cli("debezium", "--sql").out)
+        assert shop.cli(*status).code == 1
+
+        connection.execute(shop.cli("debezium", "--remove-sql").out)
+        assert shop.cli(*status).code == 0
+
+
 @pytest.mark.parametrize(
     ("arguments", "environ", "reason"),
     [

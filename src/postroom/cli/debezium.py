@@ -23,6 +23,7 @@ from postroom.operations.debezium import (
 
 app = typer.Typer()
 
+_REMOVAL_WAIT = timedelta(minutes=5)
 _NO_ROUTE = "note: no route has external = true, so the connector has nothing to publish yet"
 
 
@@ -41,7 +42,13 @@ def debezium(
     ] = False,
     remove_sql: Annotated[
         bool,
-        typer.Option("--remove-sql", help="Print the SQL that removes the slot and publication."),
+        typer.Option(
+            "--remove-sql",
+            help="Wait for the connector, then print the SQL that removes its slot.",
+        ),
+    ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="With --remove-sql: do not wait for the connector.")
     ] = False,
     wait: Annotated[
         str | None,
@@ -56,19 +63,28 @@ def debezium(
 
     It is JSON for the REST API of Kafka Connect, and has no password. Changes nothing.
     """
-    if sql + remove_sql + (wait is not None) > 1:
+    if sql and (remove_sql or wait is not None):
         raise CommandFailed(Exit.USAGE, "pass only one of --sql, --remove-sql and --wait")
+    if force and not remove_sql:
+        raise CommandFailed(Exit.USAGE, "--force applies only to --remove-sql")
     limit = None if wait is None else parse_duration(wait, "--wait")
 
     async def work() -> None:
         async with opened(context) as postroom:
             store = replicating(postroom)
+            source = await store.replication_source()
+            if remove_sql:
+                last = await store.last_external()
+                if last is not None and not force:
+                    await _require_published(store, limit or _REMOVAL_WAIT)
+                typer.echo(removal_sql(source, last or 0))
+                return
             if limit is not None:
                 await _wait(store, limit)
+                echo("all committed messages of external routes are in Kafka")
                 return
-            source = await store.replication_source()
-        if sql or remove_sql:
-            typer.echo(setup_sql(source) if sql else removal_sql(source))
+        if sql:
+            typer.echo(setup_sql(source))
             return
         if wrong := external_broker(postroom.settings, postroom.brokers):
             raise CommandFailed(Exit.USAGE, f"{wrong.about}: {wrong.problem}", fix=wrong.fix)
@@ -86,7 +102,17 @@ async def _wait(store: Replicating, limit: timedelta) -> None:
     except TimeoutError:
         status = await store.replication_status()
         why = status.problem or f"it is {status.lag_bytes} bytes of write-ahead log behind"
-        fix = status.fix or "wait longer than the worker's offset.flush.interval.ms"
+        fix = (
+            status.fix
+            or "check that it is not paused; it confirms once per offset.flush.interval.ms"
+        )
         reason = f"the connector has not confirmed all messages after {span(limit)}: {why}"
         raise CommandFailed(Exit.PROBLEM, reason, fix=fix) from None
-    echo("all committed messages of external routes are in Kafka")
+
+
+async def _require_published(store: Replicating, limit: timedelta) -> None:
+    if problem := (await store.replication_status()).problem:
+        reason = f"messages of external routes may not be in Kafka: {problem}"
+        fix = "start the connector; or send them again with `postroom replay`, and pass --force"
+        raise CommandFailed(Exit.PROBLEM, reason, fix=fix)
+    await _wait(store, limit)

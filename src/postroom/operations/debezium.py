@@ -126,14 +126,22 @@ def setup_sql(source: ReplicationSource) -> str:
     )
 
 
-def removal_sql(source: ReplicationSource) -> str:
-    """Return the statements that drop the slot and publication, and let the rows be pruned."""
-    return (
-        "select pg_drop_replication_slot(slot_name) from pg_replication_slots\n"  # noqa: S608
-        f"    where slot_name = '{source.name}';\n"
-        f"drop publication if exists {source.name};\n"
-        f"update {_table(source)} set error = null where {source.row_filter};"
-    )
+def removal_sql(source: ReplicationSource, published: int) -> str:
+    """Return one statement that drops the slot and publication, and lets the rows be pruned.
+
+    It fails, and changes nothing, if a row above the seq `published` was left to the connector.
+    """
+    table, marked = _table(source), source.row_filter
+    # The slot goes last, because dropping it cannot be rolled back.
+    return f"""do $postroom$ begin
+    if exists (select from {table} where seq > {published} and {marked}) then
+        raise 'a writer still has external = true, and its messages may not be in Kafka';
+    end if;
+    drop publication if exists {source.name};
+    update {table} set error = null where seq <= {published} and {marked};
+    perform pg_drop_replication_slot(slot_name) from pg_replication_slots
+        where slot_name = '{source.name}';
+end $postroom$;"""  # noqa: S608
 
 
 async def wait_until_published(store: Replicating) -> None:

@@ -384,6 +384,8 @@ def _replication_notices(postroom: Postroom, status: ReplicationStatus | None) -
         return
     names = ", ".join(route.name for route in postroom.routes.external)
     text = f"messages of external routes ({names}) count as sent from their put"
+    if not names:
+        text = "no route is external, but the publication of `postroom debezium` exists"
     if status.lag_bytes is not None:
         text += f"; the connector is {status.lag_bytes:,} bytes of write-ahead log behind"
     yield Notice(code="external_routes", message=text, level="note")

@@ -1173,6 +1173,9 @@ select true from (
 where {is-external}
 limit 1;
 
+-- name: last-external
+select max(seq) from postroom_outbox where {is-external};
+
 -- name: last-detail
 select detail from postroom_audit where action = :action order by number desc limit 1;
 

@@ -211,6 +211,15 @@ class PostgresqlStore(SqlStore):
         """Inspect the server, the publication and the slot; changes nothing."""
         return await self._database.read(replication.status, slow=True)
 
+    async def has_publication(self) -> bool:
+        """Return whether the connector's publication exists."""
+        return bool(await self._database.read(lambda tx: tx.value("has-publication")))
+
+    async def last_external(self) -> int | None:
+        """Return the highest seq of the rows that were left to the connector."""
+        seq: int | None = await self._database.read(lambda tx: tx.value("last-external"), slow=True)
+        return seq
+
     async def has_external(self, *, before: datetime) -> bool:
         """Return whether the oldest sent rows include one of an external route before this time."""
         found = await self._database.read(
