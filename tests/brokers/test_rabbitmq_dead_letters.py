@@ -109,7 +109,7 @@ async def test_letters_from_rabbitmq_itself_keep_order_and_position(dead, broker
 
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
         for _ in ids:
-            box.settle((await receive(box)).tag, frames.REJECT, b"\0")
+            box.acks.reject((await receive(box)).tag)
         await until(all_dead)
 
     letters = await broker.dead_letters("billing", limit=1000)

@@ -217,7 +217,7 @@ async def test_the_senders_delay_queue_does_not_become_the_topic(broker, rabbit,
 
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
         delivery = await receive(box)
-        box.settle(delivery.tag, frames.REJECT, b"\0")
+        box.acks.reject(delivery.tag)
         [letter] = await until(lambda: broker.dead_letters("billing"))
 
     assert delivery.message.topic == letter.message.topic == TOPIC

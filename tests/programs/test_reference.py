@@ -65,7 +65,8 @@ def test_every_setting_is_in_the_reference_with_its_default(
     rows = re.findall(r"^\| `([\w.]+)` \| `(.+?)` \|", section(SETTINGS, name), re.MULTILINE)
 
     known = {key.partition(".")[2] for key in dotted_keys(_table()) if key.startswith(f"{name}.")}
-    assert {key for key, _ in rows} == known
+    automatic = re.findall(r"^\| `([\w.]+)` \| automatic \|", section(SETTINGS, name), re.MULTILINE)
+    assert {key for key, _ in rows} | set(automatic) == known
     monkeypatch.chdir(tmp_path)
     path = tmp_path / "postroom.toml"
     path.write_text(f"[{name}]\n" + "".join(f"{key} = {value}\n" for key, value in rows))

@@ -21,11 +21,11 @@ def test_it_looks_seldom_while_a_relay_runs() -> None:
     with raised_gc_threshold():
         during = gc.get_threshold()
 
-    assert during == (10_000, 11, 12)
+    assert during == (100_000, 11, 12)
     assert gc.get_threshold() == (700, 11, 12)
 
 
-@pytest.mark.parametrize("first", [0, 20_000])
+@pytest.mark.parametrize("first", [0, 200_000])
 def test_who_has_set_it_keeps_it(first: int) -> None:
     """0 means never."""
     gc.set_threshold(first, 11, 12)
