@@ -148,6 +148,10 @@ async def test_an_insert_is_a_transaction_before_it_has_a_place(
     )
     async with ground.connected() as gate, ground.connected() as writer:
         await gate.execute("select pg_advisory_lock(hashtext(current_schema()))")
+        if wrong:
+            # After a checkpoint, nextval takes a transaction id, unless its value is cached.
+            await writer.execute("alter sequence postroom_place cache 2")
+            await writer.execute("select nextval('postroom_place')")
         writing = asyncio.ensure_future(put(writer, store, message("paused")))
         await waiting(ground, gate)
         await store.settle(lanes, sent(*await ground.look(store, lanes)), keep=False)
