@@ -26,10 +26,10 @@ class Observers:
                 _log.exception("observer %r failed on %s", observer, type(event).__name__)
 
     def emit_each(self, make: Callable[[T], Event], items: Sequence[T]) -> None:
-        """Emit an event for each item. They must have the same type, and route or consumer.
+        """Emit an event for each item. All must share a type, and a route or consumer.
 
-        An observer's class can define `_tally(first, count)`, which returns True if the first event
-        and the count are enough for it. If they are for all, the other events are never built.
+        An observer that only counts can define `_tally(first, count)` and return True from it; it
+        then gets no individual events. If every observer does so, only the first event is built.
         """
         if len(items) <= 1:
             for item in items:

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from postroom.broker import Broker, Keeper
 from postroom.brokers.partitions import Move
 from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.output import eprint
 from postroom.doctor import file_of
 from postroom.drivers import store_of
 from postroom.errors import PostroomError
@@ -15,10 +16,10 @@ _FIX = "stop them and apply again, or pass --force if they do not use this group
 
 
 async def require_stopped(
-    settings: Settings, name: str, broker: Broker, moves: Sequence[Move]
+    settings: Settings, broker_name: str, broker: Broker, moves: Sequence[Move]
 ) -> None:
     """Raise CommandFailed if a process that is known to run still uses the old partitions."""
-    if relays := await _relays(settings, name):
+    if relays := await _relays(settings, broker_name):
         reason = f"cannot move {moves[0]} while relays are running: {', '.join(relays)}"
         raise CommandFailed(Exit.USAGE, reason, fix=_FIX)
     # Only the members of a partitioned group are counted reliably.
@@ -33,9 +34,9 @@ async def require_stopped(
             raise CommandFailed(Exit.USAGE, reason, fix=fix)
 
 
-async def _relays(settings: Settings, broker: str) -> list[str]:
+async def _relays(settings: Settings, broker_name: str) -> list[str]:
     """Return the live relays that publish to this broker; none if the outbox cannot be read."""
-    routes = {route.name for route in Routes(settings.routes) if route.broker == broker}
+    routes = {route.name for route in Routes(settings.routes) if route.broker == broker_name}
     try:
         store = store_of(settings)
         if (path := file_of(store)) is not None and not path.exists():
@@ -45,6 +46,7 @@ async def _relays(settings: Settings, broker: str) -> list[str]:
             relays = (await store.stats()).relays
         finally:
             await store.close()
-    except PostroomError:
+    except PostroomError as error:
+        eprint(f"warning: could not check for running relays: {error.reason}", "yellow")
         return []
     return [one.name for one in relays if one.alive and not routes.isdisjoint(one.routes)]

@@ -171,7 +171,7 @@ class HandoverTests(PartitionHooks):
 
     async def test_a_waiting_retry_does_not_hold_up_a_successor(self, stage: Stage) -> None:
         if stage.features.retry_holds_key:
-            pytest.skip("features.retry_holds_key is True")
+            pytest.skip("features.retry_holds_key is True: later messages must wait for the retry")
         await _apply(stage)
         await stage.publish(*_series(stage, range(3), KEYS[1:2]))
         async with stage.subscribe() as deliveries:
