@@ -1,6 +1,7 @@
 """Partitions on RabbitMQ: the shared contract, routing, handover, permissions and moves."""
 
 import asyncio
+from contextlib import AsyncExitStack
 from datetime import timedelta
 from itertools import count
 from uuid import uuid4
@@ -214,6 +215,28 @@ async def test_a_silent_member_keeps_its_partitions_until_it_disconnects(connect
             await first.close()
 
             assert await drain(standby, 2) == ["a", "b"]
+
+
+@pytest.mark.parametrize("successor_joins", ["before", "after"])
+async def test_a_member_that_is_cut_off_stops_claiming(connect, monkeypatch, successor_joins):
+    """Its publishing connection still works, and its application has not left yet."""
+    monkeypatch.setattr(membership, "INTERVAL", 0.02)
+    monkeypatch.setattr(membership, "EXPIRY", 3600)
+    first, second = await connect(2, "billing"), await connect(2)
+    async with subscribe(first) as cut_off, AsyncExitStack() as stack:
+        if successor_joins == "before":
+            successor = await stack.enter_async_context(subscribe(second))
+            await until(lambda: (owned(cut_off), owned(successor)) == ({0}, {1}))
+
+        (await first._consuming().connection()).abort("cut by the test")
+
+        if successor_joins == "after":
+            successor = await stack.enter_async_context(subscribe(second))
+        for number in range(20):  # lasts for several announcements
+            for key in KEYS[:2]:
+                await publish(second, f"{key}/{number}", key=key)
+                assert await drain(successor, 1) == [f"{key}/{number}"]
+        assert list(successor._membership.claims().values()) in ([[0, 1]], [[1, 0]])
 
 
 @soak

@@ -98,6 +98,17 @@ async def test_equal_entry_ids_of_two_partitions_are_different_messages(connect,
         assert (await receive(box)).native_id != (await receive(box)).native_id
 
 
+async def test_a_failed_subscription_stops_renewing_its_lease(connect):
+    broker = await connect(2, "billing", lease=timedelta(seconds=1))
+    await publish(broker, "a", key=KEYS[0])
+    await publish(broker, "b", key=KEYS[1])
+    async with subscribe(broker) as failed:
+        failed.fail("a reader lost its connection")
+
+        async with subscribe(await connect(2, lease=timedelta(seconds=1))) as successor:
+            assert sorted(await drain(successor, 2)) == ["a", "b"]
+
+
 async def test_a_former_owner_can_neither_read_nor_claim(connect):
     broker = await connect(4, "billing")
     async with subscribe(broker) as box:

@@ -184,7 +184,8 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
             self.fail(f"assigning partitions failed: {error!r}")
 
     async def _run(self) -> None:
-        while True:
+        # A failed subscription delivers nothing, so its lease must expire for others to take over.
+        while self._failure is None:
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(self._poll, self._lease / 6)):
                     await self._wake.wait()

@@ -75,6 +75,7 @@ class Membership:
         self._incoming: Channel | None = None
         self._outgoing: Channel | None = None
         self._announcing: asyncio.Task[None] | None = None
+        self._withdrawn = False
 
     async def join(self, connection: Connection) -> None:
         """Start announcing, and wait briefly for the present members. Raises BrokerUnavailable."""
@@ -129,19 +130,24 @@ class Membership:
             with suppress(ChannelLost):
                 self._send(self._outgoing, _UNSEEN + packed)
 
-    def leave(self) -> "asyncio.Future[Frame] | None":
-        """Tell the others, and start closing; return a future for the broker's confirmation."""
+    def withdraw(self) -> None:
+        """Stop announcing for good, and tell the others. Idempotent."""
+        self._withdrawn = True
         if self._announcing is not None:
             self._announcing.cancel()
         if self._outgoing is not None:
             with suppress(ChannelLost):
                 self._send(self._outgoing, _LEFT)
             self._outgoing.drop()
+
+    def leave(self) -> "asyncio.Future[Frame] | None":
+        """Withdraw, and start closing; return a future for the broker's confirmation."""
+        self.withdraw()
         incoming, self._incoming = self._incoming, None
         return None if incoming is None else incoming.drop()
 
     async def _keep_announcing(self) -> None:
-        while True:
+        while not self._withdrawn:
             self._due.clear()
             with suppress(BrokerUnavailable):  # the next announcement tries again
                 await self._announce()
@@ -158,6 +164,7 @@ class Membership:
             if ended and ended.code in {MISSING, REFUSED}:
                 exchange = self._names.members(self._group)
                 self._fail(translate(ended, f"the exchange {exchange!r}").reason)
+                return
             self._outgoing = await connection.channel()
         self._send(self._outgoing, _CLAIMS + bytes(self._claims))
 

@@ -151,6 +151,25 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
         for one in self._partitions:
             one.flush()
 
+    def fail(self, reason: str) -> None:
+        """Make iteration raise BrokerUnavailable, and give up the claims at once.
+
+        Announcements use the publishing connection, which may still work. The other members would
+        leave this share unread until the application has finished its handlers and leaves.
+        """
+        first = self._failure is None
+        super().fail(reason)
+        if first and not self.closed:
+            self._give_up_claims()
+
+    def _give_up_claims(self) -> None:
+        for task in self._balancing:
+            task.cancel()
+        for one in self._partitions:
+            if not one.closed:
+                self._membership.announce_unseen(one.partition, one.unseen())
+        self._membership.withdraw()
+
     async def leave(self) -> None:
         """Close all channels; RabbitMQ requeues unacknowledged deliveries."""
         self.closed = True
@@ -158,9 +177,7 @@ class PartitionedSubscription(BufferedSubscription[RabbitmqDelivery]):
         tasks = [*self._balancing, *(one.handover for one in self._partitions if one.handover)]
         for task in tasks:
             task.cancel()
-        for one in self._partitions:
-            if not one.closed:
-                self._membership.announce_unseen(one.partition, one.unseen())
+        self._give_up_claims()
         leaving = self._membership.leave()
         await asyncio.gather(*(one.leave() for one in self._partitions))
         waits: list[asyncio.Future[Any]] = [*tasks, *([leaving] if leaving else [])]
