@@ -73,11 +73,13 @@ async def broker_hung(harness: Harness) -> None:
 
 async def peak_day(harness: Harness) -> None:
     """Orders arrive faster than the broker accepts them, and publishes time out."""
+    # A busy machine commits orders more slowly than even the saturated broker accepts them, so
+    # the first timeout comes from a backlog.
+    await harness.wait_exited(harness.start("orders", orders=100, per_second=300))
     with broker_outages.throttled_path(harness) as path:
+        path.saturate()
         relays = [harness.start("relay", broker_url=path.url) for _ in range(2)]
         harness.start_consumers()
-        await harness.wait_ready()
-        path.saturate()
         services = [harness.start("orders", per_second=100) for _ in range(3)]
 
         def out_of_time(relay: Process) -> bool:
