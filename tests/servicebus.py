@@ -22,7 +22,7 @@ class Bus:
     def __init__(self, url, stack):
         parts = urlsplit(url)
         self.url, self.port, self.stack = url, parts.port, stack
-        management = int(parse_qs(parts.query)["management"][0])
+        management = self.management = int(parse_qs(parts.query)["management"][0])
         self.control = Control(management)
         self.topic = f"orders-{uuid4().hex[:12]}"
         self.path = f"{self.topic}/subscriptions/billing"

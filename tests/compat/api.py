@@ -14,6 +14,10 @@ MODULES = """
     broker codecs connections consumer errors events ids operations outcome relay settings statement
     store integrations.sqlalchemy stores.memory stores.postgresql stores.sqlite
     brokers.kafka brokers.memory brokers.nats brokers.rabbitmq brokers.redis brokers.sqlite
+    brokers.servicebus stores.mssql stores.mysql diagnostics outboxes web
+    integrations.alembic integrations.asgi integrations.django integrations.django.admin
+    integrations.django.operations integrations.django.testing
+    testing.clock testing.delivering testing.fixtures testing.recording testing.scripted
 """
 # Public too: what the docs import, and these, which the docs or the driver contracts refer to.
 NAMES = """
@@ -21,9 +25,14 @@ NAMES = """
     lane:LANES lane:Lane lane:lane_of message:Entry message:State outcome:Outcome
     observe.health:Health observe.health:Report observe.logs:LogObserver observe.logs:handler
     events:Observer whereabouts:Local whereabouts:Located
+    testing.conformance.partition_suite:PartitionSuite
 """
 # Of the conformance suites, only the methods that a driver overrides are public.
-HOOKS = {"StoreSuite": {"make_store", "transaction"}, "BrokerSuite": {"make_broker", "sever"}}
+HOOKS = {
+    "StoreSuite": {"make_store", "transaction"},
+    "BrokerSuite": {"make_broker", "sever"},
+    "PartitionSuite": {"make_partitioned", "sever"},
+}
 SPECIAL = {"__call__", "__enter__", "__exit__", "__aenter__", "__aexit__", "__iter__", "__len__"}
 
 
@@ -33,7 +42,7 @@ def public_names(tree):
         module = vars(import_module(path))
         own = [name for name, value in module.items() if getattr(value, "__module__", "") == path]
         names |= {f"{path}:{name}" for name in module.get("__all__", own) if name[0] != "_"}
-    for page in [tree / "README.md", *tree.glob("docs/**/*.md"), *tree.glob("examples/*.py")]:
+    for page in [tree / "README.md", *tree.glob("docs/**/*.md"), *tree.glob("examples/**/*.py")]:
         imports = re.findall(
             r"from (postroom[\w.]*) import (\w+(?:, \w+)*)", page.read_text("utf-8")
         )
@@ -88,7 +97,9 @@ def record(tree):
     api = {}
     for name, value in values.items():
         api[name] = entry = {"": describe(value)}
-        if inspect.isclass(value) and is_ours(value) and classes[value] == name:
+        # A class with several names is described once; a contract lists its members under each.
+        described = inspect.isclass(value) and (classes[value] == name or entry[""] == "protocol")
+        if described and is_ours(value):
             bases = [
                 classes.get(base, f"builtins:{base.__name__}")
                 for base in value.__mro__[1:-1]

@@ -2,6 +2,7 @@
 
 import inspect
 import re
+from functools import cache
 
 import typer
 
@@ -14,7 +15,11 @@ URLS = [
     *(f"{kind} {url}" for kind in ("store", "broker") for url in ("sqlite:///x.db", "memory:")),
     *(f"store {scheme}://localhost" for scheme in ("postgresql", "postgres")),
     *(f"broker {scheme}://localhost" for scheme in ("amqp", "amqps", "kafka", "nats", "tls")),
-    *(f"broker {scheme}://localhost" for scheme in ("redis", "rediss")),
+    *(f"broker {scheme}://localhost" for scheme in ("redis", "rediss", "valkey", "valkeys")),
+    *("broker kafka+ssl://localhost", "broker servicebus://me:key@localhost?emulator=true"),
+    *(f"store {scheme}://me@localhost/shop" for scheme in ("mysql", "mariadb", "mysql+pymysql")),
+    *(f"store {scheme}://me@localhost/shop" for scheme in ("mssql", "sqlserver", "mssql+pyodbc")),
+    *("store postgresql+asyncpg://localhost", "store sqlite+aiosqlite:///x.db"),
 ]
 
 
@@ -37,9 +42,14 @@ def commands(command=None, name="postroom"):
 
 def settings_file(tree):
     """Return a postroom.toml that sets every key of the settings reference."""
-    no_default = {"topic": '"orders"', "cloudevents": '"urn:shop"'}
+    no_default = {
+        "topic": '"orders"',
+        "cloudevents": '"urn:shop"',
+        "callback": '"shop:tenants"',
+        "max_batch": "1000",
+    }
     headings = {"URLs": "", "Addresses": "", "routes": "[[routes]]"}  # "Addresses": older releases
-    lines = []
+    lines = ['grace = "25s"', 'outbox_name = "shop"']  # not in a table of the reference
     for section in (tree / "docs/reference/settings.md").read_text("utf-8").split("\n## "):
         title = section.partition("\n")[0]
         if rows := re.findall(r"^\| `([\w.]+)` \| (?:`(.+?)`)?", section, re.MULTILINE):
@@ -49,7 +59,8 @@ def settings_file(tree):
             ]
     # A route with `consumers` has no broker, so it cannot share a table with the other keys.
     lines += ["", "[[routes]]", 'name = "local"', 'types = ["local.*"]', 'consumers = ["billing"]']
-    return "\n".join([*lines, "", "[brokers]", 'audit = "memory:"', ""]).lstrip()
+    lines += ["", "[brokers]", 'audit = "memory:"', "", "[outboxes]", 'acme = "memory:"']
+    return "\n".join([*lines, ""])
 
 
 def driver(subject):
@@ -59,13 +70,14 @@ def driver(subject):
 
 def has_option(subject, name):
     try:
-        made = driver(f"{subject}?{name}=x")
+        made = driver(f"{subject}{'&' if '?' in subject else '?'}{name}=x")
     except SettingsError as error:
         return "unknown option" not in str(error)
     # The PostgreSQL store passes unknown options on to its client.
     return f"{name}=" not in getattr(made, "dsn", "")
 
 
+@cache
 def url_options():
     found = {}
     for subject in URLS:

@@ -8,25 +8,29 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from uuid import UUID
 
 import psycopg
+import pymysql
 
 import postroom
-from postroom import Consumer, Context, Desk, Message, ParkGaps, Query, SyncOutbox
+from postroom import Consumer, Context, Desk, Message, ParkGaps, Query, State, SyncOutbox
 from postroom.codecs import encode
 from postroom.connections import run
 from postroom.outcome import Dead, Retry, Sent, Settled
-from postroom.store import Kept
+from postroom.store import Failure, Kept
 from postroom.stores.memory import MemoryStore
 from postroom.testing.delivering import deliver
 from tests.compat.recordings import plain
+from tests.mysql import connect_arguments
 
 START = datetime(2025, 1, 1, 12, 0, 0, 123456, tzinfo=UTC)
 HOUR = timedelta(hours=1)
 TYPE, TOPIC = "shop.order-placed", "orders"
 SCHEMA = "compat_schema"
+MSSQL_URL = "mssql://me@localhost/shop"  # nothing connects to it
 # Each message's name and key, in the order of writing.
 ROWS = {
     "sent": "Köln",
@@ -40,6 +44,7 @@ ROWS = {
     "held-by-parked": "ключ",
     "dead": "Köln",
     "discarded": None,
+    "replayed": None,
 }
 OUTCOMES = {
     "sent": Sent(),
@@ -47,6 +52,7 @@ OUTCOMES = {
     "parked": Dead("zu groß", blocks=True),
     "dead": Dead("ungültig", blocks=False),
     "discarded": Dead("obsolete", blocks=False),
+    "replayed": Sent(),
 }
 
 
@@ -94,6 +100,14 @@ def postgresql_transaction(url):
         yield connection
 
 
+@contextmanager
+def mysql_transaction(url):
+    with pymysql.connect(**connect_arguments(url)) as connection:
+        connection.begin()
+        yield connection
+        connection.commit()
+
+
 async def fill_store(store, begin, clock):
     await store.migrate()
     messages = [message(name) for name in ROWS]
@@ -113,6 +127,15 @@ async def fill_store(store, begin, clock):
         await store.hold(lanes, [entries["held-by-waiting"], entries["held-by-parked"]])
     await store.leave("stopped")
     await Desk(store, actor="Zoë").discard(Query(ids=[message("discarded").id]))
+    sent = Query(ids=[message("replayed").id], route="default", states=[State.SENT])
+    assert await Desk(store, actor="Zoë").replay(sent) == 1
+    failed = partial(Failure, message_id=message("dead").id, at=clock.now())
+    await store.record_failures(
+        [
+            failed(route="default", outcome="retry", error="später", attempt=1),
+            failed(route="inbox:billing", outcome="dead", error="ungültig"),
+        ]
+    )
     await deliver(consumer("billing", store, begin, []), message("handled", id="fremd-ü"))
     ledger = consumer("ledger", store, begin, [], versions=ParkGaps(), clock=clock)
     await deliver(ledger, versioned(1), versioned(3))
@@ -122,7 +145,10 @@ async def read_store(store):
     desk = Desk(store)
     stats = plain(await desk.stats())
     del stats["schema_version"]
-    return {
+    optional = {}
+    if hasattr(store, "failures"):
+        optional["failures"] = plain(await store.failures(message("dead").id))
+    return optional | {
         "entries": plain(await desk.find(Query())),
         "audit": plain(await desk.audit()),
         "inboxes": plain(await desk.inboxes(window=HOUR)),

@@ -5,7 +5,9 @@ from postroom.stores.sql.queries import Migration
 KINDS = {
     "table": "create table {schema}postroom_note (\n    body text\n);\n",
     "column": "alter table {schema}postroom_outbox add column tenant text;\n",
-    "index": "create index {concurrently}postroom_outbox_type on {schema}postroom_outbox (type);\n",
+    "index": (
+        "create index {concurrently}postroom_outbox_type on {schema}postroom_outbox ({type});\n"
+    ),
 }
 
 
@@ -15,6 +17,7 @@ def add_future_migrations(store, kinds=tuple(KINDS)):
     parts = {
         "schema": store._names.in_schema("") if postgresql else "",
         "concurrently": "concurrently " if postgresql else "",
+        "type": "type(20)" if store.name == "mysql" else "type",  # MySQL indexes a prefix of text
     }
     added = [
         Migration(version=version, name=f"{version:04}_{kind}", sql=KINDS[kind].format(**parts))

@@ -10,27 +10,40 @@ import asyncio
 import itertools
 import sys
 import threading
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import timedelta
+from functools import partial
 
 import psycopg
+import pymysql
 
 from postroom import Consumer, Message, Postroom, RelayOptions, Settings
 from postroom.connections import sqlite3_transactions
+from tests.mysql import connect_arguments
 
 
-class PostgresqlTransactions:
+class ServerTransactions:
     """Begins transactions on one connection for each thread."""
 
-    def __init__(self, url):
-        self.url, self.connections = url, {}
+    def __init__(self, connect):
+        self.connect, self.connections = connect, {}
 
     @contextmanager
     def __call__(self):
         if (thread := threading.get_ident()) not in self.connections:
-            self.connections[thread] = psycopg.connect(self.url)
-        with self.connections[thread].transaction():
-            yield self.connections[thread]
+            self.connections[thread] = self.connect()
+        connection = self.connections[thread]
+        if isinstance(connection, psycopg.Connection):
+            with connection.transaction():
+                yield connection
+            return
+        connection.begin()
+        try:
+            yield connection
+        except BaseException:
+            connection.rollback()
+            raise
+        connection.commit()
 
     def close(self):
         for connection in self.connections.values():
@@ -40,7 +53,27 @@ class PostgresqlTransactions:
 def transactions(url):
     if url.startswith("sqlite"):
         return sqlite3_transactions(url.removeprefix("sqlite:///"))
-    return PostgresqlTransactions(url)
+    if url.startswith("postgres"):
+        return ServerTransactions(partial(psycopg.connect, url))
+    return ServerTransactions(partial(pymysql.connect, **connect_arguments(url)))
+
+
+def execute(connection, sql):
+    with closing(connection.cursor()) as cursor:
+        cursor.execute(sql)
+        return [tuple(row) for row in cursor.fetchall()] if cursor.description is not None else []
+
+
+def shipping(name, begin, store):
+    consumer = Consumer("shipping", begin=begin, store=store)
+
+    @consumer.on("placed")
+    def ship(message, context):
+        row = f"'{message.key}', {int(message.payload)}, '{name}'"
+        insert = f"insert into effect (customer, number, handler) values ({row})"  # noqa: S608
+        execute(context.connection, insert)
+
+    return consumer
 
 
 async def main(name, store, broker, variant=None):
@@ -51,17 +84,12 @@ async def main(name, store, broker, variant=None):
         from tests.compat.future import add_future_migrations  # noqa: PLC0415
 
         add_future_migrations(postroom.store)
-    consumer = Consumer("shipping", begin=begin, store=postroom.store)
-
-    @consumer.on("placed")
-    def ship(message, context):
-        row = f"'{message.key}', {int(message.payload)}, '{name}'"
-        context.connection.execute(f"insert into effect (key, number, handler) values ({row})")  # noqa: S608
+    consumer = shipping(name, begin, postroom.store)
 
     def place(number):
         key = f"{name}-{number % 16}"
         with begin() as connection:
-            connection.execute(f"insert into placed values ('{key}', {number})")  # noqa: S608
+            execute(connection, f"insert into placed values ('{key}', {number})")  # noqa: S608
             message = Message(type="placed", key=key, payload=str(number).encode())
             postroom.sync_outbox.put(connection, message)
 

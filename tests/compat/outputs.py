@@ -42,6 +42,10 @@ dead list --from billing
 dead show @dead
 dead show @dead --from billing
 dead show 2 --from billing
+dead groups
+dead groups --from billing
+find
+find --key Köln --limit 1
 held list
 held release --yes
 dead discard --dry-run
@@ -50,7 +54,9 @@ replay @sent --dry-run
 retry --yes
 discard @scheduled --yes
 prune --dry-run
+topology --config partitions.toml --group billing=orders
 topology --config kafka.toml --group billing=orders"""
+OUTBOX_COMMANDS = ("init", "status", "doctor", "prune --dry-run")
 
 
 def paths(value, path=""):
@@ -111,9 +117,12 @@ def operator_commands(folder):
     with chdir(folder), patch.dict(os.environ, variables, clear=True):
         # Without --apply, `topology` does not connect.
         Path("kafka.toml").write_text('broker = "kafka://localhost"')
+        Path("partitions.toml").write_text('broker = "redis://localhost?partitions=4"')
         found = {"init": run("init")}
         asyncio.run(fill())
-        return found | {line: run(line) for line in COMMANDS.splitlines()}
+        found |= {line: run(line) for line in COMMANDS.splitlines()}
+        os.environ["POSTROOM_OUTBOXES__ACME"] = "sqlite:///acme.db"
+        return found | {f"{line} (many outboxes)": run(line) for line in OUTBOX_COMMANDS}
 
 
 SHOP = """

@@ -18,15 +18,31 @@ from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 
+from pymysql.converters import escape_item
+
 import postroom
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import sqlite3_transactions
+from postroom.stores.mssql import MssqlStore
+from postroom.stores.mysql import MysqlStore
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
-from tests.compat import api, configuration, data, outputs, wire
+from tests import mysql as mysql_helpers
+from tests.compat import (
+    api,
+    configuration,
+    data,
+    django_app,
+    http_routes,
+    metrics,
+    outputs,
+    partitions,
+    wire,
+)
 from tests.compat.recordings import RELEASES
 from tests.postgresql import database
+from tests.servers import mysql_servers
 
 
 def output_of(*command, **options):
@@ -52,13 +68,38 @@ def dump_postgresql(url):
     return re.sub(r"(?m)^(--.*|\\.*|SET .*|)\n", "", dump)
 
 
+def dump_mysql(url):
+    def literal(value):
+        return f"x'{value.hex()}'" if isinstance(value, bytes) else escape_item(value, "utf8mb4")
+
+    query, lines = partial(mysql_helpers.query, url), []
+    for (table,) in query("show tables"):
+        lines.append(f"{query(f'show create table {table}')[0][1]};")
+        columns = [
+            row[0]
+            for row in query(f"show columns from {table}")
+            if "GENERATED" not in row[5].split()
+        ]
+        names = ", ".join(f"`{column}`" for column in columns)
+        rows = [", ".join(map(literal, row)) for row in query(f"select {names} from {table}")]  # noqa: S608
+        lines += [f"insert into {table} ({names}) values ({row});" for row in rows]  # noqa: S608
+    return "\n".join([*lines, ""])
+
+
 def interface(tree):
+    def run_each(sources):
+        return {name: source(Path(mkdtemp(dir=tree))) for name, source in sources.items()}
+
+    django_app.set_up()
     return {
         "api.json": api.record(tree),
         "cli.json": configuration.commands(),
         "settings.toml": configuration.settings_file(tree),
         "urls.json": configuration.url_options(),
-        "outputs.json": {n: run(Path(mkdtemp(dir=tree))) for n, run in outputs.SOURCES.items()},
+        "outputs.json": run_each(outputs.SOURCES),
+        "http.json": run_each(http_routes.SOURCES),
+        "metrics.json": metrics.definitions(),
+        "django.json": django_app.describe(),
         "encoding.json": data.encoding(),
         "migrations.json": data.migration_checksums(),
     }
@@ -81,6 +122,24 @@ async def postgresql(_tree):
         return {"postgresql.json": rows, "postgresql.sql": dump_postgresql(url)}
 
 
+async def mysql(_tree):
+    """MySQL and MariaDB get different tables from the same migration."""
+    files = {}
+    for running in mysql_servers():
+        flavor, clock = running.name.partition("-")[0], ManualClock(data.START)
+        with mysql_helpers.database(running.url) as url:
+            async with data.opened(MysqlStore(url, clock=clock)) as store:
+                await data.fill_store(store, partial(data.mysql_transaction, url), clock)
+                files[f"{flavor}.json"] = await data.read_store(store)
+            files[f"{flavor}.sql"] = dump_mysql(url)
+    assert files.keys() >= {"mysql.sql", "mariadb.sql"}, "both servers are needed"
+    return files
+
+
+def mssql(_tree):
+    return {"mssql.sql": MssqlStore(data.MSSQL_URL).schema()}
+
+
 async def embedded(tree):
     path = tree / "broker.db"
     broker = EmbeddedBroker(path, clock=ManualClock(data.START))
@@ -89,13 +148,19 @@ async def embedded(tree):
 
 
 async def brokers(_tree):
+    partitioned = [f"{kind}?partitions={partitions.PARTITIONS}" for kind in partitions.SITES]
     return {
-        "topology.json": {kind: wire.topology(kind) for kind in wire.SITES},
+        "topology.json": {kind: wire.topology(kind) for kind in [*wire.SITES, *partitioned]},
+        "partitions.json": {
+            kind: await partitions.record(kind, server(kind)) for kind in partitions.SITES
+        },
         "wire.json": {kind: await wire.record(kind, server(kind)) for kind in wire.SITES},
     }
 
 
-PARTS = {part.__name__: part for part in (interface, sqlite, postgresql, embedded, brokers)}
+PARTS = {
+    part.__name__: part for part in (interface, sqlite, postgresql, mysql, mssql, embedded, brokers)
+}
 
 
 def to_json(value, depth, indent=""):

@@ -11,11 +11,16 @@ import pytest
 RELEASES = Path(__file__).parent / "releases"
 
 
-def each_release(name):
-    """Run a test once for each release that recorded this file; `release` is its folder."""
+def releases_with(name):
+    """Return the folders of the releases that recorded this file."""
     folders = sorted(path.parent for path in RELEASES.glob(f"*/{name}"))
     assert folders, f"no release has recorded {name}"
-    return pytest.mark.parametrize("release", folders, ids=lambda folder: folder.name)
+    return folders
+
+
+def each_release(name):
+    """Run a test once for each release that recorded this file; `release` is its folder."""
+    return pytest.mark.parametrize("release", releases_with(name), ids=lambda folder: folder.name)
 
 
 def load(path):

@@ -16,14 +16,18 @@ from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.codecs import decode
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer import Result
+from postroom.stores.mssql import MssqlStore
+from postroom.stores.mysql import MysqlStore
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.delivering import deliver
+from tests import mysql
 from tests.compat import data
 from tests.compat.data import HOUR, START, TOPIC, message, name_of, opened
 from tests.compat.recordings import assert_compatible, differences, each_release, load, plain
-from tests.servers import needed, postgresql_servers
+from tests.servers import mysql_servers, needed, postgresql_servers
+from tests.stores.mysql import script
 
 HANG = 60
 
@@ -75,6 +79,28 @@ async def test_postgresql_store(release, server):
             connection.execute(f"drop schema {schema} cascade")
 
 
+@each_release("mysql.sql")
+@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL", all_versions=True))
+async def test_mysql_store(release, server):
+    flavor, clock = server.name.partition("-")[0], ManualClock(START)
+    with mysql.database(server.url) as url:
+        script(url, load(release / f"{flavor}.sql"))
+        store, broker = MysqlStore(url, clock=clock), MemoryBroker(clock=clock)
+        begin = partial(data.mysql_transaction, url)
+        await check_store(load(release / f"{flavor}.json"), store, broker, begin, clock)
+
+
+@each_release("mssql.sql")
+def test_the_sql_server_schema_starts_with_the_released_one(release):
+    """No server is available, so there are no recorded rows."""
+
+    def statements(sql):
+        return [line for line in sql.splitlines() if line and not line.startswith("--")]
+
+    released = statements(load(release / "mssql.sql"))
+    assert statements(MssqlStore(data.MSSQL_URL).schema())[: len(released)] == released
+
+
 @each_release("api.json")
 async def test_drivers_that_have_only_the_released_members(release, tmp_path):
     def restricted(driver, contract):
@@ -84,8 +110,10 @@ async def test_drivers_that_have_only_the_released_members(release, tmp_path):
     path, clock = restore_sqlite(release / "sqlite.sql", tmp_path), ManualClock(START)
     store = restricted(SqliteStore(path, clock=clock), "postroom.store:Store")
     broker = restricted(MemoryBroker(clock=clock), "postroom.broker:Broker")
+    recorded = load(release / "sqlite.json")
+    recorded.pop("failures", None)  # `FailureLog` is optional
     with closing(sqlite3_transactions(path)) as begin:
-        await check_store(load(release / "sqlite.json"), store, broker, begin, clock)
+        await check_store(recorded, store, broker, begin, clock)
 
 
 async def check_store(recorded, store, broker, begin, clock):

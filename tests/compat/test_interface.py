@@ -1,13 +1,16 @@
 """Programs, drivers, scripts and settings written for a release keep working."""
 
+import subprocess
+import sys
 import tomllib
+from pathlib import Path
 from typing import Protocol
 
 import pytest
 
 from postroom import Settings
-from tests.compat import api, configuration, outputs
-from tests.compat.recordings import assert_compatible, each_release, load, missing
+from tests.compat import api, configuration, django_app, http_routes, metrics, outputs
+from tests.compat.recordings import assert_compatible, each_release, load, missing, releases_with
 
 
 @each_release("api.json")
@@ -15,8 +18,16 @@ def test_python_api_and_driver_contracts(release):
     assert_compatible(
         problem
         for name, entry in load(release / "api.json").items()
+        if not name.startswith(django_app.APP)
         for problem in api.breaks(name, entry, api.find(name))
     )
+
+
+def test_the_django_app():
+    command = [sys.executable, "-m", django_app.__name__, *releases_with("django.json")]
+    root = Path(__file__).parents[2]
+    done = subprocess.run(command, cwd=root, stdout=subprocess.PIPE, text=True, check=True)
+    assert_compatible(done.stdout.splitlines())
 
 
 @each_release("cli.json")
@@ -52,7 +63,16 @@ def test_settings_keys_and_environment_variables(release, tmp_path, monkeypatch)
     environ |= {"POSTROOM_STORE": "memory:", "POSTROOM_BROKER": "memory:"}
     from_environ = Settings.load(environ=environ)
     assert from_environ.store == from_environ.broker == "memory:"
-    for section in ("brokers", "relay", "retention", "limits", "log"):
+    for section in (
+        "brokers",
+        "relay",
+        "retention",
+        "limits",
+        "log",
+        "health",
+        "discovery",
+        "grace",
+    ):
         assert getattr(from_environ, section) == getattr(from_file, section)
 
 
@@ -61,11 +81,27 @@ def test_url_schemes_and_options(release):
     assert_compatible(missing(load(release / "urls.json"), configuration.url_options()))
 
 
-@each_release("outputs.json")
+def missing_in_any_release(name, source, current):
+    for release in releases_with(name):
+        for problem in missing(load(release / name).get(source, {}), current):
+            yield f"{release.name}: {problem}"
+
+
 @pytest.mark.parametrize("source", outputs.SOURCES)
-def test_json_keys(release, source, tmp_path):
+def test_json_keys(source, tmp_path):
     current = outputs.with_untyped(outputs.SOURCES[source](tmp_path))
-    assert_compatible(missing(load(release / "outputs.json").get(source, {}), current))
+    assert_compatible(missing_in_any_release("outputs.json", source, current))
+
+
+@pytest.mark.parametrize("source", http_routes.SOURCES)
+def test_http_routes(source, tmp_path):
+    current = outputs.with_untyped(http_routes.SOURCES[source](tmp_path))
+    assert_compatible(missing_in_any_release("http.json", source, current))
+
+
+@each_release("metrics.json")
+def test_metrics(release):
+    assert_compatible(missing(load(release / "metrics.json"), metrics.definitions()))
 
 
 @each_release("outputs.json")

@@ -11,12 +11,22 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from postroom import Consumer, Postroom, Settings
+from postroom import Postroom, Settings
+from tests import mysql
+from tests.compat import data, partitions
 from tests.compat.future import add_future_migrations
-from tests.compat.instance import transactions
-from tests.compat.recordings import RELEASES
+from tests.compat.instance import execute, shipping, transactions
+from tests.compat.recordings import each_release, load
 from tests.postgresql import database
-from tests.servers import missing, needed, postgresql_servers
+from tests.servers import (
+    missing,
+    mysql_servers,
+    nats_servers,
+    needed,
+    postgresql_servers,
+    rabbitmq_servers,
+    redis_servers,
+)
 from tests.waiting import until
 
 pytestmark = pytest.mark.soak
@@ -24,13 +34,12 @@ pytestmark = pytest.mark.soak
 ROOT = Path(__file__).parents[2]
 INSTANCE = [sys.executable, "-m", "tests.compat.instance"]
 BUILDING = "select from pg_index where not indisvalid"
-RECORDED = [path.parent.name for path in sorted(RELEASES.glob("*/api.json"))]
 
 
-@pytest.fixture(params=RECORDED)
-def old_source(request, tmp_path):
+@pytest.fixture
+def old_source(release, tmp_path):
     """The code of a release, from git."""
-    commit = (RELEASES / request.param / "COMMIT").read_text().strip()
+    commit = (release / "COMMIT").read_text().strip()
     command = ["git", "archive", "--output", tmp_path / "release.zip", commit, "src"]
     if subprocess.run(command, cwd=ROOT, check=False).returncode:
         missing(f"the git history with commit {commit}")
@@ -39,22 +48,21 @@ def old_source(request, tmp_path):
 
 
 class Deployment:
-    def __init__(self, store, folder):
-        self.store, self.broker = store, f"sqlite:///{folder}/broker.db"
+    def __init__(self, store, folder, broker=None):
+        self.store, self.broker = store, broker or f"sqlite:///{folder}/broker.db"
         self.folder, self.begin, self.running = folder, transactions(store), {}
         serial = "integer" if store.startswith("sqlite") else "serial"
-        with self.begin() as connection:
-            connection.execute("create table placed (key text, number integer)")
-            connection.execute(
-                f"create table effect (n {serial} primary key, key text, number integer, "
-                "handler text)"
-            )
+        self.rows("create table placed (customer text, number integer)")
+        self.rows(
+            f"create table effect (n {serial} primary key, customer text, number integer, "
+            "handler text)"
+        )
 
     def rows(self, sql):
         for name, process in self.running.items():
             assert process.poll() is None, (self.folder / f"{name}.log").read_text()
         with self.begin() as connection:
-            return [tuple(row) for row in connection.execute(sql).fetchall()]
+            return execute(connection, sql)
 
     async def start(self, name, source, *variant):
         with (self.folder / f"{name}.log").open("w") as log:
@@ -73,7 +81,7 @@ class Deployment:
 
     async def flows(self, name):
         """Return once messages that this instance writes from now on have taken effect."""
-        last = f"select coalesce(max(number), 0) from {{}} where key like '{name}-%'"  # noqa: S608
+        last = f"select coalesce(max(number), 0) from {{}} where customer like '{name}-%'"  # noqa: S608
         ((placed,),) = self.rows(last.format("placed"))
         await until(lambda: self.rows(last.format("effect"))[0][0] > placed + 3)
 
@@ -102,27 +110,24 @@ async def roll_out(deployment, postroom, old_source):
         return [relay.lanes for relay in relays if "default" in relay.routes] == [32, 32]
 
     await until(both_relay)
+    if "partitions" in deployment.broker:
+        recent = "select handler from effect order by n desc limit 40"
+        await until(lambda: set(deployment.rows(recent)) == {("new",), ("restarted",)})
     await deployment.flows("restarted")
     await deployment.stop("restarted")
     await deployment.flows("new")
     await deployment.stop("new")
 
-    consumer = Consumer("shipping", begin=deployment.begin, store=postroom.store)
-
-    @consumer.on("placed")
-    def ship(message, context):
-        row = f"'{message.key}', {int(message.payload)}"
-        context.connection.execute(f"insert into effect (key, number) values ({row})")  # noqa: S608
-
-    placed = deployment.rows("select key, number from placed order by key, number")
-    effects = "select key, number from effect order by key, n"
+    consumer = shipping("test", deployment.begin, postroom.store)
+    placed = deployment.rows("select customer, number from placed order by customer, number")
+    effects = "select customer, number from effect order by customer, n"
     async with postroom.running_relay(), postroom.running_consumer(consumer):
         await until(lambda: len(deployment.rows(effects)) >= len(placed))
     assert deployment.rows(effects) == placed
 
 
-async def test_on_sqlite(old_source, tmp_path):
-    with closing(Deployment(f"sqlite:///{tmp_path}/shop.db", tmp_path)) as deployment:
+async def migrate_and_roll_out(deployment, old_source):
+    with closing(deployment):
         await deployment.start("old", old_source)
 
         async with deployment.newer() as (postroom, names):
@@ -130,6 +135,37 @@ async def test_on_sqlite(old_source, tmp_path):
             await deployment.flows("old")
 
             await roll_out(deployment, postroom, old_source)
+
+
+@each_release("sqlite.sql")
+async def test_on_sqlite(old_source, tmp_path):
+    await migrate_and_roll_out(Deployment(f"sqlite:///{tmp_path}/shop.db", tmp_path), old_source)
+
+
+@each_release("mysql.sql")
+@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
+async def test_on_mysql(server, old_source, tmp_path):
+    with mysql.database(server.url) as url:
+        await migrate_and_roll_out(Deployment(url, tmp_path), old_source)
+
+
+@each_release("partitions.json")
+@pytest.mark.parametrize(
+    "server",
+    [
+        *needed(rabbitmq_servers(), "RabbitMQ"),
+        *needed(nats_servers(), "NATS"),
+        *needed(redis_servers()[:1], "Redis"),
+    ],
+)
+async def test_both_releases_share_the_partitions_of_a_group(server, old_source, tmp_path):
+    with ExitStack() as stack:
+        site = partitions.SITES[server.name.partition("-")[0]](server.url, stack)
+        deployment = Deployment(f"sqlite:///{tmp_path}/shop.db", tmp_path, site.declaring_url())
+        try:
+            await migrate_and_roll_out(deployment, old_source)
+        finally:
+            await site.remove()
 
 
 async def migrate_to_this_release(deployment):
@@ -147,13 +183,16 @@ async def migrate_to_this_release(deployment):
     await deployment.stop("unmigrated")
 
 
+@each_release("api.json")
 @pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
-async def test_on_postgresql(server, old_source, tmp_path):
+async def test_on_postgresql(server, release, old_source, tmp_path):
     with ExitStack() as stack:
         url = stack.enter_context(database(server.url))
         deployment = stack.enter_context(closing(Deployment(url, tmp_path)))
         await deployment.start("old", old_source)
-        await migrate_to_this_release(deployment)
+        added = data.migration_checksums().keys() - load(release / "migrations.json").keys()
+        if any(name.startswith("postgresql/") for name in added):
+            await migrate_to_this_release(deployment)
         # A report that has read the outbox delays ALTER TABLE; any snapshot delays an index build.
         report, dump = (stack.enter_context(closing(psycopg.connect(url))) for _ in range(2))
         report.execute("select count(*) from postroom_outbox")

@@ -1,25 +1,50 @@
 """Old and new processes can share a broker: the names and the message format stay."""
 
+import re
+from datetime import timedelta
+
 import pytest
 
-from tests.compat import wire
-from tests.compat.recordings import assert_compatible, differences, each_release, load
-from tests.servers import kafka_servers, nats_servers, needed, rabbitmq_servers, redis_servers
-
-each_broker = pytest.mark.parametrize(
-    ("kind", "server"),
-    [
-        pytest.param(name.lower(), *one.values, id=one.id, marks=one.marks)
-        for name, servers in [
-            ("RabbitMQ", rabbitmq_servers()),
-            ("Kafka", kafka_servers()),
-            ("NATS", nats_servers()),
-            ("Redis", redis_servers()[:1]),
-        ]
-        for one in needed(servers, name)
-    ],
+from tests.compat import data, partitions, wire
+from tests.compat.recordings import (
+    assert_compatible,
+    differences,
+    each_release,
+    load,
+    releases_with,
 )
+from tests.servers import (
+    kafka_servers,
+    nats_servers,
+    needed,
+    rabbitmq_servers,
+    redis_servers,
+    servicebus_servers,
+)
+
+SERVERS = {
+    "rabbitmq": needed(rabbitmq_servers(), "RabbitMQ"),
+    "kafka": needed(kafka_servers(), "Kafka"),
+    "nats": needed(nats_servers(), "NATS"),
+    "redis": needed(redis_servers()[:1], "Redis"),
+    "servicebus": needed(servicebus_servers(), "the Service Bus stand-in"),
+}
 VOLATILE = {"timestamp", "postroom-died-at", "postroom-position", "postroom-entry"}
+
+
+def each_recorded_broker(name):
+    """Run a test for each broker in each release's file; `recorded` is that broker's part."""
+    return pytest.mark.parametrize(
+        ("kind", "server", "recorded"),
+        [
+            pytest.param(
+                kind, *server.values, recorded, id=f"{server.id}-{release.name}", marks=server.marks
+            )
+            for release in releases_with(name)
+            for kind, recorded in load(release / name).items()
+            for server in SERVERS[kind]
+        ],
+    )
 
 
 def stable(raw, volatile):
@@ -31,11 +56,16 @@ def stable(raw, volatile):
     }
 
 
-def comparable(recording):
+def comparable(recording, known):
+    """Return the stable parts. Later releases record more messages than the `known` ones."""
     *published, dead = recording["raw"]
+    wanted = {raw["payload"] for raw in known["raw"]}
+    description = dead.get("properties", {}).get("DeadLetterErrorDescription", "")
     return {
-        "published": [stable(one, VOLATILE) for one in published],
-        "dead letter": stable(dead, VOLATILE | {"Nats-Msg-Id"}),
+        "published": [stable(raw, VOLATILE) for raw in published if raw["payload"] in wanted],
+        "dead letter": stable(dead, VOLATILE | {"Nats-Msg-Id", "DeadLetterErrorDescription"}),
+        "dead letter's description": re.sub(r"\d", "0", description),
+        "entities": recording.get("entities", {}),
     }
 
 
@@ -48,19 +78,47 @@ def test_topology_names(release):
     )
 
 
-@each_release("wire.json")
-@each_broker
-async def test_released_messages_and_dead_letters_are_read_whole(release, kind, server):
-    recorded = load(release / "wire.json")[kind]
-    async with wire.connected(kind, server.url) as (site, broker):
-        for raw in site.local(recorded["raw"]):
+@each_recorded_broker("wire.json")
+async def test_released_messages_and_dead_letters_are_read_whole(kind, server, recorded):
+    async with wire.connected(wire.SITES[kind], server.url) as (site, broker):
+        *published, dead = site.local(recorded["raw"])
+        for raw in (dead, *published):
             await site.write(raw)
         received = await wire.receive(site, broker, len(recorded["received"]["messages"]))
     assert_compatible(differences(recorded["received"], site.portable(received)))
 
 
-@each_release("wire.json")
-@each_broker
-async def test_messages_and_dead_letters_are_written_as_released(release, kind, server):
-    recorded, current = load(release / "wire.json")[kind], await wire.record(kind, server.url)
-    assert_compatible(differences(comparable(recorded), comparable(current)))
+@each_recorded_broker("wire.json")
+async def test_messages_and_dead_letters_are_written_as_released(kind, server, recorded):
+    current = await wire.record(kind, server.url)
+    assert_compatible(differences(comparable(recorded, recorded), comparable(current, recorded)))
+
+
+@each_recorded_broker("partitions.json")
+async def test_a_released_partitioned_group_is_consumed_in_order(kind, server, recorded):
+    """One more message per key is published by this release, and must come last."""
+    site_class, layout = partitions.SITES[kind], recorded["layout"]
+    async with wire.connected(site_class, server.url, layout=layout) as (site, broker):
+        for raw in site.local(recorded["raw"]):
+            await site.write(raw)
+        later = [data.message(f"{key}/2", key=key, topic=site.topic) for key in partitions.KEYS]
+        assert not any(await broker.publish(later, timeout=timedelta(seconds=wire.HANG)))
+        assert not await broker.moves({wire.GROUP: [site.topic]})
+        expected = [*partitions.messages(site.topic), *later]
+
+        received = (await wire.receive(site, broker, len(expected)))["messages"].values()
+
+    assert sorted(received, key=key_of) == sorted(expected, key=key_of)
+
+
+def key_of(message):
+    return message.key or ""
+
+
+@each_recorded_broker("partitions.json")
+async def test_partitions_are_laid_out_and_filled_as_released(kind, server, recorded):
+    def stable_parts(recording):
+        return recording | {"raw": [stable(raw, VOLATILE) for raw in recording["raw"]]}
+
+    current = await partitions.record(kind, server.url)
+    assert_compatible(differences(stable_parts(recorded), stable_parts(current)))

@@ -12,10 +12,12 @@ from uuid import uuid4
 
 import confluent_kafka
 import redis
+from azure.servicebus import ServiceBusMessage
+from azure.servicebus.aio import ServiceBusClient
 
 from postroom import Message
 from postroom.drivers import open_broker
-from tests import kafka, nats, rabbitmq
+from tests import kafka, nats, rabbitmq, servicebus
 from tests.compat import data
 from tests.compat.recordings import plain
 
@@ -28,11 +30,19 @@ class Site:
     """A namespace of its own on a server. Subclasses add `broker`, `read` and `write`."""
 
     lists_dead_letters = True
+    options = {}  # noqa: RUF012 - never changed
 
     def __init__(self, url, stack):
         self.url, self.stack = url, stack
         self.name = f"compat-{uuid4().hex[:12]}"
         self.topic = f"{self.name}.orders"
+
+    async def entities(self):
+        """Return the stored settings of the topology that `topology` does not show."""
+        return {}
+
+    async def prepare(self):
+        """Create what `read` needs."""
 
     async def remove(self):
         """Delete what the test created."""
@@ -46,15 +56,17 @@ class Site:
         return json.loads(json.dumps(value).replace(PLACEHOLDER, self.name))
 
 
-class _Rabbitmq(Site):
-    scheme = "amqp"
+class Rabbitmq(Site):
+    default_url = "amqp://localhost"
 
     def broker(self):
         self.vhost = self.stack.enter_context(rabbitmq.ground(self.url))
-        return open_broker(self.vhost.url, queue_type="classic")
+        return open_broker(self.vhost.url, queue_type="classic", **self.options)
 
     async def read(self, count, *, dead):
-        queue = f"postroom.{GROUP}" + ".dead" * dead
+        return self.get(f"postroom.{GROUP}" + ".dead" * dead, count)
+
+    def get(self, queue, count):
         request = {"count": count, "ackmode": "ack_requeue_true", "encoding": "base64"}
         return [
             {
@@ -73,8 +85,8 @@ class _Rabbitmq(Site):
         assert self.vhost.api("POST", path, request)["routed"], f"no queue for {raw['routing_key']}"
 
 
-class _Kafka(Site):
-    scheme = "kafka"
+class Kafka(Site):
+    default_url = "kafka://localhost"
     lists_dead_letters = False
 
     def broker(self):
@@ -105,12 +117,12 @@ class _Kafka(Site):
         assert client.flush(HANG) == 0
 
 
-class _Nats(Site):
-    scheme = "nats"
+class Nats(Site):
+    default_url = "nats://localhost"
 
     def broker(self):
         self.streams = nats.Ground(self.url, self.name, self.topic)
-        return open_broker(self.url, stream=self.name)
+        return open_broker(self.url, stream=self.name, **self.options)
 
     async def read(self, count, *, dead):
         found = [await self.streams.stored(n + 1, self.name + "-dead" * dead) for n in range(count)]
@@ -134,15 +146,18 @@ class _Nats(Site):
         await self.streams.remove()
 
 
-class _Redis(Site):
-    scheme = "redis"
+class Redis(Site):
+    default_url = "redis://localhost"
 
     def broker(self):
         self.client = self.stack.enter_context(redis.Redis.from_url(self.url))
-        return open_broker(self.url, prefix=self.name)
+        return open_broker(self.url, prefix=self.name, **self.options)
 
     async def read(self, count, *, dead):
         stream = f"{self.name}.dead:{GROUP}" if dead else f"{self.name}:{self.topic}"
+        return self.entries(stream, count)
+
+    def entries(self, stream, count):
         return [
             {
                 "stream": stream,
@@ -160,17 +175,88 @@ class _Redis(Site):
             self.client.delete(key)
 
 
-SITES = {"rabbitmq": _Rabbitmq, "kafka": _Kafka, "nats": _Nats, "redis": _Redis}
+class ServiceBus(Site):
+    default_url = "servicebus://me:key@localhost?emulator=true"
+    fields = ("message_id", "session_id", "subject", "content_type", "correlation_id")
+
+    def broker(self):
+        self.bus = servicebus.Bus(self.url, self.stack)
+        return open_broker(self.bus.connection_string(), management=self.bus.management)
+
+    def client(self):
+        return ServiceBusClient.from_connection_string(self.bus.connection_string())
+
+    async def entities(self):
+        admin = self.bus.admin
+        topic, group = admin.get_topic(self.topic), admin.get_subscription(self.topic, GROUP)
+        rules = admin.list_rules(self.topic, GROUP)
+        return {
+            "metadata": [topic.user_metadata, group.user_metadata],
+            "rules": {rule.name: rule.filter.sql_expression for rule in rules},
+        }
+
+    async def prepare(self):
+        # Without sessions, one receiver can read all messages.
+        self.bus.admin.create_subscription(self.topic, "raw")
+
+    async def read(self, count, *, dead):
+        source = (GROUP, {"sub_queue": "deadletter"}) if dead else ("raw", {})
+        async with (
+            self.client() as client,
+            client.get_subscription_receiver(self.topic, source[0], **source[1]) as receiver,
+        ):
+            return [
+                {field: getattr(raw, field) for field in self.fields}
+                | {
+                    "properties": {
+                        name.decode(): value.decode()
+                        for name, value in (raw.application_properties or {}).items()
+                    },
+                    "payload": b"".join(raw.body).hex(),
+                }
+                for raw in await receiver.peek_messages(count)
+            ]
+
+    async def write(self, raw):
+        properties, fields = dict(raw["properties"]), {name: raw[name] for name in self.fields}
+        dead = [properties.pop(f"DeadLetter{n}", None) for n in ("Reason", "ErrorDescription")]
+        if any(dead):  # its message is written too, and duplicate detection would drop it
+            properties["postroom-id"], fields["message_id"] = fields["message_id"], "dead"
+        payload = bytes.fromhex(raw["payload"])
+        async with self.client() as client:
+            async with client.get_topic_sender(self.topic) as sender:
+                await sender.send_messages(
+                    ServiceBusMessage(payload, application_properties=properties, **fields)
+                )
+            if any(dead):
+                async with client.get_subscription_receiver(
+                    self.topic, GROUP, session_id=raw["session_id"]
+                ) as receiver:
+                    (received,) = await receiver.receive_messages(1, HANG)
+                    await receiver.dead_letter_message(received, *dead)
+
+
+SITES = {
+    "rabbitmq": Rabbitmq,
+    "kafka": Kafka,
+    "nats": Nats,
+    "redis": Redis,
+    "servicebus": ServiceBus,
+}
 
 
 @asynccontextmanager
-async def connected(kind, url):
+async def connected(site_class, url, *, layout=None):
+    """Yield a site and an open broker. The group is restored from `layout`, or else created."""
     with ExitStack() as stack:
-        site = SITES[kind](url, stack)
+        site = site_class(url, stack)
         broker = site.broker()
         try:
+            if layout is not None:
+                await site.restore(site.local(layout))
             async with data.opened(broker):
-                await broker.apply_topology({GROUP: [site.topic]})
+                if layout is None:
+                    await broker.apply_topology({GROUP: [site.topic]})
                 yield site, broker
         finally:
             await site.remove()
@@ -181,8 +267,10 @@ def topology(kind):
 
     RabbitMQ refuses to redeclare a queue with other arguments, so there the details count too.
     """
-    parts = open_broker(f"{SITES[kind].scheme}://localhost").topology({GROUP: [data.TOPIC]})
-    return [f"{one.kind} {one.name}" + f" ({one.detail})" * (kind == "rabbitmq") for one in parts]
+    name = kind.partition("?")[0]
+    url = kind.replace(name, SITES[name].default_url)
+    parts = open_broker(url).topology({GROUP: [data.TOPIC]})
+    return [f"{one.kind} {one.name}" + f" ({one.detail})" * (name == "rabbitmq") for one in parts]
 
 
 def messages(topic):
@@ -194,20 +282,23 @@ def messages(topic):
         data.message("escaped", topic=topic, id="ü 100%", key=" 5%\n", headers=escaped),
         data.message("cloudevent", topic=topic, id="3", headers=event),
         data.message("relayed", topic=topic, headers={"postroom-seq": "7", "postroom-epoch": "2"}),
+        data.message("long", topic=topic, id="i" * 200, key="k" * 200),
+        data.message("replay", topic=topic, headers={"postroom-replay": "2"}),
         Message(id="minimal", type=data.TYPE, topic=topic, payload=b""),
     ]
 
 
 async def record(kind, url):
     """Publish the messages and reject the first; return them as stored and as received."""
-    async with connected(kind, url) as (site, broker):
+    async with connected(SITES[kind], url) as (site, broker):
+        await site.prepare()
         sent = messages(site.topic)
         for one in sent:
             assert not any(await broker.publish([one], timeout=timedelta(seconds=HANG)))
         raw = await site.read(len(sent), dead=False)
         received = await receive(site, broker, len(sent), reject=sent[0].id)
         raw += await site.read(1, dead=True)
-        return site.portable({"raw": raw, "received": received})
+        return site.portable({"raw": raw, "received": received, "entities": await site.entities()})
 
 
 async def receive(site, broker, count, *, reject=None):

@@ -1,0 +1,57 @@
+"""Describe the Django app. Django's settings are global, so tests run this as a process.
+
+python -m tests.compat.django_app RELEASE-FOLDER...    # prints what is incompatible
+"""
+
+import sys
+from pathlib import Path
+
+import django
+from django.conf import settings
+
+from tests.compat import api
+from tests.compat.recordings import load, missing
+
+APP = "postroom.integrations.django"
+
+
+def set_up():
+    contrib = [f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes")]
+    settings.configure(INSTALLED_APPS=[*contrib, APP])
+    django.setup()
+
+
+def describe():
+    """Return what users' migrations, templates and permission tables refer to."""
+    from django.apps import apps  # noqa: PLC0415 - these need the settings
+    from django.contrib.admin import site  # noqa: PLC0415
+    from django.core.management import get_commands  # noqa: PLC0415
+    from django.db.migrations.loader import MigrationLoader  # noqa: PLC0415
+
+    model = apps.get_model("postroom", "DeadLetter")
+    migrations = sorted(MigrationLoader(None).disk_migrations.items())
+    return {
+        "commands": " ".join(sorted(name for name, app in get_commands().items() if app == APP)),
+        "permissions": " ".join(model._meta.default_permissions),
+        **{f"URL {url.name}": f"/{url.pattern}" for url in site.get_model_admin(model).get_urls()},
+        **{
+            f"migration {name}": " ".join(
+                operation.describe().replace(" ", "_") for operation in migration.operations
+            )
+            for (label, name), migration in migrations
+            if label == "postroom"
+        },
+    }
+
+
+def problems(release):
+    yield from missing(load(release / "django.json"), describe())
+    for name, entry in load(release / "api.json").items():
+        if name.startswith(APP):
+            yield from api.breaks(name, entry, api.find(name))
+
+
+if __name__ == "__main__":
+    set_up()
+    for folder in sys.argv[1:]:
+        sys.stdout.writelines(f"{problem}\n" for problem in problems(Path(folder)))
