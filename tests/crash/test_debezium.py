@@ -23,13 +23,12 @@ from postroom.operations import Operations
 from postroom.outcome import Dead
 from postroom.store import Kept, Query
 from tests import debezium, kafka
-from tests.servers import kafka_servers, needed
+from tests.servers import kafka_servers, missing, needed
 from tests.waiting import until
 
 pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(900)]
 
-READY = debezium.installed() and postgresql.installed()
-SERVERS = needed(kafka_servers() if READY else [], "Debezium")
+SERVERS = needed(kafka_servers(), "Kafka")
 
 TRACE = {
     "traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01",
@@ -112,6 +111,9 @@ class Shop:
 
 @pytest.fixture(params=SERVERS)
 async def shop(request, tmp_path):
+    # Not at collection: only `make soak` fetches Debezium, and `make test` collects this file too.
+    if not (debezium.installed() and postgresql.installed()):
+        missing("Debezium")
     ground = kafka.ground(request.param.url)
     server = postgresql.any_server(settings={"wal_level": "logical"})
     (tmp_path / "connect").mkdir()
