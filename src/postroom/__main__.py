@@ -1,5 +1,6 @@
 """The entry point of the `postroom` command and of `python -m postroom`."""
 
+import gc
 import os
 import signal
 import sys
@@ -14,6 +15,7 @@ def run() -> None:
     try:
         from postroom.cli.main import app  # noqa: PLC0415 - slow to import
 
+        gc.freeze()  # collections, also those at exit, need not scan the imported modules
         app()
     except KeyboardInterrupt:
         sys.exit(128 + signal.SIGINT)
