@@ -12,12 +12,15 @@ import os
 import signal
 from pathlib import Path
 
+import certifi
 import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
 
 from tests.repeats import SLOW_REPEAT
 from tests.servers import MISSING
+
+pytest_plugins = ["tests.progress"]
 
 _CALM = [HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much]
 
@@ -34,6 +37,7 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+_END_OF_CERTIFICATE = "-----END CERTIFICATE-----\n"
 _SUITES = "postroom.testing.conformance."
 _UVLOOP_SUBSET = (
     "AnswerTests.test_an_acknowledged",
@@ -82,6 +86,17 @@ def pytest_collection():
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _one_trusted_certificate(tmp_path_factory):
+    """Clients load the system's certificates for each connection, which takes 50 ms."""
+    first = Path(certifi.where()).read_text().partition(_END_OF_CERTIFICATE)[0]
+    path = tmp_path_factory.mktemp("trusted") / "authority.pem"
+    path.write_text(first + _END_OF_CERTIFICATE)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("SSL_CERT_FILE", str(path))
+        yield
 
 
 def pytest_terminal_summary(terminalreporter):

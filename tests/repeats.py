@@ -1,4 +1,4 @@
-"""Slow parameters of tests whose other parameters run in `make test`; these run in `make soak`."""
+"""Parameters that run in `make soak`, because others prove the same in `make test`."""
 
 import re
 
@@ -20,6 +20,23 @@ _PATTERNS = (
     r"TestClassicQueues::test_many_dead_letters_are_replayed_oldest_first\[uvloop",
     r"test_a_broker_that_is_cut_off_is_told_until_it_is_back\[(redis|nats)-silence",
     r"test_no_output_holds_a_password\[.*POSTROOM_BROKER\]",
+    # Each broker runs these on the other database.
+    r"test_matrix\.py::test_(killed|copies.*)\[(.*-)?sqlite-(kafka|rabbitmq)\]",
+    r"test_field_11_a_message_that_kills_the_process\[sqlite-rabbitmq",
+    # The lab kills a consumer before its commit; these keep a kill after it, and one in a batch.
+    r"test_field_21_killed_at_every_point_and_handled_once\[Handl(ed|ing)-1\]",
+    # These concern the consumer, not the connection: `sqlite3` and `async session` remain.
+    (
+        r"(test_however_a_handler_ends_its_message_dies|test_none_overtakes_a_stored_one"
+        r"|test_a_failed_message_is_stored_and_tried|test_everything_can_be_stored_first)"
+        r"\w*\[(asyncio-)?(aiosqlite|async connection|connection|session)"
+    ),
+    r"test_a_cancelled_handler_runs_again_on_postgresql\[.*store-first",
+    r"test_field_18_order_when_one_fails\.py::.*\[.*memory",
+    r"test_both_sides_follow_a_failover_behind_one_endpoint\[uvloop",
+    # SIGINT and SIGTERM share their handler.
+    r"test_(a_relay_stops_in_time|a_consumer_stops_in_time)\w*\[2\]",
+    r"test_a_later_second_signal_ends_at_once_whatever_runs\[(0-15|1000-2)\]",
     # The SDK takes half a second to open each link, so only these run in `make test`.
     (
         r"test_servicebus_conformance\.py::TestWithSessions::(?!"

@@ -10,9 +10,11 @@ CI is true.
 
 import asyncio
 import os
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
@@ -40,6 +42,7 @@ _NATS_DEFAULT = "nats://127.0.0.1:4222"
 _REDIS = "POSTROOM_TEST_REDIS"
 _REDIS_DEFAULT = "redis://127.0.0.1:6379/0"
 _SERVICEBUS = "POSTROOM_TEST_SERVICEBUS"
+_MEMORY_FOR_FILES = 8 * 1024**3
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,11 +259,31 @@ def _major(folder: Path) -> str:
     return said.stdout.split()[2].partition(".")[0]
 
 
+@contextmanager
+def _temporary_files_in_memory() -> Iterator[None]:
+    """Keep the files of servers and tests in memory, unless TMPDIR is set or there is no room.
+
+    Tests kill processes but never cut the power, so waiting for a disk proves nothing.
+    """
+    shared = Path("/dev/shm")  # noqa: S108
+    usable = os.access(shared, os.W_OK) and shutil.disk_usage(shared).free >= _MEMORY_FOR_FILES
+    if "TMPDIR" in os.environ or not usable:
+        yield
+        return
+    with tempfile.TemporaryDirectory(
+        prefix="pr-", dir=shared, ignore_cleanup_errors=True
+    ) as folder:
+        Path(folder).chmod(0o755)  # root starts servers as `nobody`
+        os.environ["TMPDIR"] = tempfile.tempdir = folder
+        yield
+
+
 def main() -> int:
     """Run the command with the servers up; return its exit code."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     # Those that take seconds to come up are begun first, and nobody waits for them here.
     with (
+        _temporary_files_in_memory(),
         _mysql() as mysql_started,
         _any(kafka_servers(), kafka, kafka.KafkaServer.begin) as log,
         _any(rabbitmq_servers(), rabbitmq, rabbitmq.RabbitmqServer.begin) as rabbit,

@@ -50,8 +50,7 @@ def test_every_link_leads_somewhere(page: Path) -> None:
             assert anchor in anchors(target), f"{name(page)}: {link} has no such heading"
 
 
-@pytest.mark.parametrize("page", sorted(DOCS.rglob("*.md")), ids=name)
-def test_every_page_can_be_reached_from_the_index(page: Path) -> None:
+def test_every_page_can_be_reached_from_the_index() -> None:
     reached, waiting = set[Path](), [DOCS / "index.md"]
     while waiting:
         here = waiting.pop()
@@ -60,7 +59,7 @@ def test_every_page_can_be_reached_from_the_index(page: Path) -> None:
             targets = ((here.parent / link.partition("#")[0]).resolve() for link in links(here))
             waiting += [target for target in targets if target.suffix == ".md"]
 
-    assert page in reached
+    assert set(DOCS.rglob("*.md")) - reached == set()
 
 
 def test_the_architecture_page_names_existing_files() -> None:
