@@ -15,6 +15,7 @@ DEV  := $(VENV)/.installed-dev
 BUILT := $(VENV)/.installed-source
 PARSER := $(VENV)/.installed-parser
 SITE := $(VENV)/.installed-docs
+HOOKS := $(VENV)/.installed-hooks
 FUZZ := $(VENV)/fuzz/.installed
 
 FUZZ_SECONDS ?= 20
@@ -40,11 +41,15 @@ else
 SOAK := $(or $(patsubst python,$(PYTHONS),$(ONLY)),$(PARTS))
 endif
 
+# What has passed in the last `make soak` with this ONLY; RESUME=1 does not run it again.
+PROGRESS := build/soak/$(or $(subst $() $(),-,$(ONLY)),all)
+RECORD    = --progress="$(PROGRESS)/$@"
+
 .DEFAULT_GOAL := help
-.PHONY: help demo setup fmt lint types imports servers unit crash docs site test check soak bench clean
+.PHONY: help demo setup fmt lint types imports servers unit crash docs site test check soak coverage dist workflows hooks bench clean
 
 help: ## Show this list
-	@awk 'BEGIN {FS = ":.*## "} /^[a-z]+:.*## / {printf "  make %-9s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk 'BEGIN {FS = ":.*## "} /^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 demo: $(DEMO) ## Set up .venv and run the failure lab (about two minutes the first time)
 	$(BIN)/postroom lab
@@ -72,8 +77,9 @@ servers: ## Install the servers that the tests start (Debian, as root)
 unit: $(DEV) servers $(BUILT) $(PARSER) ## Run the tests of `make test` that kill no processes
 	$(PYTEST) $(PARALLEL) -m "not soak and not crash"
 
+# Each worker collects every file that it is given, so `crash` names only those with its marker.
 crash: $(DEV) servers $(BUILT) ## Run the tests of `make test` that kill processes at exact points
-	$(PYTEST) -n 3 --dist loadgroup -m "not soak and crash"
+	$(PYTEST) -n $(WORKERS) --dist loadgroup -m "not soak and crash" $$(grep -rl --include='test_*.py' 'mark\.crash' tests | sort)
 
 docs: $(DEV) ## Check the pages: links, code blocks, completeness
 	$(BIN)/pytest tests/programs/test_house.py tests/programs/test_docs.py tests/programs/test_examples.py
@@ -88,14 +94,15 @@ test: ## Run the checks and the deterministic tests: what CI runs
 
 check: test ## The same as test
 
-soak: $(DEV) servers $(BUILT) ## Run the long and random tests, and other versions; ONLY=kafka selects a part
-	@.ci/steps $(addprefix soak-,$(SOAK))
+soak: $(DEV) servers $(BUILT) ## Run the long and random tests, and other versions; ONLY=kafka selects, RESUME=1 continues
+	@$(if $(filter 1,$(RESUME)),,rm -rf "$(PROGRESS)";) mkdir -p "$(PROGRESS)"
+	@RERUN="make soak$(if $(ONLY), ONLY='$(ONLY)') RESUME=1" .ci/steps $(addprefix soak-,$(SOAK))
 
 # The lab checks recovery times, so it runs alone. pytest exits with 5 if it selects no test.
 soak-tests: $(DEV) servers $(BUILT) $(PARSER)
 	@.ci/debezium
-	@$(PYTEST) -m "soak and lab" -k "$(MATCH)"; lab=$$?; \
-	$(PYTEST) -n 3 --dist loadgroup -m "soak and not lab" -k "$(MATCH)"; \
+	@$(PYTEST) $(RECORD) -m "soak and lab" -k "$(MATCH)"; lab=$$?; \
+	$(PYTEST) $(RECORD) -n 3 --dist loadgroup -m "soak and not lab" -k "$(MATCH)"; \
 	case $$lab,$$? in \
 	  0,0|0,5|5,0) ;; \
 	  5,5) echo "No soak test matches ONLY=$(ONLY). Name a server, such as kafka, or a part: $(PARTS)."; false;; \
@@ -103,16 +110,36 @@ soak-tests: $(DEV) servers $(BUILT) $(PARSER)
 	esac
 
 soak-python3.12 soak-python3.13: soak-%: servers
-	.ci/variant $* $(PARALLEL) -m "not soak and not crash and not slow and not server"
+	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow and not server"
 
 soak-python3.14 soak-lowest: soak-%: servers
-	.ci/variant $* $(PARALLEL) -m "not soak and not crash and not slow"
+	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow"
 
 soak-rabbitmq4: $(DEV) servers $(BUILT)
-	.ci/variant rabbitmq4 -n 3 --dist loadgroup -k "rabbitmq and not test_lab_"
+	.ci/variant rabbitmq4 $(RECORD) -n 3 --dist loadgroup -k "rabbitmq and not test_lab_"
 
 soak-fuzz: $(DEV) $(FUZZ)
-	$(BIN)/python -m tests.fuzz.run --atheris $(dir $(FUZZ)) --seconds $(FUZZ_SECONDS) $(FUZZ_TARGETS)
+	$(BIN)/python -m tests.fuzz.run $(RECORD) --atheris $(dir $(FUZZ)) --seconds $(FUZZ_SECONDS) $(FUZZ_TARGETS)
+
+# Tests fail the target, but not before the report is printed.
+coverage: $(DEV) servers $(BUILT) $(PARSER) ## Measure line and branch coverage per package; TESTS=tests/unit selects
+	@rm -rf build/coverage && mkdir -p build/coverage
+	@export COVERAGE_FILE=$(CURDIR)/build/coverage/data; \
+	$(PYTEST) $(PARALLEL) -m "not soak and not crash" --cov --cov-report=html --cov-report=json $(TESTS); \
+	tests=$$?; $(BIN)/python .ci/coverage_by_package.py build/coverage/report.json && exit $$tests
+
+dist: $(DEMO) ## Build the wheel and the sdist into dist/, and run the README's example from each
+	rm -rf dist
+	$(BIN)/hatchling build
+	$(BIN)/python .ci/dist.py
+
+ACTIONLINT := $(or $(shell command -v actionlint),$(VENV)/actionlint/bin/actionlint)
+
+workflows: $(ACTIONLINT) ## Check the GitHub workflows with actionlint
+	$(ACTIONLINT)
+
+hooks: $(HOOKS) ## Install the git hooks of .pre-commit-config.yaml
+	$(BIN)/pre-commit install
 
 bench: $(DEV) ## Run the benchmarks; `make bench STORE=postgresql` those of that store
 	$(BIN)/python -m bench --store $(STORE)
@@ -147,6 +174,14 @@ $(PARSER): .ci/tsql_parser.py | $(DEV)
 $(SITE): requirements/docs.txt requirements/demo.txt | $(BIN)/python
 	$(PIP) install --no-compile --requirement requirements/docs.txt
 	@touch $@
+
+$(HOOKS): requirements/hooks.txt | $(DEV)
+	$(PIP) install --requirement $<
+	@touch $@
+
+$(VENV)/actionlint/bin/actionlint: | $(BIN)/python
+	@command -v micromamba >/dev/null || { echo "Install actionlint, or micromamba, which fetches it." >&2; exit 1; }
+	micromamba create --quiet --yes --prefix $(abspath $(VENV))/actionlint --override-channels -c conda-forge actionlint
 
 $(FUZZ): requirements/fuzz.txt | $(BIN)/python
 	$(PIP) install --upgrade --target $(@D) --requirement requirements/fuzz.txt

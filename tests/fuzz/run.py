@@ -42,6 +42,9 @@ def passes(name, options):
         )
     report = "\n".join(done.stdout.splitlines()[-50 if done.returncode else -1 :])
     print(f"{name}: {'FAILED' if done.returncode else 'passed'}: {report}", flush=True)  # noqa: T201
+    if options.progress and not done.returncode:
+        with options.progress.open("a") as passed:
+            passed.write(f"{name}\n")
     return not done.returncode
 
 
@@ -50,6 +53,7 @@ def main():
     parser.add_argument("targets", nargs="*", default=TARGETS, help=", ".join(TARGETS))
     parser.add_argument("--seconds", type=int, default=20, help="per target")
     parser.add_argument("--atheris", default=".venv/fuzz", help="where atheris is installed")
+    parser.add_argument("--progress", type=Path, help="record passed targets, and skip them later")
     parser.add_argument("--corpus", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if unknown := set(options.targets).difference(TARGETS):
@@ -59,7 +63,10 @@ def main():
         fuzz(options.targets[0], options.corpus, options.seconds)
         return
     FINDINGS.mkdir(parents=True, exist_ok=True)
-    if failed := [name for name in options.targets if not passes(name, options)]:
+    resumed = options.progress and options.progress.exists()
+    passed = options.progress.read_text().split() if resumed else []
+    targets = [name for name in options.targets if name not in passed]
+    if failed := [name for name in targets if not passes(name, options)]:
         sys.exit(f"Failed: {', '.join(failed)}. The inputs are in {FINDINGS}.")
 
 

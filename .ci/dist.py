@@ -1,0 +1,74 @@
+"""Install the wheel and the sdist, each in a new environment, and run the README's example."""
+
+import os
+import re
+import subprocess
+import sys
+import threading
+import tomllib
+import venv
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+ROOT = Path(__file__).parents[1]
+SOURCE = ROOT / "src" / "postroom"
+EXAMPLE = re.compile(r'```python title="example.py"\n(.*?)```\s+```text\n(.*?)```', re.DOTALL)
+TIMEOUT = 60
+ENVIRONMENT = {
+    name: value for name, value in os.environ.items() if not name.startswith(("POSTROOM", "PYTHON"))
+}
+
+
+def package_files(folder: Path) -> set[Path]:
+    """Return a package's modules and data files, such as migrations and templates."""
+    files = (path.relative_to(folder) for path in folder.rglob("*") if path.is_file())
+    return {path for path in files if "__pycache__" not in path.parts}
+
+
+def run_example(python: Path, program: str, folder: Path) -> str:
+    """Return the first line that the program prints; it serves until it is stopped."""
+    (folder / "example.py").write_text(program, "utf-8")
+    with subprocess.Popen(  # noqa: S603
+        [python, "-u", "example.py"], cwd=folder, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True
+    ) as process:
+        deadline = threading.Timer(TIMEOUT, process.kill)
+        deadline.start()
+        line = process.stdout.readline()
+        process.terminate()
+        process.wait()
+        deadline.cancel()
+    return line
+
+
+def check(artifact: Path, version: str, folder: Path) -> None:
+    """Exit with the reason unless the artifact is complete and works."""
+
+    def run(*command: str | Path) -> str:
+        return subprocess.check_output(command, cwd=folder, env=ENVIRONMENT, text=True)  # noqa: S603
+
+    venv.create(folder / "venv", with_pip=True)
+    python = folder / "venv/bin/python"
+    install = [python, "-m", "pip", "--disable-pip-version-check", "--quiet", "install"]
+    install += ["--constraint", ROOT / "requirements/demo.txt"]
+
+    run(*install, artifact)
+    (installed,) = folder.glob("venv/lib/*/site-packages/postroom")
+    if absent := package_files(SOURCE) - package_files(installed):
+        sys.exit(f"{artifact.name} lacks {', '.join(sorted(map(str, absent)))}")
+    program, expected = EXAMPLE.search((ROOT / "README.md").read_text("utf-8")).groups()
+    if (printed := run_example(python, program, folder)) != expected:
+        sys.exit(
+            f"With {artifact.name}, the README's example printed {printed!r}, not {expected!r}"
+        )
+
+    run(*install, f"{artifact}[cli]")
+    if (printed := run(folder / "venv/bin/postroom", "--version")) != f"postroom {version}\n":
+        sys.exit(f"With {artifact.name}, `postroom --version` printed {printed!r}")
+    print(f"{artifact.name}: complete, and the README's example and the command line run")
+
+
+if __name__ == "__main__":
+    version = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
+    for name in (f"postroom-{version}-py3-none-any.whl", f"postroom-{version}.tar.gz"):
+        with TemporaryDirectory() as folder:
+            check(ROOT / "dist" / name, version, Path(folder))
