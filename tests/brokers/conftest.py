@@ -31,6 +31,16 @@ _OWN = [Server("kafka", "")] if installed() else []
 
 
 @pytest.fixture
+def cached_layouts(monkeypatch):
+    """Keep a publish from reading the partition layout again, however slowly the test runs.
+
+    An injected fault would hit that read, and the messages would be unsent instead of unconfirmed.
+    """
+    for module in ("redis.publisher", "nats.broker"):
+        monkeypatch.setattr(f"postroom.brokers.{module}.LAYOUT_MAX_AGE", 3600)
+
+
+@pytest.fixture
 def path(tmp_path: Path) -> Path:
     """Where the embedded broker of this test lives."""
     return tmp_path / "broker.db"

@@ -3,6 +3,8 @@
 import asyncio
 from urllib.parse import urlsplit
 
+import pytest
+
 from postroom.errors import BrokerUnavailable, NotAttempted, OutcomeUnknown
 from postroom.lab.servers.proxy import Proxy
 from tests.brokers.stream import SHORT, Client, client, kinds, message, outcome, topic
@@ -52,6 +54,7 @@ async def test_a_server_that_says_nothing_is_unavailable_in_time(
         assert kinds(results) == [BrokerUnavailable]
 
 
+@pytest.mark.usefixtures("cached_layouts")
 async def test_a_wire_that_goes_silent_leaves_the_outcome_unknown_in_time(
     client: Client, jetstream: Ground, topic: str
 ) -> None:
@@ -81,6 +84,7 @@ async def test_a_wire_that_goes_silent_leaves_the_outcome_unknown_in_time(
     assert await jetstream.ids() == ["a", "d"]
 
 
+@pytest.mark.usefixtures("cached_layouts")
 async def test_a_reset_in_the_middle_of_a_batch_leaves_the_rest_unknown(
     client: Client, jetstream: Ground, topic: str
 ) -> None:
@@ -103,6 +107,7 @@ async def test_a_reset_in_the_middle_of_a_batch_leaves_the_rest_unknown(
         assert await outcome(broker, message("again", topic=topic)) == [None]
 
 
+@pytest.mark.usefixtures("cached_layouts")
 async def test_no_more_are_in_flight_than_allowed(
     client: Client, jetstream: Ground, topic: str
 ) -> None:

@@ -347,6 +347,7 @@ async def test_a_cancelled_call_leaves_the_next_one_alone(broker: NatsBroker, to
     assert results == [None] * 900
 
 
+@pytest.mark.usefixtures("cached_layouts")
 async def test_an_answer_that_breaks_the_reader_ends_the_connection(
     broker: NatsBroker, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -79,6 +79,7 @@ def _reaches(count: Callable[[], int], wanted: int) -> Callable[[], bool]:
     return lambda: count() >= wanted
 
 
+@pytest.mark.usefixtures("cached_layouts")
 async def test_a_frozen_server_is_answered_for_in_time(server: NatsServer, client: Client) -> None:
     broker = await opened(client(server.url))
     assert await outcome(broker, message("a", topic=TOPIC)) == [None]
@@ -175,6 +176,7 @@ async def _to_the_end(box: AsyncIterator[Delivery]) -> None:
         pass
 
 
+@pytest.mark.usefixtures("cached_layouts")
 async def test_a_message_on_which_the_server_closes_leaves_its_error_reply(
     server: NatsServer, client: Client
 ) -> None:

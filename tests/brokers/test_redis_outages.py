@@ -137,6 +137,7 @@ async def test_a_refused_connection_is_unavailable_and_comes_back(
     assert await outcome(broker, message("b")) == [None]
 
 
+@pytest.mark.usefixtures("cached_layouts")
 async def test_a_cut_wire_is_unknown_in_time_and_over_when_it_is_whole(
     client: Client, serve: Serve
 ) -> None:
@@ -158,6 +159,7 @@ async def test_a_cut_wire_is_unknown_in_time_and_over_when_it_is_whole(
         assert await outcome(broker, message("b")) == [None]
 
 
+@pytest.mark.usefixtures("cached_layouts")
 async def test_a_hanging_server_is_unknown_and_sends_nothing_twice_by_itself(
     client: Client, serve: Serve, prefix: str
 ) -> None:
@@ -181,6 +183,7 @@ async def test_a_hanging_server_is_unknown_and_sends_nothing_twice_by_itself(
 
 
 @pytest.mark.parametrize("end", ["reset", "killed"])
+@pytest.mark.usefixtures("cached_layouts")
 async def test_a_connection_that_ends_in_the_middle_is_unknown_for_what_was_written(
     client: Client, serve: Serve, prefix: str, end: str
 ) -> None:

@@ -187,6 +187,7 @@ async def test_without_the_right_to_publish_nothing_is_sent(client: Client, serv
 
 
 @pytest.mark.parametrize("tells", [True, False])
+@pytest.mark.usefixtures("cached_layouts")
 async def test_what_is_over_the_servers_limit_is_found_and_the_others_go_on(
     client: Client, serve: Serve, prefix: str, *, tells: bool
 ) -> None:
@@ -246,6 +247,7 @@ async def test_what_was_confirmed_is_there_after_a_kill(
     assert await outcome(broker, message("more")) == [None]
 
 
+@pytest.mark.usefixtures("cached_layouts")
 async def test_replicas_have_it_before_it_is_sent(
     client: Client, serve: Serve, prefix: str
 ) -> None:
@@ -265,6 +267,7 @@ async def test_replicas_have_it_before_it_is_sent(
     assert await ids(replica.url, f"{prefix}:{TOPIC}") == ["k1", "k1", "k2"]
 
 
+@pytest.mark.usefixtures("cached_layouts")
 async def test_a_disk_has_it_before_it_is_sent_or_the_server_cannot_promise(
     client: Client, serve: Serve
 ) -> None:

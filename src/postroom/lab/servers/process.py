@@ -119,8 +119,11 @@ def send(group: int, number: signal.Signals) -> None:
 
 def _states(group: int) -> Iterator[str]:
     """Return the state of every thread of a process group, as in proc(5)."""
-    for stat in Path("/proc").glob("[0-9]*/task/[0-9]*/stat"):
+    threads: list[Path] = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with suppress(OSError):  # the process has exited
+            if os.getpgid(int(process.name)) == group:
+                threads += (process / "task").iterdir()
+    for thread in threads:
         with suppress(OSError):  # the thread has exited
-            state, _, of = stat.read_text().rpartition(")")[2].split()[:3]
-            if of == str(group):
-                yield state
+            yield (thread / "stat").read_text().rpartition(")")[2].split()[0]
