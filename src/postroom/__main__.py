@@ -13,9 +13,11 @@ def run() -> None:
         if getattr(sys, name) is None:  # closed by the parent process
             setattr(sys, name, Path(os.devnull).open("w"))  # noqa: SIM115 - open until exit
     try:
+        gc.disable()  # imports leave almost no garbage
         from postroom.cli.main import app  # noqa: PLC0415 - slow to import
 
         gc.freeze()  # collections, also those at exit, need not scan the imported modules
+        gc.enable()
         app()
     except KeyboardInterrupt:
         sys.exit(128 + signal.SIGINT)

@@ -7,6 +7,7 @@ import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+from functools import cache
 from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import quote, unquote
@@ -335,6 +336,7 @@ def _with_resolved_paths(file: Path, settings: Settings, variables: Collection[s
 # The tables of the file
 
 
+@cache
 def _table() -> Table:
     relay = table_of(RelayOptions())
     # `keep_sent` is a relay option, but users look for it under [retention].
