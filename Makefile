@@ -81,8 +81,9 @@ unit: $(DEV) servers $(BUILT) $(PARSER) ## Run the tests of `make test` that kil
 crash: $(DEV) servers $(BUILT) ## Run the tests of `make test` that kill processes at exact points
 	$(PYTEST) -n $(WORKERS) --dist loadgroup -m "not soak and crash" $$(grep -rl --include='test_*.py' 'mark\.crash' tests | sort)
 
-docs: $(DEV) ## Check the pages: links, code blocks, completeness
-	$(BIN)/pytest tests/programs/test_house.py tests/programs/test_docs.py tests/programs/test_examples.py
+docs: $(DEV) servers $(BUILT) ## Check the pages, and run their programs and commands
+	$(PYTEST) $(PARALLEL) -m "" $(patsubst %,tests/programs/test_%.py,house docs examples saga_shop web_guides) \
+	  tests/observe/test_incident.py tests/integrations/test_django.py::test_guide_from_an_empty_folder
 
 site: $(SITE) ## Build the manual into build/site; a broken link or reference is an error
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict

@@ -85,6 +85,7 @@ def pytest_collection():
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(20_000)  # most objects of a test are freed without a collection
         gc.enable()
 
 

@@ -1,4 +1,4 @@
-"""Parameters that run in `make soak`, because others prove the same in `make test`."""
+"""Tests that run in `make soak`, because others prove the same in `make test`."""
 
 import re
 
@@ -37,6 +37,40 @@ _PATTERNS = (
     # SIGINT and SIGTERM share their handler.
     r"test_(a_relay_stops_in_time|a_consumer_stops_in_time)\w*\[2\]",
     r"test_a_later_second_signal_ends_at_once_whatever_runs\[(0-15|1000-2)\]",
+    # SQLAlchemy's sessions run through its connections. Each class and each driver remains.
+    r"tests/connections/.*\[(.*-)?(Connection-psycopg2|Session-psycopg)-postgresql",
+    r"tests/connections/.*\[(.*-)?(AsyncConnection-asyncpg|AsyncSession-psycopg)-postgresql",
+    # Scoped sessions and plain connections keep their tests of duplicates, commits and proxies.
+    (
+        r"tests/consumer/test_(postgresql|hung_handlers|database_errors|isolation)\.py::"
+        r"(?!test_copies_have).*\[.*(scoped session|connection) (psycopg|asyncpg)"
+    ),
+    # The relay's decisions run on SQLite and in memory, and PostgreSQL has its conformance suite.
+    r"tests/relay/test_faults\.py::.*\[.*postgresql",
+    r"test_field_18_(after_the_last_failure|a_person_changes)\w*\[.*postgresql",
+    r"test_a_local_subscriber_handles_each_message_once_and_in_order\[.*postgresql.*'mode'",
+    r"test_field_19_outage_spends_no_attempts\[.*memory",
+    # Contending writers remain on asyncpg, with and without sessions.
+    r"test_contending_sessions\[",
+    # Rows that are kept as sent leave the same dead index entries.
+    r"test_field_02_dead_tuples\[.*deleted",
+    # These options do not change how a message is encoded.
+    r"Test(SingleActiveConsumer|StreamsMadeByPublishing)::test_every_field",
+    # Each starts processes for another input of the same code.
+    r"test_a_person_at_a_terminal_is_asked\[(?!y-|n-)",
+    r"test_a_relay_that_cannot_log_stops_as_well\[.*2>&",
+    r"test_a_service_keeps_the_default_action_of_sighup\[.*consume",
+    r"test_a_service_picks_up_a_new_tenant\[.*monitor",
+    r"test_a_database_where_nobody_answers_ends_with_three\[mysql",
+    # Walkthroughs start a process per command, and each command has tests of its own. The README,
+    # the tutorial and the guide to servers remain; `make docs` runs all of them.
+    r"test_tutorial\[docs/guides/",
+    r"test_docs\.py::test_the_tenants_of_the_guide",
+    r"test_saga_shop\.py::test_every_outcome_on_sqlite",
+    r"test_django\.py::test_guide_from_an_empty_folder",
+    r"test_incident\.py::test_from_an_order_number_to_the_repair",
+    # The tutorial takes the same steps.
+    r"test_cli_running\.py::test_the_whole_story",
     # The SDK takes half a second to open each link, so only these run in `make test`.
     (
         r"test_servicebus_conformance\.py::TestWithSessions::(?!"

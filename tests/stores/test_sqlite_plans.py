@@ -167,15 +167,19 @@ def filled(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-@pytest.fixture(params=["without statistics", "with statistics"])
-def connection(
-    filled: Path, tmp_path: Path, request: pytest.FixtureRequest
-) -> Iterator[sqlite3.Connection]:
-    """Statistics must not lead SQLite astray, nor may it depend on them."""
-    path = copyfile(filled, tmp_path / "copy.db")
+@pytest.fixture(scope="module")
+def analyzed(filled: Path) -> Path:
+    path = copyfile(filled, filled.with_name("analyzed.db"))
     with closing(sqlite3.connect(path)) as connection:
-        if request.param == "with statistics":
-            connection.execute("analyze")
+        connection.execute("analyze")
+    return path
+
+
+@pytest.fixture(params=["filled", "analyzed"], ids=["without statistics", "with statistics"])
+def connection(request: pytest.FixtureRequest) -> Iterator[sqlite3.Connection]:
+    """A read-only connection; the plans must be the same with and without statistics."""
+    with closing(sqlite3.connect(request.getfixturevalue(request.param))) as connection:
+        connection.execute("pragma query_only = on")
         yield connection
 
 
