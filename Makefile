@@ -113,7 +113,10 @@ soak-tests: $(DEV) servers $(BUILT) $(PARSER)
 soak-python3.12 soak-python3.13: soak-%: servers
 	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow and not server"
 
-soak-python3.14 soak-lowest: soak-%: servers
+soak-python3.14: soak-%: servers
+	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash"
+
+soak-lowest: soak-%: servers
 	.ci/variant $* $(RECORD) $(PARALLEL) -m "not soak and not crash and not slow"
 
 soak-rabbitmq4: $(DEV) servers $(BUILT)

@@ -121,7 +121,10 @@ def _created(server_url):
     stack = ExitStack()
     atexit.register(stack.close)
     url = stack.enter_context(database(server_url))
-    watcher = stack.enter_context(pymysql.connect(**connect_arguments(url), autocommit=True))
+    # Without TLS: a killed TLS connection can leave an error in the thread's OpenSSL queue, which
+    # Python then raises on a healthy one (python/cpython#148594).
+    arguments = connect_arguments(url) | {"autocommit": True, "ssl_disabled": True}
+    watcher = stack.enter_context(pymysql.connect(**arguments))
     place = MysqlPlace(url, watcher)
     for step in tables_for("mysql").upgrade(LATEST):
         place.query(step.sql)

@@ -260,11 +260,13 @@ class _Wire:
     """Passes every call on, through the points where the process can end."""
 
     def __init__(self, inner: object, process: Process) -> None:
-        self._inner = inner
         self._process = process
+        # Since Python 3.12, `isinstance` with a protocol ignores `__getattr__`.
+        for name in dir(inner):
+            if not name.startswith("_"):
+                setattr(self, name, self._wrapped(name, getattr(inner, name)))
 
-    def __getattr__(self, name: str) -> Any:
-        target = getattr(self._inner, name)
+    def _wrapped(self, name: str, target: Any) -> Any:
         if not inspect.iscoroutinefunction(target):
             return target
 

@@ -13,12 +13,13 @@ from postroom.brokers.kafka.topics import TopicAdmin
 
 async def test_a_request_that_fails_while_it_is_cancelled_logs_nothing(caplog):
     answer = Future()
-    answer.set_exception(KafkaException(KafkaError(KafkaError._TIMED_OUT)))
     polls = []
 
     async def poll(until):
         polls.append(until)
         if len(polls) == 2:
+            answer.set_exception(KafkaException(KafkaError(KafkaError._TIMED_OUT)))
+            await asyncio.sleep(0)  # lets the error reach the event loop's future
             raise asyncio.CancelledError
 
     client = SimpleNamespace(state=SimpleNamespace(error_count=0), poll=poll)
