@@ -9,7 +9,7 @@ from uuid import uuid4
 import pytest
 from azure.servicebus import ServiceBusMessage
 
-from postroom.brokers.servicebus import receiver
+from postroom.brokers.servicebus import receiver, redelivery
 from postroom.brokers.servicebus.names import subscription_of
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Consumer
@@ -32,8 +32,9 @@ def subscribe(bus, broker, prefetch=10):
 
 async def prepared(bus, *messages, sessions=True, lock=None, **options):
     bus.create(requires_session=sessions, lock_duration=lock)
+    broker = await bus.broker("listen", sessions=sessions, **options)
     await publish(await bus.broker("send"), *messages)
-    return await bus.broker("listen", sessions=sessions, **options)
+    return broker
 
 
 @soak
@@ -176,9 +177,24 @@ async def test_a_key_that_waits_for_a_retry_does_not_use_up_the_sessions(bus):
         assert await drain(deliveries, 1) == ["b"]
 
 
+@pytest.mark.parametrize(("key", "suspects"), [("k", 1), (None, 2)])
+async def test_a_restarted_process_suspects_what_can_have_run(bus, monkeypatch, key, suspects):
+    monkeypatch.setattr(redelivery, "_SUSPECT_AFTER", timedelta(hours=1))
+    await prepared(bus, *(bus.message(name, key) for name in "abc"))
+
+    redelivered = []
+    async with subscribe(bus, await bus.broker(), prefetch=2) as deliveries:
+        for _ in range(3):
+            delivery = await receive(deliveries)
+            redelivered.append(delivery.redelivered)
+            await delivery.ack()
+
+    assert redelivered == [True] * suspects + [False] * (3 - suspects)
+
+
 @soak
 async def test_an_old_first_message_of_a_session_may_have_crashed_a_process(bus, monkeypatch):
-    monkeypatch.setattr(receiver, "_SUSPECT_AFTER", timedelta(0))
+    monkeypatch.setattr(redelivery, "_SUSPECT_AFTER", timedelta(0))
     broker = await prepared(bus, bus.message("a", "k"), bus.message("b", "k"))
     async with subscribe(bus, broker) as deliveries:
         assert [(await receive(deliveries)).redelivered for _ in range(2)] == [True, False]

@@ -134,7 +134,9 @@ def test_field_11_a_message_that_kills_the_process(site: Site) -> None:
 
     codes = site.work_off()
 
-    assert codes.count(1) == STARTS + 1, "the first start is not counted"
+    # A first delivery is not counted, but Service Bus suspects what is older than the process.
+    uncounted = 0 if site.place.url.startswith("servicebus:") else 1
+    assert codes.count(1) == STARTS + uncounted
     assert sorted(site.effects()) == ["a", "b", "c"]
     [(dead, reason)] = site.dead().items()
     assert dead == "bad"

@@ -25,7 +25,7 @@ from postroom.brokers.servicebus.management import Management, for_each
 from postroom.brokers.servicebus.mapping import encode
 from postroom.brokers.servicebus.names import Names, Source, check_entity
 from postroom.brokers.servicebus.publisher import Outgoing, Publisher
-from postroom.brokers.servicebus.receiver import GivenBack
+from postroom.brokers.servicebus.redelivery import RedeliveryDetector
 from postroom.brokers.servicebus.subscription import Subscription
 from postroom.brokers.servicebus.topology import Builder, EntityOptions, parts, plan
 from postroom.brokers.servicebus.url import parse
@@ -122,7 +122,7 @@ class ServiceBusBroker:
         self._management: Management | None = None
         self._catalog: Catalog | None = None
         self._subscriptions: set[Subscription] = set()
-        self._given_back = GivenBack()
+        self._redeliveries = RedeliveryDetector()
         self._refused = False
 
     def __repr__(self) -> str:
@@ -302,7 +302,7 @@ class ServiceBusBroker:
             sources,
             prefetch=prefetch,
             max_sessions=self._max_sessions,
-            given_back=self._given_back,
+            redeliveries=self._redeliveries,
         )
         self._subscriptions.add(subscription)
         try:

@@ -6,7 +6,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any, Protocol
 
 from azure.servicebus import ServiceBusReceivedMessage
@@ -16,11 +16,11 @@ from azure.servicebus.exceptions import (
     ServiceBusServerBusyError,
 )
 
-from postroom._cache import BoundedCache
 from postroom.brokers.servicebus import errors, mapping, rejection
 from postroom.brokers.servicebus.buffer import Buffer, Locked
 from postroom.brokers.servicebus.client import Link
 from postroom.brokers.servicebus.names import Source
+from postroom.brokers.servicebus.redelivery import RedeliveryDetector
 from postroom.errors import BrokerUnavailable, DeliveryLost
 
 READ_TIMEOUT = 0.01
@@ -39,17 +39,16 @@ _IDLE, _IDLE_WITH_BACKLOG = 5.0, 0.25
 """Seconds after which an idle session is closed; the second applies if others may be waiting."""
 _MAX_HOLD = 5.0
 """Seconds after which a session with a steady supply makes room for others."""
-_SUSPECT_AFTER = timedelta(seconds=30)
-"""The age from which the first message of a session counts as redelivered."""
 _log = logging.getLogger(__name__)
 
-GivenBack = BoundedCache[tuple[Source, int | None], bool]
-"""The delivered messages of closed sessions, which the service does not mark as redelivered."""
 Request = Callable[[], Coroutine[Any, Any, Any]]
 
 
 class Owner(Protocol):
     """What a receiver needs of its subscription."""
+
+    prefetch: int
+    """The maximum number of unsettled deliveries."""
 
     def share(self, receiver: "Receiver") -> int:
         """Return how many messages the receiver may hold, apart from delayed ones."""
@@ -86,11 +85,11 @@ class Receiver:
         owner: Owner,
         *,
         credit: int,
-        given_back: GivenBack,
+        redeliveries: RedeliveryDetector,
     ) -> None:
         """Use an open link, on which the SDK asks for `credit` messages at a time."""
         self._credit, self._prefetched = credit, 0
-        self._given_back = given_back
+        self._redeliveries = redeliveries
         self.source = source
         self._link = link
         self._sdk = link.sdk
@@ -292,12 +291,16 @@ class Receiver:
                 self.source,
             )
             return
+        message = mapping.decode(raw, self.source.topic)
+        # Messages without a key share sessions, and a whole window of them runs concurrently.
+        concurrent = self._owner.prefetch if message.key is None else 1
+        leads_session = self._session is not None and self._received <= concurrent
         one = Locked(
             raw=raw,
-            message=mapping.decode(raw, self.source.topic),
-            redelivered=bool(raw.delivery_count)
-            or self._given_back.pop((self.source, raw.sequence_number), False)
-            or self._may_have_crashed(raw),
+            message=message,
+            redelivered=self._redeliveries.is_redelivery(
+                self.source, raw, leads_session=leads_session
+            ),
             renew_at=math.inf if self._session else self._renewal(raw.locked_until_utc),
         )
         self.buffer.add(one)
@@ -310,14 +313,6 @@ class Receiver:
             one.out = True
             self._settlements.append((one, lambda: self._sdk.complete_message(raw), None))
 
-    def _may_have_crashed(self, raw: ServiceBusReceivedMessage) -> bool:
-        """Suspect an old first message: a session that a dead process held counts no delivery."""
-        return (
-            self._session is not None
-            and self._received == 1
-            and _passed(raw.enqueued_time_utc and raw.enqueued_time_utc + _SUSPECT_AFTER)
-        )
-
     async def _give_back(self) -> None:
         """Unlock the messages. Closing a session does that without counting a delivery."""
         for one in self.buffer:
@@ -325,7 +320,7 @@ class Receiver:
                 with suppress(MessageLockLostError):
                     await self._call(self._sdk.abandon_message(one.raw))
             elif one.delivered:
-                self._given_back[self.source, one.raw.sequence_number] = True
+                self._redeliveries.note_given_back(self.source, one.raw)
 
 
 def lost() -> DeliveryLost:

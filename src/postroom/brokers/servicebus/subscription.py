@@ -15,7 +15,8 @@ from postroom.brokers.servicebus import errors
 from postroom.brokers.servicebus.client import Namespace
 from postroom.brokers.servicebus.delivery import ServiceBusDelivery
 from postroom.brokers.servicebus.names import Source
-from postroom.brokers.servicebus.receiver import READ_TIMEOUT, GivenBack, Receiver
+from postroom.brokers.servicebus.receiver import READ_TIMEOUT, Receiver
+from postroom.brokers.servicebus.redelivery import RedeliveryDetector
 from postroom.brokers.subscription import BufferedSubscription
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
@@ -41,14 +42,14 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
         *,
         prefetch: int,
         max_sessions: int,
-        given_back: GivenBack,
+        redeliveries: RedeliveryDetector,
     ) -> None:
         """Use sessions unless `max_sessions` is 0."""
         super().__init__()
         self._namespace = namespace
         self._sources = sources
-        self._given_back = given_back
-        self._prefetch = prefetch
+        self._redeliveries = redeliveries
+        self.prefetch = prefetch
         self._max_sessions = max_sessions
         self._limit = min(max_sessions, prefetch)
         self.refused = False
@@ -94,7 +95,7 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
     def share(self, receiver: Receiver) -> int:
         """Divide the prefetch window among the receivers that hold messages."""
         others = sum(bool(one.buffer) for one in self.receivers if one is not receiver)
-        return max(1, self._prefetch // (others + 1))
+        return max(1, self.prefetch // (others + 1))
 
     def at_limit(self, source: Source) -> bool:
         """Return whether no request for a session is pending; below the limit, one always is."""
@@ -123,7 +124,7 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
                 self._accept_more(source, 1)
 
     def _next(self) -> ServiceBusDelivery | None:
-        if len(self._in_flight) >= self._prefetch:
+        if len(self._in_flight) >= self.prefetch:
             return None
         now = self._now()
         for receiver in self.receivers:
@@ -156,7 +157,7 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
         return [since for one, since in self._opening.values() if one == source]
 
     def _accept_more(self, source: Source, most: int) -> None:
-        if self.closed or self._failure is not None or len(self._in_flight) >= self._prefetch:
+        if self.closed or self._failure is not None or len(self._in_flight) >= self.prefetch:
             return
         now, pending = self._now(), len(self._requests(source))
         opened = [one for one in self.receivers if one.source == source]
@@ -198,7 +199,7 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
 
     async def _open(self, source: Source) -> Receiver | None:
         """Open a receiver; return None if throttled, or if no session became available."""
-        sessions, ahead = self._max_sessions > 0, min(self._prefetch, _LINK_PREFETCH)
+        sessions, ahead = self._max_sessions > 0, min(self.prefetch, _LINK_PREFETCH)
         try:
             link = self._namespace.receiver(
                 source,
@@ -208,7 +209,7 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
                 socket_timeout=READ_TIMEOUT,
             )
             await link.open(extra=_ACCEPT_WAIT if sessions else 0)
-            return Receiver(link, source, self, credit=ahead + 1, given_back=self._given_back)
+            return Receiver(link, source, self, credit=ahead + 1, redeliveries=self._redeliveries)
         except Exception as error:
             if errors.is_throttled(error):
                 await asyncio.sleep(errors.THROTTLE_PAUSE)
