@@ -33,9 +33,10 @@ async def lock_expiry(harness: Harness) -> None:
     harness.start("relay", **LONG_LEASE)
     harness.start_consumers(2, pause=0.5)
     for _ in range(_ROUNDS):
-        for number in range(2 * harness.customers):
-            harness.place_order(number % harness.customers)
         for group in harness.env.consumers:
+            # New orders for each group, which may have finished while we waited for the other.
+            for number in range(2 * harness.customers):
+                harness.place_order(number % harness.customers)
             await harness.wait_until(f"{group} runs a handler", partial(_handling, harness, group))
             await servicebus.expire_locks(harness, group)
     harness.start_recovery()
