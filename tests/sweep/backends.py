@@ -1,0 +1,137 @@
+"""The databases of the sweep, each with the errors that its clients raise."""
+
+import asyncio
+import sqlite3
+import threading
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import asyncmy
+import asyncpg
+import psycopg
+import pymysql
+
+from postroom import connections
+from postroom.stores.memory import MemoryStore
+from postroom.stores.mysql import MysqlStore
+from postroom.stores.postgresql import PostgresqlStore
+from postroom.stores.sqlite import SqliteStore
+from tests import mysql, postgresql, servers
+from tests.sweep.faults import KINDS
+
+_EMPTY = [
+    f"delete from postroom_{table}"  # noqa: S608
+    for table in ("outbox", "inbox", "lane", "relay", "start", "version", "audit")
+]
+_POSTGRESQL_ERRORS = {
+    kind: partial(psycopg.errors.lookup(code), f"injected {kind}")
+    for kind, code in zip(KINDS, ("08006", "57014", "40P01", "42501"), strict=True)
+}
+
+
+class Memory(ExitStack):
+    """The fastest one; unlike the others, its store can work during a handler's transaction."""
+
+    errors = _POSTGRESQL_ERRORS
+
+    def open(self, clock):
+        """Return an empty, open store."""
+        self.store = MemoryStore(clock=clock)
+        self.begin = self.begin_async = self.store.begin
+        return self.store
+
+    def finish(self):
+        pass
+
+    def perform(self, work):
+        return work
+
+
+class _Real(ExitStack):
+    """Does its I/O on a second event loop, while the first one and its clock stand still."""
+
+    def __enter__(self):
+        self._loop = asyncio.new_event_loop()
+        threading.Thread(target=self._loop.run_forever, daemon=True).start()
+        self.connect()
+        self.store = self.new_store()
+        self.wait(self.store.open())
+        self.wait(self.store.migrate())
+        self.finish()
+        return self
+
+    def open(self, clock):
+        with self.begin() as connection, closing(connection.cursor()) as cursor:
+            for sql in _EMPTY:
+                cursor.execute(sql)
+        self.store = self.new_store(clock=clock)
+        self.wait(self.store.open())
+        return self.store
+
+    def finish(self):
+        self.wait(self.store.close())
+
+    def wait(self, work):
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(120)
+
+    async def perform(self, work):
+        return self.wait(work)
+
+
+def _sqlite_error(code):
+    error = sqlite3.OperationalError(f"injected {code}")
+    error.sqlite_errorcode = getattr(sqlite3, f"SQLITE_{code}")
+    return error
+
+
+class Sqlite(_Real):
+    def connect(self):
+        codes = zip(KINDS, ("IOERR", "INTERRUPT", "BUSY", "AUTH"), strict=True)
+        self.errors = {kind: partial(_sqlite_error, code) for kind, code in codes}
+        path = Path(self.enter_context(TemporaryDirectory())) / "sweep.db"
+        self.new_store = partial(SqliteStore, path)
+        self.begin = connections.sqlite3_transactions(path)
+        self.begin_async = connections.aiosqlite_transactions(path)
+
+
+class Postgresql(_Real):
+    errors = _POSTGRESQL_ERRORS
+
+    def connect(self):
+        url = self.enter_context(postgresql.database(servers.postgresql_servers()[0].url))
+        self.new_store = partial(PostgresqlStore, url)
+        self._sync = self.enter_context(psycopg.connect(url, autocommit=True))
+        self._async = self.wait(asyncpg.connect(url))
+        self.callback(lambda: self.wait(self._async.close()))
+
+    @contextmanager
+    def begin(self):
+        with self._sync.transaction():
+            yield self._sync
+
+    @asynccontextmanager
+    async def begin_async(self):
+        async with self._async.transaction():
+            yield self._async
+
+
+class Mysql(_Real):
+    def connect(self):
+        self.errors = {
+            kind: partial(pymysql.OperationalError, number, f"injected {kind}")
+            for kind, number in zip(KINDS, (2013, 1317, 1213, 1142), strict=True)
+        }
+        url = self.enter_context(mysql.database(servers.mysql_servers()[0].url))
+        arguments = mysql.connect_arguments(url)
+        self.new_store = partial(MysqlStore, url)
+
+        async def connect_async():
+            return await asyncmy.connect(**arguments)
+
+        self.begin = connections.mysql_transactions(partial(pymysql.connect, **arguments))
+        self.begin_async = connections.mysql_transactions(connect_async)
+
+
+BACKENDS = {"memory": Memory, "sqlite": Sqlite, "postgresql": Postgresql, "mysql": Mysql}

@@ -1,0 +1,166 @@
+"""Send each store method, begin, statement and commit through the injector.
+
+Transactions run one at a time, because a wait for a real lock would stop the only thread.
+"""
+
+import asyncio
+import inspect
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import patch
+
+from sqlalchemy.util import await_only
+
+from postroom.connections import clients
+from postroom.connections.at_once import Awaited
+from postroom.connections.transaction import _awaited
+from postroom.errors import StoreError, StoreUnavailable
+from tests.sweep.backends import Memory
+
+# The store contract reports a deadlock as an outage.
+_STORE_ERRORS = {
+    "outage": partial(StoreUnavailable, "injected outage"),
+    "timeout": partial(StoreUnavailable, "injected timeout"),
+    "refusal": partial(StoreError, "injected refusal"),
+}
+_READS = {"read", "find", "now", "inboxes", "located", "started"}
+_WAKING = {"replay", "give", "leave"}
+
+
+class FaultyDatabase:
+    def __init__(self, backend, store, injector, *, is_async):
+        self.begin = self.transaction if is_async else self._sync_transaction
+        self._backend = backend
+        self._store = store
+        self._injector = injector
+        self._is_async = is_async
+        self._lock = asyncio.Lock()
+        self._waiters = []
+        self._subjects = {}
+        """By statement name: the message ids of the one that was built last."""
+        self._statements = []
+        """The names and subjects of the open transaction's statements."""
+
+    def store(self):
+        """Return the store as one process sees it."""
+        members = {}
+        for name in dir(self._store):
+            if not name.startswith("_"):
+                member = getattr(self._store, name)
+                is_io = inspect.iscoroutinefunction(member)
+                members[name] = partial(self._call_store, name) if is_io else member
+        for name in ("mark", "start", "keep"):
+            members[name] = partial(self._build, name)
+        self._waiters.append(committed := asyncio.Event())
+        members["wait"] = partial(self._wait, committed)
+        return SimpleNamespace(**members)
+
+    def _build(self, name, *args, **options):
+        statement = getattr(self._store, name)(*args, **options)
+        subject = args[0][0].message.id if name == "keep" else args[1]
+        self._subjects[statement.name] = subject if len(subject) <= 2 else "probe"
+        return statement
+
+    async def _call_store(self, name, *args, **options):
+        async def work():
+            async with nullcontext() if isinstance(self._backend, Memory) else self._lock:
+                result = await self._backend.perform(getattr(self._store, name)(*args, **options))
+            if name in _WAKING and result != 0:
+                self._wake()
+            return result
+
+        rows = args[1] if name in {"settle", "hold"} else ()
+        subject = "+".join(getattr(row, "entry", row).message.id for row in rows)
+        return await self._injector.call(
+            f"store.{name}", work, _STORE_ERRORS, subject=subject, lasting_effect=name not in _READS
+        )
+
+    async def _wait(self, committed, timeout):
+        async def work():
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout.total_seconds()):
+                    await committed.wait()
+            committed.clear()
+
+        await self._injector.call("store.wait", work, _STORE_ERRORS, lasting_effect=False)
+
+    def _wake(self):
+        for committed in self._waiters:
+            committed.set()
+
+    def _perform(self, work):
+        return self._backend.perform(work) if self._is_async else work
+
+    @asynccontextmanager
+    async def transaction(self):
+        backend, call = self._backend, self._injector.call
+
+        async def enter():
+            nonlocal block
+            block = backend.begin_async() if self._is_async else Awaited(backend.begin())
+            return await self._perform(block.__aenter__())
+
+        async def commit():
+            nonlocal block
+            committing, block = block, None
+            await self._perform(committing.__aexit__(None, None, None))
+            if any(name == "keep" for name, _ in self._statements):
+                self._wake()
+
+        async with self._lock:
+            block, previous, self._statements = None, self._subject(), []
+            try:
+                yield await call(
+                    "begin", enter, backend.errors, subject=previous, lasting_effect=False
+                )
+                await call("commit", commit, backend.errors, subject=self._subject())
+            except BaseException as error:
+                if block is not None:
+                    await self._perform(block.__aexit__(type(error), error, error.__traceback__))
+                raise
+
+    @contextmanager
+    def _sync_transaction(self):
+        block = self.transaction()
+        connection = await_only(block.__aenter__())
+        try:
+            yield connection
+        except BaseException as error:
+            await_only(block.__aexit__(type(error), error, error.__traceback__))
+            raise
+        await_only(block.__aexit__(None, None, None))
+
+    def _subject(self):
+        return "-".join(self._statements[0]) if self._statements else ""
+
+    async def _run(self, client, connection, statement):
+        name = statement.name or statement.sql.split()[0].lower()
+        self._statements.append((name, self._subjects.get(name, "")))
+        return await self._injector.call(
+            f"sql.{name}",
+            lambda: self._perform(client.run(connection, statement)),
+            self._backend.errors,
+            subject=self._subject(),
+            lasting_effect=False,
+        )
+
+    @contextmanager
+    def intercepting(self):
+        """Intercept the statements that Postroom runs on any connection."""
+        original = clients._client
+
+        def wrapped(cls):
+            client = original(cls)
+            awaited = client.awaited() if isinstance(client, clients.SyncClient) else client
+            run = partial(self._run, awaited)
+            if not self._is_async:
+                return client._replace(run=lambda *args: await_only(run(*args)))
+            return awaited._replace(
+                run=run, require=lambda connection: self._perform(awaited.require(connection))
+            )
+
+        for cached in (clients.sync_client, clients.async_client, _awaited):
+            cached.cache_clear()
+        with patch.object(clients, "_client", wrapped):
+            yield

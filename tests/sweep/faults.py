@@ -1,0 +1,92 @@
+"""Record the calls of a run, and fail one of them."""
+
+import asyncio
+import random
+from collections import Counter
+from contextvars import ContextVar
+from typing import NamedTuple
+
+KINDS = ("outage", "timeout", "deadlock", "refusal")
+WHILE = 25
+"""Seconds for which a lasting fault fails every call of its name; longer than a lease."""
+_REPEATS = 2
+"""Identical calls, such as idle polls, are each failed only the first times that they occur."""
+
+process = ContextVar("process", default=None)
+"""The name of the simulated process; calls from outside any process never fail."""
+
+
+class Call(NamedTuple):
+    process: str
+    name: str
+    subject: str
+    """The messages that it concerns, if known."""
+    number: int
+
+
+class Fault(NamedTuple):
+    call: Call
+    kind: str
+    when: str
+    """`once`, `while`, or `after` the call took effect."""
+
+    def __str__(self):
+        return "/".join(map(str, (*self.call, self.kind, self.when)))
+
+    @classmethod
+    def parse(cls, text):
+        *call, number, kind, when = text.split("/")
+        return cls(Call(*call, int(number)), kind, when)
+
+
+class Injector:
+    def __init__(self, clock, fault, trace):
+        self.fault = fault
+        self.possible = []
+        """Every fault that the calls of this run can have."""
+        self.began = None
+        """When the fault first occurred."""
+        self.trace = trace
+        self._clock = clock
+        self._counts = Counter()
+
+    async def call(self, name, work, errors, *, subject="", lasting_effect=True):
+        """Await `work`, or raise one of `errors`, which maps each kind to a factory.
+
+        Without `lasting_effect`, as for a read or a statement that is then rolled back, a failure
+        after the call is the same as one before it.
+        """
+        if process.get() is None:
+            return await work()
+        identity = process.get(), name, subject
+        self._counts[identity] += 1
+        call = Call(*identity, self._counts[identity])
+        if self.fault is None and call.number <= _REPEATS:
+            self.possible += [Fault(call, k, when) for k in errors for when in ("once", "while")]
+            if lasting_effect:
+                self.possible += [Fault(call, k, "after") for k in KINDS[:2] if k in errors]
+        await asyncio.sleep(random.uniform(0, 0.004))
+        if not self._fails(call):
+            self.trace(name, subject)
+            return await work()
+        self.trace(name, subject, "FAILS")
+        if self.fault.when == "after":
+            await work()
+        if self.fault.kind == "timeout":
+            await asyncio.sleep(1)
+        error = errors[self.fault.kind]()
+        raise error
+
+    def _fails(self, call):
+        if self.fault is None:
+            return False
+        if call == self.fault.call:
+            self.began = self._clock.elapsed()
+            return True
+        return self.active and call[:2] == self.fault.call[:2]
+
+    @property
+    def active(self):
+        """Whether a lasting fault is in progress."""
+        lasting = self.began is not None and self.fault.when == "while"
+        return lasting and self._clock.elapsed() < self.began + WHILE

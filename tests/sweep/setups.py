@@ -1,0 +1,44 @@
+"""The consumer configurations of the sweep: a few that contain every valid pair of options."""
+
+from itertools import combinations, product
+from typing import NamedTuple
+
+
+class Setup(NamedTuple):
+    mode: str
+    batch: str
+    versions: str
+    on_dead: str
+    handlers: str
+    processes: str
+    broker: str
+
+    def __str__(self):
+        return ",".join(self)
+
+    def is_valid(self):
+        if self.mode == "broker":  # it keeps the order only if the broker holds keys
+            return self.versions != "park-gaps" and self.broker == "keyed"
+        return self.mode == "direct" or self.batch == "single"
+
+
+_CHOICES = Setup(
+    mode=("direct", "store-first", "broker"),
+    batch=("single", "batch"),
+    versions=("unversioned", "ignore-stale", "park-gaps"),
+    on_dead=("continue", "park"),
+    handlers=("sync", "async"),
+    processes=("1", "2"),
+    broker=("queue", "keyed"),
+)
+
+
+def _pairwise():
+    valid = filter(Setup.is_valid, map(Setup._make, product(*_CHOICES)))
+    uncovered = {setup: set(combinations(setup, 2)) for setup in valid}
+    while any(uncovered.values()):
+        yield (best := max(uncovered, key=lambda setup: len(uncovered[setup])))
+        uncovered = {setup: pairs - uncovered[best] for setup, pairs in uncovered.items()}
+
+
+SETUPS = list(_pairwise())
