@@ -114,6 +114,10 @@ class Dispatcher:
             return math.inf
         return self.sweeper.next_in
 
+    def can_sweep(self) -> bool:
+        """Return False while the sweeps of its lanes fail, although rounds between them succeed."""
+        return not (self.sweeper.failing and self._leases.lanes(self.route.name))
+
     async def step(self) -> Step:
         """Run `overlap` rounds concurrently, to completion. Never sleeps."""
         rounds = (self.round() for _ in range(self._options.overlap))

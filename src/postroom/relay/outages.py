@@ -91,15 +91,19 @@ class StoreOutageGuard:
         return self.started or isinstance(error, StoreUnavailable)
 
     async def guard(
-        self, work: Callable[[], Awaitable[T]], stop: asyncio.Event, route: str | None = None
+        self,
+        work: Callable[[], Awaitable[T]],
+        stop: asyncio.Event,
+        route: str | None = None,
+        recovered: Callable[[], bool] = lambda: True,
     ) -> T | None:
         """Run `work` and return its result, or None if the database is unavailable.
 
         During a known outage, skip the work and return None after the next probe. Once `stop` is
         set, the work is tried anyway, because there is no later chance.
 
-        After a round of `route` fails, recovery is reported only when another one succeeds: the
-        lease can be renewed while the outbox table is locked or missing.
+        After a round of `route` fails, recovery is reported only when another one succeeds and
+        `recovered` agrees: the lease can be renewed while the outbox table is locked or missing.
         """
         if self._outage.active and not stop.is_set():
             await self._await_probe(stop)
@@ -117,8 +121,10 @@ class StoreOutageGuard:
             return None
         current = not self._outage.active and self._probes == probes
         if current and route is not None and route == self._failed_route:
-            self._failed_route = None
-            self._observers.emit(StoreBack(relay=self._relay))
+            self._outage.confirmed()
+            if recovered():
+                self._failed_route = None
+                self._observers.emit(StoreBack(relay=self._relay))
         return result
 
     def succeeded(self) -> None:

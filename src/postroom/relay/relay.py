@@ -213,7 +213,7 @@ class Relay:
                 self._emit_heartbeat(f"{dispatcher.route.name}-{number}")
                 last_heartbeat = now
             step = await self._store_outage.guard(
-                dispatcher.round, self._stopping, dispatcher.route.name
+                dispatcher.round, self._stopping, dispatcher.route.name, dispatcher.can_sweep
             )
             if step is None:
                 continue

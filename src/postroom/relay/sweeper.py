@@ -38,6 +38,8 @@ class Sweeper:
         self._immediately = False
         self._changed = False
         """Whether rows have changed since the last sweep began."""
+        self.failing = False
+        """Whether the last sweep failed, so that retries and scheduled messages wait."""
 
     @property
     def next_in(self) -> float:
@@ -86,7 +88,9 @@ class Sweeper:
         except StoreError:
             # Rounds sweep first, so a sweep that always fails must not block their reads.
             self._next_at = self._clock.elapsed() + self._options.sweep.total_seconds()
+            self.failing = True
             raise
+        self.failing = False
         if orphans:
             await self._compare_clocks(now)
             self._orphans_at = now + self._options.sweep.total_seconds()
