@@ -5,7 +5,7 @@ from datetime import timedelta
 
 from postroom._clock import Clock
 from postroom.diagnostics import Problem
-from postroom.errors import SchemaMismatch
+from postroom.errors import MessageTooLarge, SchemaMismatch
 from postroom.statement import Row, Scalar
 from postroom.stores.mysql.drift import PRIVILEGE_HINT, find_drift
 from postroom.stores.mysql.server import MysqlServer
@@ -21,6 +21,8 @@ from postroom.stores.sql.statements import Values
 _PACKAGE = "postroom.stores.mysql"
 _LONGEST_PREFIX = 48
 """Names have at most 64 characters, including the generated names of constraints."""
+_SAFE_PACKET = 1_000_000
+"""Statements up to this size are sent without a check of `max_allowed_packet`."""
 
 
 class _MysqlCaller(Caller):
@@ -35,6 +37,26 @@ class _MysqlCaller(Caller):
                 bound[name] = value
             else:
                 bound[name] = value.hex()
+        return bound
+
+    async def change(self, sql: str, values: Values) -> int:
+        return await self.executor.change(sql, await self._bind_checked(sql, values))
+
+    async def insert(self, sql: str, values: Values) -> int:
+        return await self.executor.insert(sql, await self._bind_checked(sql, values))
+
+    async def _bind_checked(self, sql: str, values: Values) -> Row:
+        """Refuse an oversized statement: the server would disconnect, as in an outage."""
+        bound = self.bind(values)
+        size = len(sql) + sum([len(value) for value in bound.values() if isinstance(value, str)])
+        if size > _SAFE_PACKET:
+            size += 20 * len(bound)  # numbers and quotes
+            ((limit,),) = await self.executor.rows("select @@max_allowed_packet", {})
+            if size >= int(limit):
+                raise MessageTooLarge(
+                    f"the message needs a statement of {size} bytes, but max_allowed_packet is "
+                    f"{limit}: raise it on the server to more than twice the largest message"
+                )
         return bound
 
 
