@@ -4,7 +4,7 @@ import asyncio
 import math
 import shutil
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -19,7 +19,7 @@ from postroom.broker import (
     Rewindable,
     SizeLimited,
 )
-from postroom.connections.outages import disk_full
+from postroom.connections.outages import disk_full, outage
 from postroom.consumer import Consumer
 from postroom.consumer.checks import (
     MISMATCH,
@@ -29,6 +29,9 @@ from postroom.consumer.checks import (
     split_keys_in_outbox,
     uses_other_database,
 )
+from postroom.consumer.commit_check import CommitCheck
+from postroom.consumer.executor import executor_for
+from postroom.consumer.failures import own_reason
 from postroom.diagnostics import Diagnosable, Problem, SubscriptionChecker
 from postroom.errors import (
     BrokerUnavailable,
@@ -458,6 +461,22 @@ async def database_mismatch(consumer: Consumer) -> Finding | None:
     except PostroomError as error:
         return Finding(about=about, problem=error.reason, fix=MISMATCH_FIX)
     return Finding(about=about, problem=MISMATCH, fix=MISMATCH_FIX)
+
+
+async def missing_commit(consumer: Consumer) -> Finding | None:
+    """Report a consumer whose `begin` does not commit or roll back; it writes one test row."""
+    if not any(True for _ in consumer.handlers):
+        return None
+    about = f"consumer {consumer.name}"
+    with closing(executor_for(consumer)) as executor:
+        try:
+            problem = await CommitCheck(consumer, executor).problem(wait_for_store=True)
+        except Exception as error:  # noqa: BLE001 - any error of the user's `begin`
+            fix = _FIX_OUTAGE if outage(error) else "check the grants of the role of `begin`"
+            return Finding(about=about, problem=outage(error) or own_reason(error), fix=fix)
+    if problem is None:
+        return None
+    return Finding(about=about, problem=problem.problem, fix=problem.fix)
 
 
 async def mismatch_after_commit(

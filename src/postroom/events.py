@@ -291,6 +291,19 @@ class BatchDivided(Event):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class LockWait(Event):
+    """The consumer waits for another transaction; repeated `within` that time while it does.
+
+    With `stalled`, a statement is blocked. Otherwise one key waits and the others continue.
+    """
+
+    consumer: str
+    reason: str
+    stalled: bool
+    within: timedelta
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Acknowledged(Event):
     """The message was acknowledged to the broker."""
 

@@ -132,16 +132,19 @@ class Inbox:
             async with begin() as connection:
                 try:
                     guard = await self.mark(join(connection), message_id)
-                except Exception as error:
-                    await discard_if_read_only(connection, error)
+                    if guard is None:
+                        tracer().duplicate(message_id, self._consumer)
+                        return False
+                    with guard:
+                        await effect(connection)
+                    await guard.require()
+                except BaseException as error:
+                    failure = error
+                    if guard is None:
+                        await discard_if_read_only(connection, error)
                     raise
-                if guard is None:
-                    tracer().duplicate(message_id, self._consumer)
-                    return False
-                with guard:
-                    await effect(connection)
-                await guard.require()
                 return True
+            raise failure  # noqa: TRY301 - `begin` suppressed it, and the caller would acknowledge
         except BaseException:
             if guard is not None and guard.exposed:
                 # A committed inbox row would make the retry look like a duplicate.

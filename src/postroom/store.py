@@ -31,6 +31,7 @@ __all__ = [
     "QuickStats",
     "RelayStatus",
     "Searchable",
+    "StartLookup",
     "Stats",
     "Store",
     "StoreFeatures",
@@ -603,6 +604,15 @@ class InboxLookup(Protocol):
 
         Must be fast for any table size.
         """
+        ...
+
+
+@runtime_checkable
+class StartLookup(Protocol):
+    """Optional: a store through which a consumer checks that its `begin` commits."""
+
+    async def started(self, consumer: str, message_id: str) -> bool:
+        """Return whether a `start` of this message is committed."""
         ...
 
 

@@ -138,6 +138,8 @@ class Billing:
 
         observed = [consumer.within(observers=[observe]) for consumer in consumers]
         running = [asyncio.ensure_future(one.run(self.broker, stop)) for one in observed]
+        for task in running:
+            task.add_done_callback(lambda _: happened.set())
         try:
             async with asyncio.timeout(120):
                 while not until() and not any(task.done() for task in running):

@@ -129,7 +129,7 @@ async def test_a_planned_end_counts_no_start_of_what_has_not_begun(simple: Billi
     await simple.consumer(batch=5, concurrency=4, mode="direct").run(simple.broker, stop)
 
     assert len(simple.effects()) == 5
-    assert simple.query("select count(*) from postroom_start") == [(5,)]
+    assert simple.query("select count(*) from postroom_start where attempt = 1") == [(5,)]
 
 
 async def _taken_and_left(billing: Billing, *orders: OrderPlaced) -> None:

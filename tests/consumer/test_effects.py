@@ -149,10 +149,11 @@ async def test_the_consumer_stops_in_order(simple: Billing) -> None:
     release = asyncio.Event()
     begun = asyncio.Event()
     stop = asyncio.Event()
+    store = MemoryStore()
     consumer = Consumer(
         "waiting",
-        begin=MemoryStore().begin,
-        store=MemoryStore(),
+        begin=store.begin,
+        store=store,
         observers=[simple.events.append],
         concurrency=1,
     )

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -154,8 +154,9 @@ async def test_an_early_version_waits_for_the_one_before_it(
     assert await rows(either) == []
 
 
-async def test_what_waits_says_for_what(simple: Billing) -> None:
+async def test_what_waits_says_for_what(simple: Billing, monkeypatch) -> None:
     """Nothing else stands behind it: neither its key nor another."""
+    monkeypatch.setattr(simple.store, "_clock", ManualClock(datetime.now(UTC)))  # never due
     await simple.publish(
         *versions("ann", (1, 3)), _message(OrderPlaced("ann", 99)), *versions("bob", (1,))
     )

@@ -223,7 +223,10 @@ async def test_the_cure_for_a_full_disk_is_space(tmp_path: Path, begin: Begin, c
 
 
 async def test_effects_in_another_database_are_warned_of_before_anything_fails() -> None:
-    store, own, warned = MemoryStore(), MemoryStore(), list[str]()
+    class ThirdPartyStore(MemoryStore):
+        started = None  # without `StartLookup`, the consumer cannot refuse to start
+
+    store, own, warned = ThirdPartyStore(), MemoryStore(), list[str]()
 
     def note(event: events.Event) -> None:
         if isinstance(event, events.Warned):

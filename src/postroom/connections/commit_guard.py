@@ -25,7 +25,9 @@ from postroom.statement import Executor, Statement
 from postroom.store import Writer, driver_of
 
 _SETTING = "scram_iterations"
-_IS_MARKED = Statement("select 1 where current_setting('postroom.marked', true) = 'on'", [{}])
+_IS_MARKED = Statement(
+    "select 1 where current_setting('postroom.marked', true) = 'on'", [{}], "is-marked"
+)
 _RELEASE = "release"
 """The name of a marker that releases a savepoint."""
 ENDED = (
@@ -164,7 +166,7 @@ async def _mark_with_id(joined: JoinedTransaction) -> Statement:
         return int(await read(executor) == first)
 
     first = await joined.run(Statement(mssql.TRANSACTION_ID, [{}], steps=read))
-    return Statement(mssql.TRANSACTION_ID, [{}], steps=is_same)
+    return Statement(mssql.TRANSACTION_ID, [{}], "is-marked", steps=is_same)
 
 
 def _undone(statement: Statement, savepoints: SavepointSql) -> Statement:

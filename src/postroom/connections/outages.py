@@ -54,6 +54,9 @@ _LOST = "the connection to the database was lost"
 _NOT_REACHED = "the database could not be reached"
 _CLOSED = "the connection pool is closed"
 _NO_CONNECTION = "timed out waiting for a free connection of the pool"
+_MYSQL_DATA = {1118, 1153, 1292, 1300, 1301, 1366, 1644, 3819, 4025}
+_MSSQL_DATA = {511, 547, 1946, 2628, 8115, 8152, 50000}
+_STATEMENT = "_postroom_statement"
 _RECONNECT = "8s2b"
 """SQLAlchemy's error code for using an invalidated connection before a rollback."""
 
@@ -144,7 +147,38 @@ def caused_by_server(error: BaseException) -> bool:
     """
     # 25P03 ends a transaction that was idle for too long, as in a process that was frozen.
     in_class = (code_of(error) or "").startswith(("XX", "53", "55", "57", "25P03"))
-    return in_class or mysql_errors.interrupted(mysql_number(error))
+    interrupted = _sqlite_code(error) == sqlite3.SQLITE_INTERRUPT
+    return in_class or interrupted or mysql_errors.interrupted(mysql_number(error))
+
+
+def caused_by_data(error: BaseException) -> bool:
+    """Return whether a type, limit, constraint or trigger rejected a statement's values."""
+    original = _original(error)
+    return (
+        (code_of(error) or "").startswith(("22", "23", "54", "P0"))
+        or _sqlite_code(error) in (sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_CONSTRAINT)
+        or mysql_number(error) in _MYSQL_DATA
+        or _mssql_number(error) in _MSSQL_DATA
+        or isinstance(original, ValueError | OverflowError)
+        or _is(original, "DataError")
+        or _is(original, "IntegrityError")
+    )
+
+
+def failed_statement(error: BaseException) -> str | None:
+    """Return the name of the Postroom statement that raised the error or one of its causes."""
+    return next(filter(None, (vars(cause).get(_STATEMENT) for cause in _causes(error))), None)
+
+
+def explain_commit(error: Exception) -> None:
+    """Name `commit` as the failed statement, unless a flush or a hook before it failed."""
+    coded = code_of(error) or _sqlite_code(error) or mysql_number(error) or _mssql_number(error)
+    if (coded or outage(error)) and not getattr(error, "statement", None):
+        vars(error).setdefault(_STATEMENT, "commit")
+
+
+def _sqlite_code(error: BaseException) -> int:
+    return (getattr(_original(error), "sqlite_errorcode", None) or 0) & 0xFF
 
 
 def mysql_number(error: BaseException) -> int | None:
@@ -157,7 +191,7 @@ def _mssql_number(error: BaseException) -> int | None:
 
 
 def explain(error: Exception, statement: Statement) -> None:
-    """Add a note with the fix to the error of a Postroom statement whose tables are missing.
+    """Record the statement for `failed_statement`, and add the fix if its tables are missing.
 
     Errors from SQLAlchemy's preceding flush of the caller's objects are left unchanged. Raises
     NoTransaction if the statement was ignored because the transaction had already failed.
@@ -166,6 +200,8 @@ def explain(error: Exception, statement: Statement) -> None:
     code = sqlstate(original)
     if failed(code):
         raise FailedTransaction(FAILED) from error
+    if statement.name and _is_ours(error, statement):
+        vars(error)[_STATEMENT] = statement.name
     at_fault = (
         getattr(original, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR
         or missing(code)

@@ -22,7 +22,7 @@ class SubscriptionState:
         self.ended: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         """Resolves to the reason, or fails with a permanent error."""
         self.progressed = False
-        """Whether any delivery was processed during this subscription."""
+        """Whether the broker has received the result of any delivery of this subscription."""
 
     def end(self, reason: str) -> None:
         """End the subscription because of a transient problem."""
@@ -72,16 +72,19 @@ class Acknowledger:
 
     async def requeue(self, delivery: Delivery, reason: str) -> None:
         """Requeue the delivery without counting an attempt, and end the subscription."""
-        await self.send(delivery, delivery.release())
+        await self.send(delivery, delivery.release(), is_progress=False)
         self.subscription.end(reason)
 
-    async def send(self, delivery: Delivery, reply: Awaitable[None]) -> bool:
+    async def send(
+        self, delivery: Delivery, reply: Awaitable[None], *, is_progress: bool = True
+    ) -> bool:
         """Await an `ack`, `retry`, `release` or `reject`; return whether it succeeded."""
         try:
             await reply
         except (DeliveryLost, BrokerUnavailable) as error:
             self.report_lost(delivery, error)
             return False
+        self.subscription.progressed |= is_progress
         return True
 
     def report_lost(self, delivery: Delivery, error: PostroomError) -> None:

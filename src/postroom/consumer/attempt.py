@@ -4,11 +4,17 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 
 from postroom import events
 from postroom._cache import BoundedCache
 from postroom.connections import outage, persistently_async
+from postroom.connections.outages import (
+    caused_by_data,
+    caused_by_server,
+    conflict,
+)
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.deduplication import (
     BatchFailedError,
@@ -17,7 +23,14 @@ from postroom.consumer.deduplication import (
     NotBegunError,
     is_cancelled,
 )
-from postroom.consumer.failures import AmbiguousError, OutageClassifier, pause_reason, reason_of
+from postroom.consumer.failures import (
+    AmbiguousError,
+    OutageClassifier,
+    own_reason,
+    pause_reason,
+    reason_of,
+)
+from postroom.consumer.locks import LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.result import Result
@@ -42,7 +55,14 @@ class Unavailable:
     reason: str
 
 
-AttemptOutcome = Result | Failed | Unavailable
+@dataclass(frozen=True, slots=True)
+class Locked:
+    """Another transaction has locked the message's inbox row, so only its key must wait."""
+
+    delay: timedelta
+
+
+AttemptOutcome = Result | Failed | Unavailable | Locked
 
 
 def _record(span: ProcessSpan, outcome: AttemptOutcome) -> str:
@@ -51,7 +71,7 @@ def _record(span: ProcessSpan, outcome: AttemptOutcome) -> str:
         return outcome.value
     if isinstance(outcome, Unavailable):
         return "unavailable"
-    if isinstance(outcome.error, VersionGapError):
+    if isinstance(outcome, Locked) or isinstance(outcome.error, VersionGapError):
         return "waiting"
     span.fail(outcome.error)
     return "failed"
@@ -161,6 +181,7 @@ class CrashLoopGuard:
             try:
                 started = await self._database.write_each(starts) if fresh else 0
             except Exception:
+                self._ended.update(fresh.values())
                 return next(iter(names))  # the single-message path reports the error
             self._started.update(dict.fromkeys(list(fresh.values())[:started]))
             if started < len(fresh):
@@ -192,6 +213,7 @@ class CrashLoopGuard:
                         name, attempt, most=self._max_starts if alone else self._max_starts - 1
                     )
                 except Exception as error:
+                    self._ended.add(name)  # the start may be committed, and no handler follows
                     return Unavailable(pause_reason(error))
                 if allowed:
                     return await self._run_and_reset(name, work, marked=marked)
@@ -267,16 +289,18 @@ class AttemptRunner:
         if its id does not. Unless `is_head` is true, an earlier message of its key may be stored in
         the inbox, in which case this one is stored behind it.
         """
+        if (reason := await self._database.unverified()) is not None:
+            return Unavailable(reason)
         span = tracer().process(message, attempt, self._consumer, self._driver)
         ended = "interrupted"
         try:
+            work = partial(self._attempt, message, attempt, is_head, span, suspect=suspect)
             if suspect:
-                work = partial(self._attempt, message, attempt, is_head, span)
                 outcome = await self._crash_loops.run(
                     name or message.id, attempt, work, marked=name is None
                 )
             else:
-                outcome = await self._attempt(message, attempt, is_head, span)
+                outcome = await work()
             ended = _record(span, outcome)
         except BaseException as error:
             span.fail(error)
@@ -292,7 +316,8 @@ class AttemptRunner:
 
         Otherwise nothing has taken effect, and the result is the index of a message to attempt
         alone. None in `messages` stands for one that the caller wants attempted alone. `suspects`
-        maps indexes to the ids of messages that may have crashed a process.
+        maps indexes to the ids of messages that may have crashed a process. Raises LockTimeoutError
+        if another transaction has locked one of the inbox rows.
         """
         began = self._clock.elapsed()
         calls: dict[str, Call] = {}
@@ -301,7 +326,7 @@ class AttemptRunner:
             if call is None or call.message.id in calls:
                 return index
             calls[call.message.id] = call
-        work = partial(self._apply_batch, [*calls.values()], is_head)
+        work = partial(self._apply_batch, [*calls.values()], is_head, bool(suspects))
         alone = await (self._crash_loops.run_batch(suspects, work) if suspects else work())
         if alone is None:
             seconds, consumer = self._clock.elapsed() - began, self._consumer
@@ -319,13 +344,15 @@ class AttemptRunner:
         self._outages.forget(message.id)
 
     async def _attempt(
-        self, message: Message, attempt: int, is_head: bool, span: ProcessSpan
+        self, message: Message, attempt: int, is_head: bool, span: ProcessSpan, *, suspect: bool
     ) -> AttemptOutcome:
         began = self._clock.elapsed()
-        outcome = await self._apply(message, attempt, is_head, span)
+        outcome = await self._apply(message, attempt, is_head, span, suspect=suspect)
         # `ignore` never applies to Unavailable: ignoring an outage would lose the effect.
         if isinstance(outcome, Failed) and self._failures.action(outcome.error) == "ignore":
-            outcome = await self._apply(message, attempt, is_head, span, ignored=True)
+            outcome = await self._apply(
+                message, attempt, is_head, span, suspect=suspect, ignored=True
+            )
         if outcome is Result.DUPLICATE and message.id in self._active.stored:
             outcome = Result.STORED  # stored while it waited for its transaction
         if isinstance(outcome, Result):
@@ -339,18 +366,20 @@ class AttemptRunner:
         is_head: bool,
         span: ProcessSpan,
         *,
+        suspect: bool,
         ignored: bool = False,
     ) -> AttemptOutcome:
-        try:
+        def decode_and_apply() -> Awaitable[Result]:
+            # For each try, because a handler may change its event.
             handler, event = (
                 (None, None) if ignored else self._handlers.of(message, self._max_bytes)
             )
-            return await persistently_async(
-                lambda: self._deduplicator.apply(
-                    handler, event, message, attempt, is_head=is_head, span=span
-                ),
-                self._clock,
+            return self._deduplicator.apply(
+                handler, event, message, attempt, is_head=is_head, suspect=suspect, span=span
             )
+
+        try:
+            return await persistently_async(decode_and_apply, self._clock)
         except BaseException as error:
             if is_cancelled() or isinstance(error, KeyboardInterrupt):
                 raise
@@ -373,12 +402,23 @@ class AttemptRunner:
             return None
         return Call(handler, event, message, 1)
 
-    async def _apply_batch(self, calls: Sequence[Call], is_head: bool) -> int | None:
+    async def _apply_batch(self, calls: Sequence[Call], is_head: bool, suspect: bool) -> int | None:
         messages = [call.message for call in calls]
         span, spans = tracer().process_batch(messages, self._consumer, self._driver)
-        work = partial(
-            self._deduplicator.apply_batch, calls, is_head=is_head, span=span, spans=spans
-        )
+        used = False
+
+        def work() -> Awaitable[bool]:
+            nonlocal used
+            for index, call in enumerate(calls if used else ()):
+                try:  # the handlers of the last try may have changed their events
+                    _, call.event = self._handlers.of(call.message, self._max_bytes)
+                except Exception as error:
+                    raise BatchFailedError(index) from error
+            used = True
+            return self._deduplicator.apply_batch(
+                calls, is_head=is_head, suspect=suspect, span=span, spans=spans
+            )
+
         ended = "interrupted"
         try:
             if await persistently_async(work, self._clock):
@@ -390,7 +430,7 @@ class AttemptRunner:
         except BatchFailedError as failure:
             error = failure.__cause__ or failure
             span.fail(error)
-            if is_cancelled() or isinstance(error, KeyboardInterrupt):
+            if is_cancelled() or isinstance(error, KeyboardInterrupt | LockTimeoutError):
                 raise error from None
             ended, reason, index = "divided", reason_of(error), failure.index
         finally:
@@ -414,17 +454,17 @@ class AttemptRunner:
             event = events.Duplicate(consumer=self._consumer, message=message, stale=stale)
         self._observers.emit(event)
 
-    async def _classify(self, message: Message, error: BaseException) -> Failed | Unavailable:
+    async def _classify(self, message: Message, error: BaseException) -> AttemptOutcome:
         """Attribute the error to the message or to an outage, by `OutageClassifier`'s rules."""
-        suspected = outage(error)
+        suspected, has_rule = outage(error), self._failures.names(error)
+        is_own = self._database.note_failure(error)
         if isinstance(error, NotBegunError):
             error, has_rule = error.__cause__ or error, False
-            # The handler has not run, so it cannot have caused this outage error.
-            if suspected is not None:
-                return Unavailable(printable(suspected))
-            suspected = reason_of(error)
-        else:
-            has_rule = self._failures.names(error)
+            if suspected is not None or not caused_by_data(error):
+                return await self._not_begun(message, error, is_own)
+            suspected = own_reason(error)
+        elif is_own and not caused_by_data(error):
+            suspected, has_rule = suspected or own_reason(error), False
         if suspected is not None:
             if not has_rule and self._outages.is_first(message.id):
                 return Unavailable(printable(suspected))
@@ -436,6 +476,20 @@ class AttemptRunner:
         if self._failures.action(error) == "pause":
             return Unavailable(reason_of(error))
         return Failed(error)
+
+    async def _not_begun(
+        self, message: Message, error: BaseException, is_own: bool
+    ) -> Locked | Unavailable:
+        """Return what waits after a failure that neither the handler nor the data has caused."""
+        database = self._database
+        timed_out = is_own and (conflict(error) or caused_by_server(error))
+        if not (
+            database.locks.has_row_locks and (timed_out or isinstance(error, LockTimeoutError))
+        ):
+            return Unavailable(printable(outage(error) or own_reason(error)))
+        if (reason := await self._check(database.probe())) is not None:
+            return Unavailable(reason)
+        return Locked(database.locks.postpone(message))
 
     async def _check(self, check: Awaitable[str | None]) -> str | None:
         """Return why the database cannot be used now, whether the error is transient or not."""

@@ -10,17 +10,21 @@ import math
 import time
 from collections.abc import Awaitable, Collection, Mapping, Sequence
 from contextlib import suppress
-from datetime import timedelta
+from dataclasses import replace
+from datetime import datetime, timedelta
 
 from postroom import events
 from postroom._tasks import task_group
-from postroom.consumer.attempt import AttemptRunner, Failed, Unavailable
+from postroom.consumer.attempt import AttemptRunner, Failed, Locked, Unavailable
+from postroom.consumer.catch_up import CatchUp
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import AmbiguousError, pause_reason, retry_event
+from postroom.consumer.locks import LOCKED
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.versions import (
     FIRST_GAP_RETRY,
+    GapWait,
     VersionGapError,
     VersionTracker,
     waits_for_version,
@@ -43,6 +47,8 @@ from postroom.store import Query, Store, inbox_route
 
 _IMMEDIATELY = timedelta(0)
 _MAX_DELAY = timedelta(seconds=30)
+_LAG_INTERVAL = timedelta(seconds=5)
+"""The longest time for which the broker's backlog is not queried again."""
 _PAGE = 200
 
 
@@ -61,12 +67,15 @@ class GapScheduler:
         database: ConsumerDatabase,
         versions: VersionTracker,
         *,
+        catch_up: CatchUp,
         observers: Observers,
     ) -> None:
         """Read from `store`, and write through the consumer's own transactions."""
         self._consumer = consumer
         self._store = store
         self._versions = versions
+        self._catch_up = catch_up
+        self._first_check: datetime | None = None
         self._database = database
         self._observers = observers
         self._stored: asyncio.Queue[Message] = asyncio.Queue()
@@ -105,14 +114,21 @@ class GapScheduler:
         now = await self._store.now()
         if not gap.is_recorded_in(entry.error):
             self._observers.emit(events.Stored(consumer=self._consumer, message=entry.message))
-        since = gap.since(entry.error) or now
-        left = since + self._versions.max_wait - now
-        delay = min(max(now - since, FIRST_GAP_RETRY), _MAX_DELAY)
-        if gap.too_large or left <= timedelta(0):
+        since, used, counted_until = gap.wait_in(entry.error) or GapWait(now, _IMMEDIATELY, now)
+        patience = self._versions.max_wait
+        interval = min(patience / 10, FIRST_GAP_RETRY if gap.too_large else _LAG_INTERVAL)
+        period = await self._catch_up.period(entry.message, now, interval)
+        if period is not None:
+            used += max(period.end - max(period.start, counted_until), _IMMEDIATELY)
+            counted_until = max(period.end, counted_until)
+        self._first_check = self._first_check or now
+        waited = now - max(since, self._first_check)
+        delay = min(max(waited, FIRST_GAP_RETRY), _MAX_DELAY)
+        if period is not None and (used >= patience or (gap.too_large and period.end >= since)):
             delay = min(delay, await self._skip_gap(entry))
         else:
-            delay = min(delay, max(left, _IMMEDIATELY))
-        return gap.waiting(delay, since)
+            delay = min(delay, max(patience - used, interval, FIRST_GAP_RETRY))
+        return gap.waiting(delay, GapWait(since, used, counted_until))
 
     async def _skip_gap(self, entry: Entry) -> timedelta:
         """Skip the versions missing before the lowest stored one; return the next retry delay."""
@@ -302,6 +318,8 @@ class InboxWorker:
         match await self._attempts.attempt(message, attempt, suspect=suspect):
             case Unavailable(reason=reason):
                 return _UNFINISHED if self._database.stopping else BrokerUnavailable(reason)
+            case Locked(delay=delay):
+                return Retry(delay=delay, error=LOCKED, attempted=False)
             case Failed(error=VersionGapError() as gap):
                 return await self._wait(entry, gap)
             case Failed(error=error):
@@ -334,6 +352,7 @@ class Backlog:
         *,
         capacity: asyncio.Semaphore,
         active: ActiveTasks,
+        catch_up: CatchUp,
         observers: Observers,
     ) -> None:
         """Handle stored messages like deliveries, sharing the concurrency limit `capacity`."""
@@ -343,7 +362,9 @@ class Backlog:
                 f"consumer {name} cannot process its stored messages through a "
                 f"{type(store).__name__}; pass the store itself, or use mode='broker'"
             )
-        self._gaps = GapScheduler(name, store, database, versions, observers=observers)
+        self._gaps = GapScheduler(
+            name, store, database, versions, catch_up=catch_up, observers=observers
+        )
         self._worker = InboxWorker(
             options,
             database,
@@ -371,21 +392,27 @@ class Backlog:
             await self._worker.end()
 
 
-async def has_stored_messages(options: ConsumerOptions, stop: asyncio.Event) -> bool:
-    """Return whether the inbox has stored messages, as it may after a change of `mode`.
+async def wait_for_stored_messages(options: ConsumerOptions, stop: asyncio.Event) -> bool:
+    """Wait until the inbox needs a worker in the mode `broker`; return False if `stop` is first.
 
-    Waits while the database is unavailable.
+    Another mode may have left messages there, and a producer's route may write to it at any time.
     """
-    store = options.store
+    store, query = options.store, Query(route=inbox_route(options.name))
+    if any(options.name in route.consumers for route in options.routes or ()):
+        return True
     while isinstance(store, Store) and not stop.is_set():
+        interval = options.lease / 3
         try:
-            return bool(await store.find(Query(route=inbox_route(options.name)), limit=1))
+            if await store.find(query, limit=1):
+                return True
+            query = replace(query, states=(State.READY, State.SCHEDULED, State.WAITING))
         except StoreUnavailable:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(options.poll.total_seconds()):
-                    await stop.wait()
-        except StoreError:
-            break  # not open, or not readable: this consumer stored nothing there
+            interval = options.poll
+        except StoreError:  # this mode works without an open or readable store
+            interval = options.lease * 4
+        with suppress(TimeoutError):
+            async with asyncio.timeout(interval.total_seconds()):
+                await stop.wait()
     return False
 
 

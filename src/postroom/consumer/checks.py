@@ -1,9 +1,7 @@
 """Detect setup mistakes that lose or reorder messages; used at run time and by `doctor`."""
 
-import math
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import suppress
 from datetime import timedelta
 from itertools import combinations
 
@@ -15,11 +13,12 @@ from postroom.consumer.executor import HandlerTransaction, executor_for
 from postroom.consumer.failures import inbox_error, reason_of, warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.diagnostics import Problem, SubscriptionChecker
-from postroom.errors import StoreError, StoreUnavailable
+from postroom.errors import StoreUnavailable
 from postroom.message import Message
 from postroom.observers import Observers
 from postroom.route import Routes
-from postroom.store import Local, Located, Query, Store, driver_of, inbox_route
+from postroom.statement import Statement
+from postroom.store import Local, Located, Query, Store, driver_of
 
 _SAMPLE = 200
 _ONE_TOPIC_FIX = (
@@ -116,7 +115,6 @@ def _orders_across_topics(broker: object) -> bool:
 
 MISMATCH = "it commits to a different database than its store, so failed messages are never retried"
 MISMATCH_FIX = "point the consumer's `begin` and `store` at the same database"
-_RECENT = timedelta(seconds=10)
 
 
 async def has_recent_activity(store: Store, consumer: str, *, within: timedelta) -> bool:
@@ -129,6 +127,13 @@ async def has_recent_activity(store: Store, consumer: str, *, within: timedelta)
     return any(one.consumer == consumer and one.last_at >= since for one in known)
 
 
+async def location_query(store: object) -> Statement | None:
+    """Return a statement that affects a row only in the store's database, if it has one."""
+    if isinstance(store, Local):
+        return store.here()
+    return await store.located() if isinstance(store, Located) else None
+
+
 async def uses_other_database(options: ConsumerOptions) -> bool:
     """Return whether the consumer's transactions certainly use another database than its store.
 
@@ -136,11 +141,7 @@ async def uses_other_database(options: ConsumerOptions) -> bool:
     and otherwise SettingsError or SchemaMismatch.
     """
     store = options.store
-    if isinstance(store, Local):
-        here = store.here()
-    elif isinstance(store, Located):
-        here = await store.located()
-    else:
+    if (here := await location_query(store)) is None:
         return False
     executor = executor_for(options)
 
@@ -158,38 +159,3 @@ async def uses_other_database(options: ConsumerOptions) -> bool:
         raise inbox_error(options.name, error) from error
     finally:
         executor.close()
-
-
-class DatabaseMismatchCheck:
-    """Checks that the store can see the rows that the consumer's own transactions wrote."""
-
-    def __init__(self, options: ConsumerOptions, observers: Observers) -> None:
-        """Check the consumer's store, and send warnings to the observers."""
-        self._store = options.store
-        self._clock = options.clock
-        self._consumer = options.name
-        self._observers = observers
-        self._next_check = -math.inf
-
-    async def check(self, message: Message) -> None:
-        """Warn if the store cannot find a just-stored message, which would never be handled."""
-        now = self._clock.elapsed()
-        if now < self._next_check or not isinstance(self._store, Store):
-            return
-        self._next_check = now + _RECENT.total_seconds()
-        # The inbox worker reports an unusable store.
-        with suppress(StoreError):
-            visible = await self._is_visible(self._store, message)
-            if visible is not None:
-                self._next_check = math.inf
-            if visible is False:
-                self._observers.emit(warning(self._consumer, MISMATCH, MISMATCH_FIX))
-
-    async def _is_visible(self, store: Store, message: Message) -> bool | None:
-        """Return whether the store sees the message; None if the result is inconclusive."""
-        consumer = self._consumer
-        query = Query(ids=(message.id,), route=inbox_route(consumer))
-        if await store.find(query, limit=1):
-            return True
-        # It may already have been handled.
-        return None if await has_recent_activity(store, consumer, within=_RECENT) else False

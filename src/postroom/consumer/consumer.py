@@ -1,13 +1,15 @@
 """`Consumer`: receive messages, handle each in a transaction, and acknowledge it."""
 
 import asyncio
+from contextlib import nullcontext
 
 from postroom import events
 from postroom._tasks import task_group
 from postroom.broker import Delivery, Subscriber
 from postroom.consumer.ack import Acknowledger
 from postroom.consumer.attempt import AttemptRunner
-from postroom.consumer.backlog import Backlog, has_stored_messages
+from postroom.consumer.backlog import Backlog, wait_for_stored_messages
+from postroom.consumer.catch_up import CatchUp
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.delivery import DeliveryProcessor
 from postroom.consumer.failures import reason_of
@@ -49,7 +51,7 @@ class Consumer(ConsumerOptions):
     async def step(self, delivery: Delivery) -> Result:
         """Handle one delivery, then acknowledge, retry, release or reject it."""
         if self._stepping is None:
-            self._stepping = _Runtime(self, asyncio.Event())
+            self._stepping = _Runtime(self, asyncio.Event(), stepping=True)
         return await self._stepping.step(delivery)
 
     def close(self) -> None:
@@ -66,7 +68,14 @@ _STOP_TIMEOUT = 3.0
 class _Runtime:
     """Runs a consumer's handlers until `stop` is set."""
 
-    def __init__(self, options: ConsumerOptions, stop: asyncio.Event, driver: str = "") -> None:
+    def __init__(
+        self,
+        options: ConsumerOptions,
+        stop: asyncio.Event,
+        driver: str = "",
+        *,
+        stepping: bool = False,
+    ) -> None:
         """Build the components; no more handlers can be registered after this."""
         options.check()
         options.handlers.complete = True
@@ -78,7 +87,8 @@ class _Runtime:
         self._identify = IdResolver(options.ids)
         self._acks = Acknowledger(options.name, self._observers)
         self._versions = VersionTracker(options.store, options.name, options.versions)
-        self._database = ConsumerDatabase(options)
+        self._database = ConsumerDatabase(options, self._observers, stepping=stepping)
+        self._catch_up = CatchUp(options)
         self._attempts = AttemptRunner(
             options,
             self._database,
@@ -129,9 +139,12 @@ class _Runtime:
                     emit(events.Subscribed(consumer=options.name))
                 else:
                     group.create_task(self._run_subscription(broker))
+                watching = group.create_task(self._watch_database(subscribes=broker is not None))
                 try:
-                    await self._stop.wait()
+                    with self._catch_up.receiving() if broker is None else nullcontext():
+                        await self._stop.wait()
                 finally:
+                    watching.cancel()
                     # Also on cancellation (Ctrl-C), before the task group waits for its tasks.
                     self._database.stopping = True
         except Exception as error:
@@ -149,9 +162,16 @@ class _Runtime:
         """Stop the threads that run sync handlers."""
         self._database.executor.close()
 
+    async def _watch_database(self, *, subscribes: bool) -> None:
+        if not subscribes:  # the inbox worker would only pause for a wrong `begin`
+            await self._database.unverified()
+        await self._database.locks.watch()
+
     async def _run_backlog(self) -> None:
-        """Process stored messages; in the mode `broker`, only if another mode left some."""
-        if self._options.mode != "broker" or await has_stored_messages(self._options, self._stop):
+        """Process stored messages; in the mode `broker`, only once there are some."""
+        if self._options.mode != "broker" or await wait_for_stored_messages(
+            self._options, self._stop
+        ):
             await Backlog(
                 self._options,
                 self._database,
@@ -159,6 +179,7 @@ class _Runtime:
                 self._versions,
                 capacity=self._capacity,
                 active=self._active,
+                catch_up=self._catch_up,
                 observers=self._observers,
             ).run(self._stop)
 
@@ -171,4 +192,5 @@ class _Runtime:
             acks=self._acks,
             capacity=self._capacity,
             active=self._active,
+            catch_up=self._catch_up,
         ).run(broker, self._stop)

@@ -2,21 +2,33 @@
 
 import asyncio
 import time
-from collections.abc import Awaitable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import nullcontext
+from datetime import UTC, datetime
+from typing import TypeVar
 
 from postroom.connections import outage
-from postroom.connections.outages import caused_by_server, read_only
-from postroom.consumer.executor import HandlerTransaction, executor_for
-from postroom.consumer.failures import inbox_error, reason_of
+from postroom.connections.outages import (
+    caused_by_data,
+    caused_by_server,
+    failed_statement,
+    read_only,
+)
+from postroom.consumer.commit_check import NOT_VISIBLE, OTHER_DATABASE, CommitCheck, probe_id
+from postroom.consumer.executor import HandlerTransaction, Work, executor_for, rolled_back
+from postroom.consumer.failures import inbox_error, own_reason, pause_reason, warning
+from postroom.consumer.locks import LockWaits
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import SettingsError, StoreUnavailable, printable
 from postroom.inbox import Inbox
 from postroom.message import Message
+from postroom.observers import Observers
 from postroom.statement import Statement
-from postroom.store import Kept
+from postroom.store import Addressed, Kept, Writer, inbox_route
+from postroom.tracing import NO_SPAN, ProcessSpan
 
-_PROBE = Message(id="postroom-probe", type="postroom.probe", payload=b"")
+T = TypeVar("T")
+
 _MAX_DISCARDS, _DISCARD_SECONDS = 32, 0.5
 """How many read-only connections one probe removes from the pool, and for how long."""
 _TIMED_OUT = (
@@ -25,25 +37,72 @@ _TIMED_OUT = (
 )
 
 
-class _RollBack(Exception):
-    """Raised to roll back a successful probe."""
+def _probe_message() -> Message:
+    return Message(type="postroom.probe", payload=b"{}")
+
+
+_PROBES: Mapping[str, Callable[[Writer, str], Statement]] = {
+    "mark": lambda store, name: store.mark(name, probe_id()),
+    "mark-behind": lambda store, name: store.mark(name, probe_id(), key=probe_id()),
+    "keep": lambda store, name: store.keep([Kept(name, _probe_message())]),
+    "insert": lambda store, name: store.insert([Addressed(inbox_route(name), _probe_message())]),
+    "cancel": lambda store, _: store.cancel([_probe_message().id]),
+    "move": lambda store, _: store.move([_probe_message().id], datetime.now(UTC)),
+    "start": lambda store, name: store.start(name, probe_id(), 0, most=1),
+    "advance": lambda store, name: store.advance(name, probe_id(), 1),
+    "advance-by-one": lambda store, name: store.advance(name, probe_id(), 1, gapless_from=1),
+    "passed": lambda store, name: store.passed(name, probe_id(), 1),
+    "hurry": lambda store, name: store.hurry(name, probe_id(), up_to=1),
+}
+"""By name: each statement with values that belong to no message."""
+_GUARD_CHECKS = {"release", "is-marked"}
 
 
 class ConsumerDatabase:
     """The database that a consumer's `begin` opens."""
 
-    def __init__(self, options: ConsumerOptions) -> None:
+    def __init__(
+        self,
+        options: ConsumerOptions,
+        observers: Observers | None = None,
+        *,
+        stepping: bool = False,
+    ) -> None:
         self._options = options
+        self._observers = observers or Observers(options.observers)
+        self._stepping = stepping
         self.executor = executor_for(options)
         self.inbox = Inbox(options.store, options.name)
+        self.locks = LockWaits(options, self._observers)
         self.has_worked = False
-        """Whether an inbox write has succeeded. Before that, most errors mean a wrong setup."""
+        """Whether `begin` is known to commit. Before that, most errors mean a wrong setup."""
         self.stopping = False
         """Once true, no further handlers are called; it may be set at any time."""
+        self._commits = CommitCheck(options, self.executor)
+        self._first_probe = asyncio.Lock()
+        self._probe_id = probe_id()
+        self._failed: set[str] = set()
+        """The statements that have failed since the last successful probe."""
+
+    def run(
+        self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
+    ) -> Awaitable[T]:
+        """Run `work` in a new transaction, and raise unless it commits."""
+        if self.executor.suppresses_errors:
+            return self._commits.run_confirmed(work, cause, span)
+        return self.executor.run(work, cause, span)
+
+    def note_failure(self, error: BaseException) -> bool:
+        """Return whether one of Postroom's statements raised the error; probes then repeat it."""
+        name = failed_statement(error)
+        if name is None or name not in {*_PROBES, *_GUARD_CHECKS, "here", "commit"}:
+            return False
+        self._failed.add(name)
+        return True
 
     async def write(self, statement: Statement) -> int:
         """Run a statement in its own transaction; return the number of affected rows."""
-        return await self.executor.run(lambda transaction: transaction.joined.run(statement))
+        return await self._write(lambda transaction: transaction.joined.run(statement))
 
     async def write_each(self, statements: Iterable[Statement]) -> int:
         """Run statements in one transaction, stopping at the first that affects no row.
@@ -59,26 +118,57 @@ class ConsumerDatabase:
                 done += 1
             return done
 
-        return await self.executor.run(work)
+        return await self._write(work)
+
+    async def _write(self, work: Work[int]) -> int:
+        async def watched(transaction: HandlerTransaction) -> int:
+            self.locks.running[transaction] = time.monotonic()
+            try:
+                return await work(transaction)
+            finally:
+                del self.locks.running[transaction]
+
+        try:
+            return await self.run(watched)
+        except Exception as error:
+            self.note_failure(error)
+            raise
 
     async def store_messages(self, rows: Sequence[Kept]) -> int:
         """Store messages in the inbox; return how many were new.
 
-        An error other than an outage is caused by the messages: it recurred after a successful
-        probe.
+        An error other than an outage is caused by the messages: the database rejected their values
+        twice, and accepted those of a probe in between.
         """
+        try:
+            return await self._store(rows)
+        except Exception as error:
+            self._failed.add("keep")
+            await self.raise_if_outage(error)
+        return await self._store(rows)
+
+    async def _store(self, rows: Sequence[Kept]) -> int:
         try:
             return await self.write(self._options.store.keep(rows))
         except Exception as error:
-            await self.raise_if_outage(error)
-        return await self.write(self._options.store.keep(rows))
+            if outage(error) is None and not caused_by_data(error):
+                raise StoreUnavailable(f"cannot store a message: {own_reason(error)}") from error
+            raise
 
     async def raise_if_outage(self, error: Exception) -> None:
-        """Raise if a write's error means an outage, or if a probe fails after it."""
+        """Raise if a write's error means an outage or a timeout, or if a probe fails after it."""
         if outage(error) is not None:
             raise error
-        if (reason := await self.probe()) is not None:
+        reason = own_reason(error) if caused_by_server(error) else await self.probe()
+        if reason is not None:
             raise StoreUnavailable(reason) from error
+
+    async def unverified(self) -> str | None:
+        """Return why `begin` is not known to commit yet; raises SettingsError if it does not."""
+        try:
+            return None if self.has_worked else await self.probe()
+        except Exception as error:
+            return pause_reason(error)
 
     async def probe(self) -> str | None:
         """Return why the database cannot be used now, or None if it can.
@@ -86,7 +176,11 @@ class ConsumerDatabase:
         Until the database has worked once, a wrong schema or `begin` raises an error instead.
         """
         try:
-            await self._probe_pool()
+            async with nullcontext() if self.has_worked else self._first_probe:
+                await self._probe_pool()
+                if not self.has_worked:
+                    await self._require_commits()
+                    self.has_worked = True
         except SettingsError:
             raise
         except Exception as error:
@@ -95,11 +189,10 @@ class ConsumerDatabase:
             if isinstance(error, TimeoutError):
                 return _TIMED_OUT
             if caused_by_server(error):
-                return reason_of(error)
+                return own_reason(error)
             if self.has_worked:
                 return inbox_error(self._options.name, error).reason
             raise inbox_error(self._options.name, error) from error
-        self.has_worked = True
         return None
 
     async def with_timeout(self, check: Awaitable[str | None]) -> str | None:
@@ -111,21 +204,39 @@ class ConsumerDatabase:
         except TimeoutError:
             return _TIMED_OUT
 
+    async def _require_commits(self) -> None:
+        name, needs_store = self._options.name, self._options.mode != "broker"
+        problem = await self._commits.problem(wait_for_store=not self._stepping)
+        if problem is None:
+            return
+        # Tests call `step` inside a transaction that they roll back.
+        in_test = self._stepping and problem in (NOT_VISIBLE, OTHER_DATABASE)
+        if not in_test and (needs_store or problem != OTHER_DATABASE):
+            raise SettingsError(f"consumer {name} cannot start: {problem.problem}; {problem.fix}")
+        self._observers.emit(warning(name, problem.problem, problem.fix))
+
     async def _probe_pool(self) -> None:
+        failed = self._failed.copy()
         # After a failover the whole pool may be read-only, and each try discards one connection.
         deadline = time.monotonic() + _DISCARD_SECONDS
         for remaining in reversed(range(_MAX_DISCARDS)):
             try:
-                with suppress(_RollBack):
-                    await self.executor.run(self._write_and_roll_back)
+                await rolled_back(self.executor, lambda tx: self._probe_statements(tx, failed))
                 break
             except Exception as error:
                 if not (read_only(error) and remaining and time.monotonic() < deadline):
                     raise
+        if "commit" in failed:
+            store, name = self._options.store, self._options.name
+            await self.write(store.start(name, self._probe_id, 0, most=2**31 - 1))
+        self._failed -= failed
 
-    async def _write_and_roll_back(self, transaction: HandlerTransaction) -> None:
-        """Do the writes that every message needs."""
-        await self.inbox.mark(transaction.joined, _PROBE.id)
-        if self._options.mode == "store-first":
-            await self.inbox.keep(transaction.joined, _PROBE)
-        raise _RollBack
+    async def _probe_statements(self, transaction: HandlerTransaction, failed: set[str]) -> None:
+        """Do the writes that every message needs, and those that have failed."""
+        options = self._options
+        guard = await self.inbox.mark(transaction.joined, probe_id())
+        for name, statement in _PROBES.items():
+            if name in failed or (name == "keep" and options.mode == "store-first"):
+                await transaction.joined.run(statement(options.store, options.name))
+        if guard is not None and failed & _GUARD_CHECKS:
+            await guard.require()

@@ -5,15 +5,18 @@ there, the message is a duplicate and its handler is not called.
 """
 
 import asyncio
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeVar
 
 from postroom._cache import BoundedCache
 from postroom._tasks import to_its_end
 from postroom.chain import caused_by
 from postroom.connections.commit_guard import CommitGuard, commits_blocked
+from postroom.connections.transaction import JoinedTransaction
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.executor import HandlerTransaction, Timeout, Work
 from postroom.consumer.failures import reason_of, warning
@@ -155,6 +158,7 @@ class Deduplicator:
         attempt: int | None,
         *,
         is_head: bool,
+        suspect: bool,
         span: ProcessSpan,
     ) -> Result:
         """Commit the effect and the inbox row together, once; without a handler, only the row.
@@ -165,22 +169,27 @@ class Deduplicator:
         error before the handler ran. In these cases nothing is committed.
         """
         progress = _Progress()
+        stored = is_head and self._options.mode == "direct" and self._options.broker is not None
+        timeout = self._database.locks.timeout(message, suspect=suspect or stored)
 
-        async def work(transaction: HandlerTransaction) -> Result:
-            self._require_running()
-            joined = transaction.joined
+        async def mark(joined: JoinedTransaction) -> CommitGuard | Result:
             guard = await self._inbox.mark(joined, message.id, key=None if is_head else message.key)
             if guard is None:
                 stored = not is_head and await self._inbox.keep(joined, message)
                 return Result.STORED if stored else Result.DUPLICATE
-            if not await self._versions.check(joined, message):
-                return Result.STALE
+            return guard if await self._versions.check(joined, message) else Result.STALE
+
+        async def work(transaction: HandlerTransaction) -> Result:
+            self._require_running()
+            guard = await self._mark(transaction, mark, timeout)
+            if isinstance(guard, Result):
+                return guard
             if handler is not None:
                 progress.marked = True
                 context = transaction.context(message, attempt, span)
                 invocation = Invocation(0, [message], handler, event, context)
                 await self._call(transaction, invocation, guard, progress)
-            await self._versions.wake_successor(joined, message)
+            await self._versions.wake_successor(transaction.joined, message)
             if handler is not None:
                 progress.handled = True
                 self._emit(Handled, [message])
@@ -201,6 +210,7 @@ class Deduplicator:
         calls: Sequence[Call],
         *,
         is_head: bool,
+        suspect: bool,
         span: ProcessSpan,
         spans: Sequence[ProcessSpan],
     ) -> bool:
@@ -210,7 +220,12 @@ class Deduplicator:
         error is raised as the cause of a BatchFailedError, and nothing is committed. `span` is the
         batch's span, and `spans` has one for each call.
         """
-        progress, mark = _Progress(), self._inbox.mark_many
+        progress = _Progress()
+        timeout = self._database.locks.timeout(calls[0].message, suspect=suspect)
+
+        async def mark(transaction: HandlerTransaction, messages: Sequence[Message]) -> CommitGuard:
+            write = partial(self._inbox.mark_many, messages=messages, in_turn=is_head)
+            return await self._mark(transaction, write, timeout)
 
         async def work(transaction: HandlerTransaction) -> None:
             self._require_running()
@@ -222,12 +237,12 @@ class Deduplicator:
                     for call, own in zip(calls, spans, strict=True)
                 ]
                 if blocked:
-                    await mark(joined, messages, in_turn=is_head)
+                    await mark(transaction, messages)
                 for invocation in invocations(calls, contexts):
                     guard = None
                     if not blocked:
                         # A handler that commits must not commit other messages' inbox rows.
-                        guard = await mark(joined, invocation.messages, in_turn=is_head)
+                        guard = await mark(transaction, invocation.messages)
                     progress.index = invocation.index
                     # A run for several messages stays in the batch's span.
                     own = spans[invocation.index] if len(invocation.messages) == 1 else NO_SPAN
@@ -271,12 +286,29 @@ class Deduplicator:
             )
         self._exposed.pop(message.id, None)
 
+    async def _mark(
+        self,
+        transaction: HandlerTransaction,
+        write: Callable[[JoinedTransaction], Awaitable[T]],
+        timeout: Timeout | None,
+    ) -> T:
+        """Run the writes before a handler, which wait for any transaction that has a duplicate."""
+        running = self._database.locks.running
+        running[transaction] = time.monotonic()
+        try:
+            if timeout is None:
+                return await write(transaction.joined)
+            async with transaction.interruptible(timeout):
+                return await write(transaction.joined)
+        finally:
+            del running[transaction]
+
     async def _run(
         self, work: Work[T], progress: _Progress, span: ProcessSpan, cause: Message | None = None
     ) -> T:
         """Run the transaction; on failure, record inbox rows that handlers may have committed."""
         try:
-            result = await self._database.executor.run(work, cause, span)
+            result = await self._database.run(work, cause, span)
         except BaseException:
             exposed: list[Message] = []
             for guard, messages in progress.started:
@@ -287,7 +319,6 @@ class Deduplicator:
             if exposed and (self._database.stopping or is_cancelled()):
                 await to_its_end(self._unmark_before_exit(exposed))
             raise
-        self._database.has_worked = True
         if not self._warned_of_commit and any(one and one.exposed for one, _ in progress.started):
             self._warned_of_commit = True
             self._warn(

@@ -4,6 +4,7 @@ import asyncio
 from collections import deque
 from collections.abc import Sequence
 from datetime import timedelta
+from itertools import islice
 from typing import assert_never
 
 from postroom import events
@@ -11,16 +12,23 @@ from postroom._cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.connections import outage
 from postroom.consumer.ack import Acknowledger
-from postroom.consumer.attempt import AttemptRunner, Failed, Unavailable
-from postroom.consumer.checks import DatabaseMismatchCheck
+from postroom.consumer.attempt import AttemptRunner, Failed, Locked, Unavailable
 from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.failures import AmbiguousError, dead_event, reason_of, retry_event, warning
+from postroom.consumer.failures import (
+    AmbiguousError,
+    dead_event,
+    own_reason,
+    reason_of,
+    retry_event,
+    warning,
+)
 from postroom.consumer.identity import id_error, stable_name, with_position
+from postroom.consumer.locks import LOCKED, LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.result import Result
 from postroom.consumer.versions import VersionGapError, VersionTracker
-from postroom.errors import DeliveryLost, NoTransaction, printable
+from postroom.errors import BrokerError, DeliveryLost, NoTransaction, printable
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept
 
@@ -52,16 +60,18 @@ class DeliveryProcessor:
         self._acks = acks
         self._active = active
         self._emit = acks.observers.emit
-        self._mismatch = DatabaseMismatchCheck(options, acks.observers)
         self._failed_attempts = BoundedCache[str, int]()
         """By message id, for brokers that do not count attempts."""
 
-    async def work(self, delivery: Delivery) -> bool:
-        """Process a delivery of the current subscription; return whether its key may continue."""
-        subscription = self._acks.subscription
-        with subscription.ending_on_error():
-            result = await self.process(delivery)
-        subscription.progressed |= result is not Result.RETURNED
+    async def work(self, delivery: Delivery) -> bool | timedelta:
+        """Process a delivery of the current subscription; return whether its key may continue.
+
+        A delay means that the delivery is still open, and must be passed again after that time.
+        """
+        with self._acks.subscription.ending_on_error():
+            result = await self._process(delivery)
+        if isinstance(result, Locked):
+            return result.delay
         return result not in (Result.FAILED, Result.RETURNED)
 
     async def batch_work(self, deliveries: Sequence[Delivery]) -> int | None:
@@ -72,24 +82,34 @@ class DeliveryProcessor:
         """
         messages = [one.message if self._may_share_batch(one) else None for one in deliveries]
         suspects = {i: one.message.id for i, one in enumerate(deliveries) if one.redelivered}
-        subscription = self._acks.subscription
-        with subscription.ending_on_error():
-            alone = await self._attempts.attempt_batch(
-                messages, suspects, is_head=self._broker_retries
-            )
+        with self._acks.subscription.ending_on_error():
+            try:
+                alone = await self._attempts.attempt_batch(
+                    messages, suspects, is_head=self._broker_retries
+                )
+            except LockTimeoutError:
+                alone = None if await self._store_batch(deliveries) else 0
             if alone is None:
                 await self._acks.ack_all(deliveries)
-                subscription.progressed = True
         return alone
 
     async def process(self, delivery: Delivery) -> Result:
         """Handle the delivery, report the result to the broker, and return it."""
+        if (reason := await self._database.unverified()) is not None:
+            return await self._requeue(delivery, reason)
+        result = await self._process(delivery)
+        if isinstance(result, Locked):
+            return await self._requeue(delivery, f"a message {LOCKED}")
+        return result
+
+    async def _process(self, delivery: Delivery) -> Result | Locked:
         message, attempt = delivery.message, delivery.attempt
         if attempt is None:
             attempt = self._failed_attempts.get(message.id, 0) + 1
         if (missing_id := id_error(delivery)) is not None:
             return await self._failed(delivery, missing_id, attempt)
         if self._is_copy(message):
+            # Handling it now would bypass its row's backoff, or revive it out of order if dead.
             return await self._leave_to_inbox(delivery, attempt)
         outcome = await self._attempts.attempt(
             message,
@@ -103,12 +123,28 @@ class DeliveryProcessor:
                 return await self._requeue(delivery, reason)
             case Failed(error=error):
                 return await self._failed(delivery, error, attempt)
+            case Locked():
+                waits = self._broker_retries
+                return outcome if waits else await self._leave_to_inbox(delivery, attempt)
             case Result():
                 self._failed_attempts.pop(message.id, None)
                 await self._acks.ack(delivery)
                 return outcome
             case _:
                 assert_never(outcome)
+
+    async def _store_batch(self, deliveries: Sequence[Delivery]) -> bool:
+        """Store a batch with locked rows, to save a lock timeout per part; False if it cannot."""
+        if self._broker_retries:
+            return False
+        try:
+            rows = [Kept(self._consumer, with_position(delivery)) for delivery in deliveries]
+            await self._database.store_messages(rows)
+        except Exception:
+            return False  # the single-message path reports the error
+        for delivery in deliveries:
+            self._emit(events.Stored(consumer=self._consumer, message=delivery.message))
+        return True
 
     def _may_share_batch(self, delivery: Delivery) -> bool:
         if id_error(delivery) is not None or self._is_copy(delivery.message):
@@ -119,10 +155,7 @@ class DeliveryProcessor:
         )
 
     async def _leave_to_inbox(self, delivery: Delivery, attempt: int) -> Result:
-        """Acknowledge a message whose put also wrote it to the inbox; store it if none did.
-
-        Handling it now would bypass that row's backoff, or revive it out of order if it is dead.
-        """
+        """Store a message unattempted, unless it is stored already, and acknowledge it."""
         row = Kept(self._consumer, with_position(delivery))
         try:
             stored = await self._database.store_messages([row])
@@ -167,7 +200,8 @@ class DeliveryProcessor:
             stored = await self._database.store_messages([row])
         except Exception as failure:
             if (reason := outage(failure)) is None:
-                return await self._return_to_broker(delivery, error, attempt)
+                note = f" (the inbox cannot store it: {own_reason(failure)})"
+                return await self._return_to_broker(delivery, error, attempt, note)
             return await self._requeue(delivery, printable(reason))
         if not stored and message.id in self._active.stored:
             # It was stored while it ran, so the inbox worker makes the next attempt at once.
@@ -179,7 +213,6 @@ class DeliveryProcessor:
             self._emit(events.Duplicate(consumer=consumer, message=message))
             await self._acks.ack(delivery)
             return Result.DUPLICATE
-        await self._mismatch.check(message)
         if isinstance(outcome, Dead):
             self._emit(dead_event(consumer, message, error))
         else:
@@ -190,13 +223,13 @@ class DeliveryProcessor:
         return Result.DEAD if isinstance(outcome, Dead) else Result.STORED
 
     async def _return_to_broker(
-        self, delivery: Delivery, error: BaseException, attempt: int
+        self, delivery: Delivery, error: BaseException, attempt: int, note: str = ""
     ) -> Result:
         """Have the broker retry, requeue or dead-letter a failed message."""
         if isinstance(error, AmbiguousError):
             # Most brokers would count anything but a release as an attempt.
             return await self._requeue(delivery, str(error))
-        outcome = self._failures.decide(error, attempt, reason_of(error))
+        outcome = self._failures.decide(error, attempt, reason_of(error) + note)
         if isinstance(outcome, Dead):
             return await self._dead_letter(delivery, outcome.error, error)
         self._emit(retry_event(self._consumer, delivery.message, attempt, outcome, error))
@@ -219,6 +252,7 @@ class DeliveryProcessor:
             delay = retry.backoff.delay(retry.max_attempts)
             await self._acks.send(delivery, delivery.retry(delay, reason))
             return Result.FAILED
+        self._acks.subscription.progressed = True
         self._emit(
             events.DeadLettered(consumer=consumer, message=message, error=reason, exception=cause)
         )
@@ -239,7 +273,6 @@ class StoreFirstWriter:
         self._active = active
         self._database = database
         self._acks = acks
-        self._mismatch = DatabaseMismatchCheck(options, acks.observers)
         self._arrived: deque[Delivery] = deque()
         self._task: asyncio.Task[None] | None = None
         self._stopping = False
@@ -249,6 +282,10 @@ class StoreFirstWriter:
         self._arrived.append(delivery)
         if self._task is None:
             self._task = self._active.start(self._drain())
+
+    def pending(self) -> Sequence[Delivery]:
+        """Return the deliveries that are not stored yet."""
+        return tuple(self._arrived)
 
     async def end(self, *, within: float | None = None) -> None:
         """Finish the current transaction and start no other; the broker redelivers the rest."""
@@ -260,12 +297,16 @@ class StoreFirstWriter:
     async def _drain(self) -> None:
         try:
             while self._arrived and not self._stopping:
-                count = min(len(self._arrived), _MAX_STORED)
-                await self._store([self._arrived.popleft() for _ in range(count)])
+                deliveries = list(islice(self._arrived, _MAX_STORED))
+                await self._store(deliveries)
+                for _ in deliveries:
+                    self._arrived.popleft()
         except Exception as error:
             # Later deliveries of this subscription must not be stored ahead of these.
             self._stopping = True
-            if (reason := outage(error)) is None:
+            if isinstance(error, BrokerError):
+                self._acks.subscription.end(error.reason)
+            elif (reason := outage(error)) is None:
                 self._acks.subscription.fail(error)
             else:
                 self._acks.subscription.end(reason)
@@ -276,7 +317,7 @@ class StoreFirstWriter:
         acks, first = self._acks, deliveries[0]
         try:
             rows = [stored_row(self._options, delivery) for delivery in deliveries]
-            stored = await self._database.store_messages(rows)
+            await self._database.store_messages(rows)
         except Exception as error:
             if outage(error) is not None:
                 raise
@@ -284,13 +325,10 @@ class StoreFirstWriter:
                 for delivery in deliveries:
                     await self._store([delivery])
             # The database works but rejects this row, so dead-letter it in the broker.
-            elif await acks.send(first, first.reject(reason_of(error))):
+            elif await acks.send(first, first.reject(own_reason(error))):
                 acks.observers.emit(dead_event(self._options.name, first.message, error))
             return
-        if stored == len(deliveries):  # otherwise the first may be a duplicate with no row
-            await self._mismatch.check(first.message)
         for delivery in deliveries:
-            acks.subscription.progressed = True
             acks.observers.emit(stored_event(self._options.name, delivery))
             await acks.ack(delivery)
 

@@ -32,9 +32,23 @@ from postroom.connections.interrupts import (
     kill_query,
     mysql_connections,
 )
+from postroom.connections.outages import explain_commit
 from postroom.connections.transaction import JoinedTransaction, join, join_async
-from postroom.consumer.handlers import AsyncContext, Context, Handler, is_async, require_run
+from postroom.consumer.handlers import (
+    AsyncContext,
+    Context,
+    Handler,
+    is_async,
+    private_copy,
+    require_run,
+)
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.scope import (
+    ContextScope,
+    ScopedOutbox,
+    ScopedSyncOutbox,
+    running_task_or_thread,
+)
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
@@ -67,6 +81,10 @@ class HandlerTransaction(Protocol):
     joined: JoinedTransaction
     """Runs Postroom's own statements."""
 
+    async def finish_puts(self) -> None:
+        """Wait for puts that other tasks or threads began before the handler returned."""
+        ...
+
     def context(self, message: Message, attempt: int | None, span: ProcessSpan) -> object:
         """Return the context that a handler receives with the event."""
         ...
@@ -86,6 +104,9 @@ Work = Callable[[HandlerTransaction], Awaitable[T]]
 
 class HandlerExecutor(Protocol):
     """Runs the transactions of one consumer."""
+
+    suppresses_errors: bool
+    """Whether `begin` has suppressed an error, as it then may for a failed commit."""
 
     async def run(
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
@@ -114,24 +135,66 @@ def executor_for(options: ConsumerOptions) -> HandlerExecutor:
     return _TaskExecutor(options) if True in kinds else _ThreadExecutor(options)
 
 
-async def _transact(
-    begin: Callable[[], AbstractAsyncContextManager[Any]],
-    wrap: Callable[[Any], HandlerTransaction],
-    work: Work[T],
-    cause: Message | None,
-    span: ProcessSpan,
-) -> T:
-    with nullcontext() if cause is None else caused_by(cause), span.current():
-        async with begin() as connection:
-            try:
-                return await work(wrap(connection))
-            except BaseException as error:
-                failure = error
-                if isinstance(error, Exception):
-                    await discard_if_read_only(connection, error)
-                raise
-    # `begin` suppressed the error. Returning would acknowledge a message that had no effect.
-    raise failure
+class _RollBack(Exception):
+    """Raised to roll back a successful probe."""
+
+
+async def rolled_back(executor: HandlerExecutor, work: Work[T]) -> T:
+    """Run `work` in a new transaction, roll it back, and return the result."""
+    results: list[T] = []
+
+    async def then_roll_back(transaction: HandlerTransaction) -> None:
+        results.append(await work(transaction))
+        raise _RollBack
+
+    with suppress(_RollBack):
+        await executor.run(then_roll_back)
+    return results[0]
+
+
+class _Executor:
+    """The part that the sync and async executors share."""
+
+    suppresses_errors = False
+
+    def _begin(self) -> AbstractAsyncContextManager[Any]:
+        raise NotImplementedError
+
+    async def _transact(
+        self,
+        wrap: Callable[[Any, ContextScope], HandlerTransaction],
+        work: Work[T],
+        cause: Message | None,
+        span: ProcessSpan,
+    ) -> T:
+        scope = ContextScope()
+        try:
+            with nullcontext() if cause is None else caused_by(cause), span.current():
+                async with self._begin() as connection:
+                    try:
+                        transaction = wrap(connection, scope)
+                        try:
+                            result = await work(transaction)
+                        finally:
+                            scope.ended = True
+                            if scope.puts:
+                                await transaction.finish_puts()
+                    except BaseException as error:
+                        failure = error
+                        if isinstance(error, Exception):
+                            await discard_if_read_only(connection, error)
+                        raise
+                    scope.owner = running_task_or_thread()
+                    return result
+        except Exception as error:
+            if scope.owner is not None:
+                explain_commit(error)
+            raise
+        finally:
+            scope.owner = None
+        # `begin` suppressed the error. Returning would acknowledge a message that had no effect.
+        self.suppresses_errors = True
+        raise failure
 
 
 async def _kill_queries(executor: HandlerExecutor, sessions: list[int]) -> None:
@@ -149,7 +212,7 @@ async def _run_statement(statement: Statement, transaction: HandlerTransaction) 
 # Async handlers
 
 
-class _TaskExecutor:
+class _TaskExecutor(_Executor):
     """Runs each transaction in its own task.
 
     `begin`, the handler and the commit share the task, because `async_scoped_session` and similar
@@ -186,11 +249,13 @@ class _TaskExecutor:
     ) -> tuple[T | None, BaseException | None]:
         """Return the error as a value: a task that raises SystemExit would stop the event loop."""
 
-        def wrap(connection: Any) -> HandlerTransaction:
-            return _TaskTransaction(connection, self._options, self._outbox, parent, drivers)
+        def wrap(connection: Any, scope: ContextScope) -> HandlerTransaction:
+            return _TaskTransaction(
+                connection, self._options, self._outbox, parent, drivers, scope=scope
+            )
 
         try:
-            return await _transact(self._begin, wrap, work, cause, span), None
+            return await self._transact(wrap, work, cause, span), None
         except BaseException as error:
             return None, error
 
@@ -213,14 +278,21 @@ class _TaskTransaction:
         outbox: Outbox,
         parent: asyncio.Task[Any] | None,
         drivers: list[Any],
+        *,
+        scope: ContextScope,
     ) -> None:
         """`drivers` receives the MySQL connections of handlers, before a cancellation ends them."""
         self.joined = join_async(connection)
         self._drivers = drivers
         self._connection = connection
         self._options = options
-        self._outbox = outbox
+        self._outbox = ScopedOutbox(outbox, connection, scope)
         self._parent = parent
+        self._scope = scope
+
+    async def finish_puts(self) -> None:
+        while self._scope.puts:  # noqa: ASYNC110 - rare, and an event would slow every put
+            await asyncio.sleep(0.001)
 
     def context(
         self, message: Message, attempt: int | None, span: ProcessSpan
@@ -228,11 +300,12 @@ class _TaskTransaction:
         return AsyncContext(
             consumer=self._options.name,
             _tenant=self._options.tenant,
-            message=message,
+            message=private_copy(message),
             attempt=attempt,
             connection=self._connection,
             outbox=self._outbox,
             _span=span,
+            _scope=self._scope,
         )
 
     def interruptible(self, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
@@ -243,6 +316,7 @@ class _TaskTransaction:
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
         await _in_copied_context(_call_async(handler, event, context))
+        await self.finish_puts()  # most async clients refuse a second statement at the same time
 
     @asynccontextmanager
     async def _limited(self, cancellable: "_Cancellable", timeout: Timeout) -> AsyncIterator[None]:
@@ -300,7 +374,7 @@ def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, 
 # Sync handlers
 
 
-class _ThreadExecutor:
+class _ThreadExecutor(_Executor):
     """Runs each transaction in a thread.
 
     Python cannot stop a thread. So to interrupt a handler, its statement is cancelled, and if it
@@ -322,10 +396,10 @@ class _ThreadExecutor:
         def in_thread(job: _Job) -> T:
             jobs.append(job)
 
-            def wrap(connection: Any) -> HandlerTransaction:
-                return _ThreadTransaction(connection, self._options, self._outbox, job)
+            def wrap(connection: Any, scope: ContextScope) -> HandlerTransaction:
+                return _ThreadTransaction(connection, self._options, self._outbox, job, scope)
 
-            return at_once(_transact(self._begin, wrap, work, cause, span))
+            return at_once(self._transact(wrap, work, cause, span))
 
         try:
             return await self._pool.run(in_thread)
@@ -349,23 +423,34 @@ class _ThreadExecutor:
 
 class _ThreadTransaction:
     def __init__(
-        self, connection: Any, options: ConsumerOptions, outbox: SyncOutbox, job: "_Job"
+        self,
+        connection: Any,
+        options: ConsumerOptions,
+        outbox: SyncOutbox,
+        job: "_Job",
+        scope: ContextScope,
     ) -> None:
         self.joined = join(connection)
         self._connection = connection
         self._options = options
-        self._outbox = outbox
+        self._outbox = ScopedSyncOutbox(outbox, connection, scope)
         self._job = job
+        self._scope = scope
+
+    async def finish_puts(self) -> None:
+        while self._scope.puts:
+            time.sleep(0.001)  # noqa: ASYNC251 - in the handler's thread
 
     def context(self, message: Message, attempt: int | None, span: ProcessSpan) -> Context[Any]:
         return Context(
             consumer=self._options.name,
             _tenant=self._options.tenant,
-            message=message,
+            message=private_copy(message),
             attempt=attempt,
             connection=self._connection,
             outbox=self._outbox,
             _span=span,
+            _scope=self._scope,
         )
 
     def interruptible(self, timeout: Timeout | None) -> AbstractAsyncContextManager[None]:
@@ -374,7 +459,10 @@ class _ThreadTransaction:
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
         try:
-            require_run(handler(event, context))
+            if self._options.batch > 1:
+                require_run(copy_context().run(handler, event, context))
+            else:  # the transaction has its own copy, which commit hooks share with the handler
+                require_run(handler(event, context))
         except StopIteration as error:
             # Python would report "coroutine raised StopIteration", but the handler is sync.
             raise RuntimeError("the handler raised StopIteration") from error
@@ -404,7 +492,7 @@ class _Job:
     def run(self) -> None:
         try:
             if self.aborted is None:
-                self.value = self._work(self)
+                self.value = copy_context().run(self._work, self)
         except BaseException as error:
             self.error = error
         self.done = True

@@ -50,6 +50,9 @@ class OutageClassifier:
       counting until it has failed more than `_MAX_UNCOUNTED` times over at least `_MIN_SECONDS`,
       with a successful probe after each failure. After that, the error counts like any other.
 
+    The same rules apply when a handler's put or the commit fails, unless its data was rejected. The
+    probe then repeats the failed statement.
+
     So sessions that are terminated repeatedly for a few seconds cost no message an attempt.
     """
 
@@ -165,11 +168,16 @@ def reason_of(error: BaseException) -> str:
     return printable(f"{type(error).__name__}: {error_text(error)}")
 
 
+def own_reason(error: BaseException) -> str:
+    """Return `reason_of` without the SQL that SQLAlchemy appends, for Postroom's own statements."""
+    return reason_of(error).partition("\n[SQL: ")[0]
+
+
 def pause_reason(error: Exception) -> str:
     """Return the pause reason for a failed consumer statement; re-raises a SettingsError."""
     if isinstance(error, SettingsError):
         raise error
-    return printable(outage(error) or reason_of(error))
+    return printable(outage(error) or own_reason(error))
 
 
 def _with_traceback(error: BaseException) -> str:
@@ -193,7 +201,7 @@ def _from_handler(error: BaseException) -> TracebackType | None:
 
 def inbox_error(consumer: str, error: BaseException) -> PostroomError:
     """Return the error for a consumer that is permanently unable to write to its inbox."""
-    reason = reason_of(error).partition("\n[SQL: ")[0]  # SQLAlchemy appends Postroom's statement
+    reason = own_reason(error)
     if isinstance(error, TypeError | PutRefused):
         return SettingsError(
             f"consumer {consumer!r} cannot begin a transaction: {reason}; {BEGIN_HINT}"

@@ -17,6 +17,7 @@ from postroom.codecs import PutOptions, decode
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import must_await
+from postroom.consumer.scope import ContextScope
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message_type
 from postroom.outbox import Outbox, SyncOutbox
@@ -37,6 +38,7 @@ class _BaseContext:
     """1 for the first attempt; None if the broker does not count attempts."""
     _span: ProcessSpan = field(default=NO_SPAN, repr=False, compare=False)
     _tenant: str | None = field(default=None, repr=False)
+    _scope: ContextScope = field(default_factory=ContextScope, repr=False, compare=False)
 
     @property
     def tenant(self) -> str | None:
@@ -69,9 +71,9 @@ class Context(_BaseContext, Generic[S]):
         """Put follow-up messages into the handler's transaction.
 
         They carry the handled message's id as `causation-id` and its correlation id, and continue
-        its trace.
+        its trace. Raises NoTransaction after the handler has returned.
         """
-        with caused_by(self.message), self._span.for_put():
+        with self._scope, caused_by(self.message), self._span.for_put():
             return self.outbox.put(self.connection, *events, **options)
 
 
@@ -88,9 +90,9 @@ class AsyncContext(_BaseContext, Generic[A]):
         """Put follow-up messages into the handler's transaction.
 
         They carry the handled message's id as `causation-id` and its correlation id, and continue
-        its trace.
+        its trace. Raises NoTransaction after the handler has returned.
         """
-        with caused_by(self.message), self._span.for_put():
+        with self._scope, caused_by(self.message), self._span.for_put():
             return await self.outbox.put(self.connection, *events, **options)
 
 
@@ -230,7 +232,7 @@ class Handlers:
             kind = message.type or ", ".join(envelope_types(message)) or _no_type(message)
             raise UnknownType(f"no handler takes {kind}")
         if registration.into is None:
-            return registration.handler, message
+            return registration.handler, private_copy(message)
         return registration.handler, decode(message, registration.into, max_bytes=max_bytes)
 
     def name_and_timeout(self, message: Message) -> tuple[str, timedelta | None]:
@@ -246,6 +248,12 @@ class Handlers:
         # Drivers name a message without a type after its topic.
         listed = (self._table[name] for name in envelope_types(message) if name in self._table)
         return self._untyped.get(message.topic.removeprefix(self._prefix)) or next(listed, None)
+
+
+def private_copy(message: Message) -> Message:
+    """Return the message with headers whose changes reach no retry and no dead letter."""
+    headers = message.headers
+    return message.with_headers(headers.copy()) if isinstance(headers, dict) else message
 
 
 def _no_type(message: Message) -> str:

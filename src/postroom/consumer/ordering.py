@@ -5,6 +5,8 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Sequence
 from dataclasses import dataclass
+from datetime import timedelta
+from itertools import chain
 from typing import Any, TypeVar, cast
 
 from postroom.broker import Delivery
@@ -23,6 +25,8 @@ class Job:
     slots: set[Hashable]
     """Other deliveries of these slots wait for it."""
     started: float
+    postponed: bool = False
+    """Whether the task only waits for the next try."""
 
 
 def slot_of(delivery: Delivery) -> Hashable:
@@ -77,7 +81,7 @@ class KeyScheduler:
 
     def __init__(
         self,
-        work: Callable[[Delivery], Awaitable[bool]],
+        work: Callable[[Delivery], Awaitable[bool | timedelta]],
         *,
         capacity: asyncio.Semaphore,
         end_subscription: Callable[[str], None],
@@ -87,6 +91,7 @@ class KeyScheduler:
     ) -> None:
         """Pass each delivery to `work`, which returns whether its key may continue.
 
+        If it returns a delay, the key waits for that long and the delivery is passed again.
         `capacity` limits the concurrency. `end_subscription` is called with the reason after an
         error, or a release that did not reach the broker. Up to `batch` deliveries go to
         `batch_work` first. It returns None if they are done; otherwise nothing has taken effect,
@@ -106,11 +111,12 @@ class KeyScheduler:
         self._waiting = 0
         """How many tasks wait for `capacity`: one per batch, as other work competes for it."""
         self._stopping = False
-        self._inherited: list[asyncio.Task[None]] = []
+        self._waits: set[asyncio.Task[None]] = set()
+        """Tasks that only wait, and then free slots."""
         for job in self._active.jobs:
             # Still running from an earlier subscription; the broker delivers its messages again.
             self._queued |= {slot: [] for slot in job.slots}
-            self._inherited.append(self._active.start(self._after(job.task, set(job.slots))))
+            self._waits.add(self._active.start(self._after(job.task, set(job.slots))))
 
     def add(self, delivery: Delivery) -> None:
         """Accept a delivery."""
@@ -123,12 +129,17 @@ class KeyScheduler:
         Handlers that take longer than `within` seconds keep running.
         """
         self._stopping = True
-        for task in self._inherited:
+        for task in self._waits:
             task.cancel()
         if self._tasks:
             await asyncio.wait(self._tasks, timeout=within)
         for task in self._tasks - {job.task for job in self._active.jobs}:
             task.cancel()  # still waiting for the semaphore
+
+    def pending(self) -> Sequence[Delivery]:
+        """Return the deliveries that wait or are being handled."""
+        running = (job.deliveries for job in self._active.jobs)
+        return [*chain(self._arrived, *self._queued.values(), *running)]
 
     def waiting(self, slot: Hashable) -> Sequence[Delivery]:
         """Return the deliveries that wait for the handler of this slot."""
@@ -216,14 +227,37 @@ class KeyScheduler:
                 index = await self._batch_work(part)
                 if index is not None:
                     parts.extendleft((part[index + 1 :], [part[index]], part[:index]))
-            elif part and not await self._work(part[0]):
-                key = part[0].message.key
-                if key is not None:
-                    await self._offloaded(keys)
-                    keys.remove(key)
-                    left = [one for part in parts for one in part if one.message.key == key]
-                    parts = deque([one for one in part if one.message.key != key] for part in parts)
+            elif part and (result := await self._work(part[0])) is not True:
+                slot, key = slot_of(part[0]), part[0].message.key
+                if key is None and not isinstance(result, timedelta):
+                    continue
+                await self._offloaded(keys)
+                keys.remove(slot)
+                left = [one for part in parts for one in part if slot_of(one) == slot]
+                parts = deque([one for one in part if slot_of(one) != slot] for part in parts)
+                if isinstance(result, timedelta):
+                    self._postpone([*part, *left], result)
+                elif key is not None:
                     await self._block(key, left)
+
+    def _postpone(self, deliveries: list[Delivery], delay: timedelta) -> None:
+        """Keep the slot of these deliveries busy for the delay, without using capacity."""
+        if self._stopping:
+            return
+        slot = slot_of(deliveries[0])
+        self._queued[slot][:0] = deliveries
+        task = self._active.start(asyncio.sleep(delay.total_seconds()))
+        # A job, so that the prefetch window grows if the key's messages fill it.
+        job = Job(task, deliveries, {slot}, time.monotonic(), postponed=True)
+
+        def resume(_: object) -> None:
+            self._waits.remove(task)
+            self._active.jobs.remove(job)
+            self._release(job.slots)
+
+        self._waits.add(task)
+        self._active.jobs.add(job)
+        task.add_done_callback(resume)
 
     async def _block(self, key: str, left: list[Delivery]) -> None:
         """Requeue the later deliveries of a key, so that its redelivered head runs first."""

@@ -9,6 +9,7 @@ from functools import partial
 from postroom import events
 from postroom.broker import Delivery, Subscriber
 from postroom.consumer.ack import Acknowledger
+from postroom.consumer.catch_up import CatchUp
 from postroom.consumer.checks import SubscriptionChecks
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.delivery import DeliveryProcessor, StoreFirstWriter, stored_event, stored_row
@@ -42,6 +43,7 @@ class Subscription:
         acks: Acknowledger,
         capacity: asyncio.Semaphore,
         active: ActiveTasks,
+        catch_up: CatchUp,
     ) -> None:
         """Limit concurrent handlers with the semaphore `capacity`."""
         self._options = options
@@ -55,6 +57,7 @@ class Subscription:
         self._state = acks.subscription
         self._observers = acks.observers
         self._stalls = StallMonitor(options, database, acks, active)
+        self._catch_up = catch_up
         self._paused = False
 
     async def run(self, broker: Subscriber, stop: asyncio.Event) -> None:
@@ -126,9 +129,11 @@ class Subscription:
             worker = self._worker()
             watching = asyncio.create_task(self._watch(worker))
             try:
-                async for delivery in deliveries:
-                    checks.received(delivery.message)
-                    worker.add(self._identify(delivery))
+                with self._catch_up.receiving(broker, worker.pending) as position:
+                    async for delivery in deliveries:
+                        position.received += 1
+                        checks.received(delivery.message)
+                        worker.add(self._identify(delivery))
             finally:
                 watching.cancel()
                 # Within the subscription, so that running handlers can acknowledge. A hung one
@@ -207,7 +212,9 @@ class StallMonitor:
             await asyncio.sleep(delay)
             delay = min(delay * 2, threshold / 4)
             now = time.monotonic()
-            stalled = {job for job in self._active.jobs if now - job.started > threshold}
+            stalled = {
+                job for job in self._active.jobs if job.postponed or now - job.started > threshold
+            }
             self._reported &= stalled
             if stalled:
                 self._last_stall = now
@@ -222,7 +229,8 @@ class StallMonitor:
         if len(waiting) < max(1, self.prefetch // 2):
             return False
         for job in stalled - self._reported:
-            self._report(job)
+            if not job.postponed:
+                self._report(job)
         if driver_of(self._options.store) == "sqlite":
             return False  # the handler holds the only write lock
         if self._options.mode == "broker":

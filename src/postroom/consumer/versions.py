@@ -1,8 +1,10 @@
 """Check a message's version against its key: apply it, skip it as stale, or make it wait."""
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import NamedTuple
 
 from postroom._arguments import check_fields
 from postroom._cache import BoundedCache
@@ -16,7 +18,8 @@ from postroom.store import Writer
 FIRST_GAP_RETRY = timedelta(milliseconds=250)
 """The delay before the first retry of a message that waits for the previous version."""
 
-_WAIT_PREFIX, _SINCE_PREFIX = "waits for version ", ", since "
+_WAIT_PREFIX = "waits for version "
+_WAIT = re.compile(r", since (\S+)(?: \(([\d.]+) s of patience used by (\S+)\))?")
 _LOWEST, _HIGHEST = -(2**63), 2**63 - 1
 
 
@@ -35,7 +38,8 @@ class ParkGaps:
     first: int | None = 1
     """The first version of every key; None to start at whichever version arrives first."""
     patience: timedelta = timedelta(minutes=5)
-    """How long a message waits before its key continues without the missing versions."""
+    """How long a message waits before its key continues without the missing versions. Only time
+    in which the consumer is receiving and has caught up with its broker counts."""
     most: int = 1000
     """The largest gap to wait for, in versions; if more are missing, the key continues."""
 
@@ -47,6 +51,21 @@ class ParkGaps:
             raise ValueError("most must be at least 1")
 
 
+class GapWait(NamedTuple):
+    """How long a message has waited; kept in its row's error, so that it outlasts the process."""
+
+    since: datetime
+    used: timedelta
+    counted_until: datetime
+
+    def __str__(self) -> str:
+        """Return the end of the error."""
+        since, until = (
+            at.isoformat(timespec="milliseconds") for at in (self.since, self.counted_until)
+        )
+        return f", since {since} ({self.used.total_seconds():.3f} s of patience used by {until})"
+
+
 class VersionGapError(Exception):
     """The previous version has not taken effect; the transaction was rolled back."""
 
@@ -56,21 +75,25 @@ class VersionGapError(Exception):
         super().__init__(self.reason)
         self.too_large = too_large
 
-    def waiting(self, delay: timedelta = FIRST_GAP_RETRY, since: datetime | None = None) -> Retry:
+    def waiting(self, delay: timedelta = FIRST_GAP_RETRY, wait: GapWait | None = None) -> Retry:
         """Return the outcome that makes the message wait; its error names the missing version."""
-        when = "" if since is None else _SINCE_PREFIX + since.isoformat(timespec="milliseconds")
+        when = "" if wait is None else str(wait)
         return Retry(delay=delay, error=self.reason + when, blocks=False, attempted=False)
 
     def is_recorded_in(self, error: str | None) -> bool:
         """Return whether a row with this error already waits for the same version."""
         return error is not None and error.startswith(self.reason)
 
-    def since(self, error: str | None) -> datetime | None:
-        """Return when the wait began, if the row's error records it."""
+    def wait_in(self, error: str | None) -> GapWait | None:
+        """Return the wait so far, if the row's error records it."""
         if error is None or not self.is_recorded_in(error):
             return None
+        if (match := _WAIT.fullmatch(error, len(self.reason))) is None:
+            return None
+        since, used, until = match.groups()
         try:
-            return datetime.fromisoformat(error[len(self.reason) + len(_SINCE_PREFIX) :])
+            parse = datetime.fromisoformat
+            return GapWait(parse(since), timedelta(seconds=float(used or 0)), parse(until or since))
         except ValueError:
             return None
 

@@ -1,5 +1,6 @@
 """An observer that reports whether this process's relays and consumers are healthy."""
 
+import math
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, contextmanager
@@ -17,6 +18,9 @@ _HUNG_FACTOR = 3
 
 _SLOW = 3.0
 """Seconds after which a running handler is listed as a warning."""
+
+_RECENT = 30.0
+"""Seconds for which a failed reply to the broker is listed as a warning."""
 
 _OF_RELAYS = (events.RelayStarted, events.RelayStopped, events.Renewed, events.Turned)
 _OF_OUTAGES = (
@@ -82,10 +86,15 @@ class _Component:
     """By message id: the start time and event of each running handler."""
     failed: bool = False
     warnings: tuple[str, ...] = ()
+    last_problem: tuple[float, str] = (-math.inf, "")
+    last_warning: tuple[float, str] = (-math.inf, "")
+    """Each with its expiry: these are reported again while they last, and have no end event."""
 
     def reasons(self, now: float, longest_handler: float) -> Iterator[str]:
         """Yield the current problems."""
         yield from self.problems.values()
+        if now < self.last_problem[0]:
+            yield self.last_problem[1]
         if self.lease is not None and now > self.lease[1]:
             ago = f"{now - self.lease[0]:.0f} s"
             yield f"last renewed its lease {ago} ago: other relays may take its lanes"
@@ -109,6 +118,8 @@ class _Component:
     def notes(self, now: float) -> Iterator[str]:
         """Yield the warnings."""
         yield from self.warnings
+        if now < self.last_warning[0]:
+            yield self.last_warning[1]
         for running in self.slow_handlers(now, _SLOW):
             yield f"a handler is still running: {running}"
 
@@ -127,7 +138,7 @@ class Health:
     - at startup, until each relay has its lease and has reached its brokers, and each consumer has
       subscribed;
     - while a broker, a subscription or a database is unavailable;
-    - while a lease cannot be renewed, a handler does not finish, or a loop is overdue;
+    - while a lease cannot be renewed, a handler or a write does not finish, or a loop is overdue;
     - after a stop request.
 
     To serve probes over HTTP:
@@ -153,6 +164,10 @@ class Health:
             **dict.fromkeys(_OF_OUTAGES, self._note_outage),
             **dict.fromkeys(_OF_HANDLERS, self._note_message),
             **dict.fromkeys(_OF_CONSUMERS, self._note_consumer),
+            events.LockWait: self._note_lock_wait,
+            events.Retried: self._note_refusal,
+            events.AcknowledgeFailed: self._note_failed_reply,
+            events.DeadLetterFailed: self._note_failed_reply,
             events.Stopping: self._note_stopping,
         }
 
@@ -293,6 +308,25 @@ class Health:
             handlers[event.message.id] = self._elapsed(), event
         else:
             handlers.pop(event.message.id, None)
+
+    def _note_lock_wait(self, event: events.LockWait) -> None:
+        part = self._part(f"consumer {event.consumer}")
+        report = self._elapsed() + event.within.total_seconds(), event.reason
+        if event.stalled:
+            part.last_problem = report
+        else:
+            part.last_warning = report
+
+    def _note_refusal(self, event: events.Retried) -> None:
+        part = self._part(f"route {event.entry.route}")
+        warning = f"the broker refused message {event.entry.message.id}: {event.error}"
+        expiry = self._elapsed() + event.delay.total_seconds() + _SLOW
+        part.last_warning = max(part.last_warning, (expiry, warning))
+
+    def _note_failed_reply(self, event: events.AcknowledgeFailed | events.DeadLetterFailed) -> None:
+        action = "dead-letter" if isinstance(event, events.DeadLetterFailed) else "acknowledge"
+        warning = f"could not {action} message {event.message.id}: {event.error}"
+        self._part(f"consumer {event.consumer}").last_warning = self._elapsed() + _RECENT, warning
 
     def _note_stopping(self, _: events.Event) -> None:
         self._stopping = True

@@ -43,6 +43,7 @@ _LEVELS: Mapping[type[events.Event], int] = {
     events.OutboxFailed: _ERROR,
     events.Stopping: _INFO,
     events.Warned: _WARNING,
+    events.LockWait: _WARNING,
     events.ConsumerStarted: _INFO,
     events.ConsumerStopped: _INFO,
     events.GapSkipped: _WARNING,

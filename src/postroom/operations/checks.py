@@ -159,7 +159,8 @@ class _Checker:
         for name, store in stores.items():
             await self._collect(name, self._store_findings(name, store))
         for consumer in available if self._probe else ():
-            self._add(await doctor.database_mismatch(consumer))
+            mismatch = await doctor.database_mismatch(consumer)
+            self._add(mismatch or await doctor.missing_commit(consumer))
         self._add(postroom.implicit_broker())
         self._add(doctor.external_broker(postroom.settings, postroom.brokers))
         for name, broker in postroom.brokers.items():

@@ -229,6 +229,11 @@ class MemoryStore(MemoryWriter):
             marks = self._tables.inbox.items()
             return {consumer: at for (consumer, marked), at in marks if marked == message_id}
 
+    async def started(self, consumer: str, message_id: str) -> bool:
+        """Return whether a `start` of this message is committed."""
+        with self._mutex:
+            return (consumer, message_id) in self._tables.starts
+
     async def failures(self, message_id: str) -> Sequence[Failure]:
         """Return the message's failed attempts, oldest first."""
         with self._mutex:

@@ -18,6 +18,11 @@ async def handled(tx: Transaction, message_id: str) -> dict[str, datetime]:
     return {consumer: nearest_moment(at) for consumer, at in rows if at is not None}
 
 
+async def started(tx: Transaction, consumer: str, message_id: str) -> bool:
+    """Return whether the message has a row that counts its handler's starts."""
+    return bool(await tx.rows("started", consumer=consumer, message_key=digest(message_id)))
+
+
 async def record(tx: Transaction, failures: Sequence[Failure], location: str) -> None:
     """Add the failures, and delete those that exceed the cap of their message and route."""
     if not await tx.value("has-failures"):

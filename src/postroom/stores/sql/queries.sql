@@ -11,6 +11,9 @@ entry.headers, entry.payload;
 -- name: find
 select {columns}, false as behind from postroom_outbox as entry;
 
+-- name: started
+select 1 from postroom_start where consumer = :consumer and message_key = :message_key;
+
 -- name: match
 select entry.seq, entry.state, entry.blocks, entry.route, entry.lane from postroom_outbox as entry;
 

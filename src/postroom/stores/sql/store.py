@@ -116,6 +116,10 @@ class SqlStore(SqlWriter):
         """Return when each consumer marked the message."""
         return await self._dialect.read(lambda tx: history.handled(tx, message_id))
 
+    async def started(self, consumer: str, message_id: str) -> bool:
+        """Return whether a `start` of this message is committed."""
+        return await self._dialect.read(lambda tx: history.started(tx, consumer, message_id))
+
     async def failures(self, message_id: str) -> Sequence[Failure]:
         """Return the message's failed attempts, oldest first."""
         return await self._dialect.read(lambda tx: history.failures(tx, message_id))

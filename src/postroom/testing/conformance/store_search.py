@@ -1,4 +1,4 @@
-"""Tests of `Searchable`, `InboxLookup`, `FailureLog` and `ActivityReader`, which are optional."""
+"""Tests of the optional protocols for searches, lookups and history."""
 
 from dataclasses import replace
 from datetime import timedelta
@@ -14,6 +14,7 @@ from postroom.store import (
     InboxLookup,
     Query,
     Searchable,
+    StartLookup,
 )
 from postroom.testing.conformance.stage import (
     ALL,
@@ -70,6 +71,15 @@ class SearchingTests(StoreHooks):
         for query in (Query(), Query(created_from=stage.clock.now())):
             found = await store.search(query, limit=ALL, header_text="order_7")
             assert {one.message.id for one in found} >= {"a", "c"}
+
+    async def test_started_finds_a_committed_start(self, stage: Stage) -> None:
+        if not isinstance(store := stage.store, StartLookup):
+            pytest.skip("the store lacks the optional protocol StartLookup")
+        await stage.run(stage.store.start("billing", "a", 0, most=1))
+
+        assert await store.started("billing", "a")
+        assert not await store.started("billing", "b")
+        assert not await store.started("mail", "a")
 
     async def test_handled_names_the_consumers_of_one_id(self, stage: Stage) -> None:
         """Ids that differ only after many characters are told apart."""

@@ -1,0 +1,131 @@
+"""Check that the user's `begin` commits to the store's database, and rolls back after an error.
+
+The test rows are handler starts of ids that no message has; `prune` deletes them.
+"""
+
+import asyncio
+from contextlib import suppress
+from itertools import count
+from secrets import token_hex
+from typing import TypeVar
+
+from postroom.consumer.checks import MISMATCH, MISMATCH_FIX, location_query
+from postroom.consumer.executor import HandlerExecutor, HandlerTransaction, Work, rolled_back
+from postroom.consumer.options import ConsumerOptions
+from postroom.diagnostics import Problem
+from postroom.errors import StoreError, StoreUnavailable
+from postroom.message import Message
+from postroom.statement import Statement
+from postroom.store import StartLookup
+from postroom.tracing import ProcessSpan
+
+T = TypeVar("T")
+
+_FIX = (
+    "pass a `begin` that commits when its block ends and rolls back on an error, such as "
+    "engine.begin, sessionmaker.begin or mysql_transactions(connect)"
+)
+OTHER_DATABASE = Problem(problem=MISMATCH, fix=MISMATCH_FIX)
+NO_COMMIT = Problem(problem="its `begin` does not commit, so every effect would be lost", fix=_FIX)
+NO_ROLLBACK = Problem(
+    problem="its `begin` does not roll back after an error, so failed messages would be lost",
+    fix=_FIX,
+)
+NOT_VISIBLE = Problem(
+    problem="its store does not see what its `begin` writes: `begin` does not commit (a savepoint "
+    "is not enough), or uses a different database or schema",
+    fix=f"{_FIX}, and {MISMATCH_FIX}",
+)
+_REPLICA_LAG = 0.5
+"""Seconds until a second lookup, for a proxy that sends reads to a replica."""
+
+
+class CommitCheck:
+    """Observes the commits of one consumer's `begin`."""
+
+    def __init__(self, options: ConsumerOptions, executor: HandlerExecutor) -> None:
+        self._consumer = options.name
+        self._store = options.store
+        self._executor = executor
+        self._free_ids: list[str] = []
+        self._numbers = count(1)
+
+    async def problem(self, *, wait_for_store: bool) -> Problem | None:
+        """Commit one row and roll back another; return what is wrong with the result.
+
+        Raises the errors of `begin`, and with `wait_for_store` also an outage of the store.
+        """
+        committed, undone = probe_id(), probe_id()
+        await self._executor.run(lambda tx: tx.joined.run(self._start(committed)))
+        visible = await self._in_store(committed, wait_for_store)
+        if visible is False and wait_for_store:
+            await asyncio.sleep(_REPLICA_LAG)
+            visible = await self._in_store(committed, wait_for_store)
+        if visible is not False:
+            return await self._through_begin(committed, undone, located=bool(visible))
+        # A transaction that was left open may block or fail these writes.
+        with suppress(Exception):
+            async with asyncio.timeout(2):
+                return await self._through_begin(committed, undone, located=False) or NOT_VISIBLE
+        return NO_COMMIT
+
+    async def run_confirmed(self, work: Work[T], cause: Message | None, span: ProcessSpan) -> T:
+        """Run a transaction, and raise unless it committed; for a `begin` that hides errors."""
+        row_id = self._free_ids.pop() if self._free_ids else probe_id()
+        row = self._start(row_id, next(self._numbers) % 2**31)
+
+        async def with_row(transaction: HandlerTransaction) -> T:
+            result = await work(transaction)
+            await transaction.joined.run(row)
+            return result
+
+        try:
+            result = await self._executor.run(with_row, cause, span)
+            try:
+                missing = await self._count(row)
+            except Exception as error:
+                raise StoreUnavailable("the commit could not be confirmed") from error
+        finally:
+            self._free_ids.append(row_id)
+        if missing:
+            raise StoreUnavailable(
+                "the commit failed, and `begin` suppressed the error; let `begin` raise it"
+            )
+        return result
+
+    async def _through_begin(self, committed: str, undone: str, *, located: bool) -> Problem | None:
+        await self._count(self._start(undone))
+        if not await self._count(self._start(undone)):
+            return NO_ROLLBACK
+        if located:
+            return None
+        if await self._count(self._start(committed)):
+            return NO_COMMIT
+        with suppress(Exception):  # neither role needs a grant for this query
+            here = await location_query(self._store)
+            if here is not None and not await self._count(here):
+                return OTHER_DATABASE
+        return None
+
+    async def _in_store(self, row_id: str, wait_for_store: bool) -> bool | None:
+        """Return whether the store sees the row; None if it is closed or may not look."""
+        if not isinstance(self._store, StartLookup):
+            return None
+        try:
+            return await self._store.started(self._consumer, row_id)
+        except StoreError as error:
+            if wait_for_store and isinstance(error, StoreUnavailable):
+                raise
+            return None
+
+    async def _count(self, statement: Statement) -> int:
+        return await rolled_back(self._executor, lambda tx: tx.joined.run(statement))
+
+    def _start(self, row_id: str, number: int = 0) -> Statement:
+        """Return a statement that writes the row, and affects nothing if it is written already."""
+        return self._store.start(self._consumer, row_id, number, most=1)
+
+
+def probe_id() -> str:
+    """Return a new id, so that no probe waits for the row lock of another."""
+    return f"postroom-probe-{token_hex(10)}"

@@ -1,0 +1,72 @@
+"""Limit and report the waits of a consumer's own statements for other transactions' locks."""
+
+import asyncio
+import time
+from datetime import timedelta
+
+from postroom import events
+from postroom._cache import BoundedCache
+from postroom.consumer.executor import Timeout
+from postroom.consumer.options import ConsumerOptions
+from postroom.errors import HandlerTimeout
+from postroom.message import Message
+from postroom.observers import Observers
+from postroom.store import driver_of
+
+_LOCK_TIMEOUT = 2.0
+_MIN_DELAY, _MAX_DELAY = 1.0, 10.0
+_STALLED = 5.0
+"""Seconds after which a running statement makes the process not ready."""
+_FIX = "look for a frozen process or a transaction that stays open"
+LOCKED = f"waits for another transaction that has locked its inbox row: {_FIX}"
+
+
+class LockTimeoutError(HandlerTimeout):
+    """The write of an inbox row was interrupted; the handler has not run."""
+
+
+class _LockTimeout(Timeout):
+    def error(self) -> HandlerTimeout:
+        return LockTimeoutError(f"a message {LOCKED}")
+
+
+class LockWaits:
+    """A frozen process keeps its inbox rows locked while the broker redelivers their messages."""
+
+    def __init__(self, options: ConsumerOptions, observers: Observers) -> None:
+        self._consumer = options.name
+        self._observers = observers
+        # With a single write lock, a wait for a slow handler is normal, and no key can go on.
+        self.has_row_locks = driver_of(options.store) not in ("sqlite", "memory")
+        self._since = BoundedCache[str, float]()
+        """By message id: when its row was first found locked."""
+        self.running: dict[object, float] = {}
+        """The start times of the consumer's own statements; handler threads change it too."""
+
+    def timeout(self, message: Message, *, suspect: bool) -> Timeout | None:
+        """Return the limit for writing an inbox row; first deliveries are spared its cost."""
+        limited = self.has_row_locks and (suspect or message.id in self._since)
+        return _LockTimeout("", _LOCK_TIMEOUT) if limited else None
+
+    def postpone(self, message: Message) -> timedelta:
+        """Report that the message's row is locked; return the delay before its next try."""
+        now = time.monotonic()
+        since = self._since[message.id] = self._since.get(message.id, now)
+        delay = min(max(now - since, _MIN_DELAY), _MAX_DELAY)
+        self._report(f"message {message.id} {LOCKED}", delay + _MAX_DELAY, stalled=False)
+        return timedelta(seconds=delay)
+
+    async def watch(self) -> None:
+        """Report statements that do not return, until cancelled."""
+        while self.has_row_locks:
+            await asyncio.sleep(_STALLED / 2)
+            now = time.monotonic()
+            if (waited := now - min(self.running.copy().values(), default=now)) > _STALLED:
+                reason = f"has waited {waited:.0f} s for a lock to write to its inbox: {_FIX}"
+                self._report(reason, _STALLED, stalled=True)
+
+    def _report(self, reason: str, seconds: float, *, stalled: bool) -> None:
+        within = timedelta(seconds=seconds)
+        self._observers.emit(
+            events.LockWait(consumer=self._consumer, reason=reason, stalled=stalled, within=within)
+        )
