@@ -1,6 +1,7 @@
 """What the drivers share: reconnecting, deadlines, argument checks and dead-letter selection."""
 
 import asyncio
+import os
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -17,6 +18,8 @@ CLOSED = "the broker was closed"
 NOT_OPEN = "the broker is not open: call `await broker.open()`"
 
 _VERSION = re.compile(r"([0-9]{1,9})\.([0-9]{1,9})")
+_inherited: list[object] = []
+"""Keeps a parent's clients alive: their finalizers would use its sockets or join its threads."""
 
 
 class Connection(Protocol):
@@ -71,6 +74,22 @@ class Reconnecting(Generic[C]):
                     await connection.close()
             except TimeoutError:
                 connection.abort("the broker did not confirm the close in time")
+
+
+class ForkDetector:
+    """Tells a broker that its connections and threads belong to a parent process."""
+
+    def __init__(self) -> None:
+        """Start in this process."""
+        self._pid = os.getpid()
+
+    def forked(self, broker: object) -> bool:
+        """Return True once after a fork; the broker must then replace its clients unclosed."""
+        if self._pid == os.getpid():
+            return False
+        self._pid = os.getpid()
+        _inherited.append(dict(vars(broker)))
+        return True
 
 
 def opened(resource: T | None) -> T:

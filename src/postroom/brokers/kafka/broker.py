@@ -10,7 +10,14 @@ from typing import Any
 
 from postroom._clock import check_span
 from postroom.broker import APPLY, BrokerFeatures, Delivery, TopologyPart
-from postroom.brokers.client import CLOSED, NOT_OPEN, check_connect_timeout, check_positive, opened
+from postroom.brokers.client import (
+    CLOSED,
+    NOT_OPEN,
+    ForkDetector,
+    check_connect_timeout,
+    check_positive,
+    opened,
+)
 from postroom.brokers.kafka import topology
 from postroom.brokers.kafka.config import Security, checked, client_config, merged
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter
@@ -106,6 +113,7 @@ class KafkaBroker:
         self._config = merged(client_config(parsed, security), extra)
         self._names = topology.Names(group_prefix)
         self._declare = declare
+        self._forks = ForkDetector()
         self._partitions = partitions
         self._replication = replication
         self._limit = max_message_bytes
@@ -141,6 +149,8 @@ class KafkaBroker:
 
     async def open(self) -> None:
         """Prepare for use; connections are opened on demand."""
+        if self._forks.forked(self):
+            self._topics, self._subscriptions = None, set()
         if self._topics is None:
             self._topics = TopicAdmin(self._config, self.place)
             self._publisher = Publisher(self._config, self._topics, limit=self._limit)

@@ -1,6 +1,7 @@
 """Implement the broker contract and queue administration for NATS JetStream."""
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
@@ -10,6 +11,7 @@ from uuid import uuid4
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
     CLOSED,
+    ForkDetector,
     check_positive,
     opened,
     publish_deadline,
@@ -118,12 +120,13 @@ class NatsBroker:
             creds=creds,
         )
         self._declare = declare
+        self._forks = ForkDetector()
         self._limit = max_message_bytes
         self._window = max_in_flight
         self._publishing_client: PublishingClient | None = None
         self._consuming_client: Client | None = None
         self._partitions = partitions
-        self._identity = uuid4().hex
+        self._token = ""
         self._subscriptions: dict[_AnySubscription, str] = {}
         """Each with its name. A new one reuses a name, and so the lease left after an outage."""
         self._updating = asyncio.Lock()
@@ -152,7 +155,10 @@ class NatsBroker:
 
     async def open(self) -> None:
         """Prepare for use; connections are opened on demand."""
+        if self._forks.forked(self):
+            self._consuming_client, self._subscriptions = None, {}
         if self._consuming_client is None:
+            self._token = uuid4().hex
             self._updating = asyncio.Lock()  # the event loop may be a new one
             self._consuming_client = Client(self._options, "postroom consumer")
             self._publishing_client = PublishingClient(
@@ -347,7 +353,8 @@ class NatsBroker:
             await self.apply_topology({group: topics})
         # Also those that others read, so that every process reports a missing partition.
         consumers = [await required_consumer(api, part, group) for part in parts]
-        names = (f"{self._identity}-{number}" for number in count(1))
+        # The process id is read here, because a fork may follow `open`.
+        names = (f"{self._token}-{os.getpid()}-{number}" for number in count(1))
         name = next(each for each in names if each not in self._subscriptions.values())
         subscription: _AnySubscription
         if self._partitions is None:

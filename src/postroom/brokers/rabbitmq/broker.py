@@ -9,6 +9,7 @@ from postroom._clock import check_span
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
     CLOSED,
+    ForkDetector,
     check_connect_timeout,
     check_positive,
     oldest_first,
@@ -124,6 +125,7 @@ class RabbitmqBroker:
             min_version=MIN_VERSION[queue_type],
         )
         self._declare = declare
+        self._forks = ForkDetector()
         self._groups = set(groups)
         self._limit = max_message_bytes
         self._window = max_in_flight
@@ -170,6 +172,8 @@ class RabbitmqBroker:
 
     async def open(self) -> None:
         """Prepare for use; connections are opened on demand."""
+        if self._forks.forked(self):
+            self._consuming_client, self._subscriptions = None, set()
         if self._consuming_client is None:
             self._consuming_client = Client(self._options, "postroom consumer")
             self._publishing_client = PublishingClient(

@@ -15,6 +15,7 @@ from postroom.broker import APPLY, BrokerFeatures, DeadLetter, Delivery, QueueSt
 from postroom.brokers.client import (
     CLOSED,
     NOT_OPEN,
+    ForkDetector,
     check_connect_timeout,
     check_positive,
     oldest_first,
@@ -119,11 +120,12 @@ class RedisBroker:
         )
         self._publish_options.check()
         self._declare = declare
+        self._forks = ForkDetector()
         self._delete = delete_acked
         self._single = single_active_consumer
         self._partitions = partitions
         self._lease = lease.total_seconds()
-        self._identity = f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
+        self._token = ""
         self._publishing_client: Client | None = None
         self._consuming_client: Client | None = None
         self._publisher: Publisher | None = None
@@ -155,7 +157,10 @@ class RedisBroker:
 
     async def open(self) -> None:
         """Open the broker; connections are opened on demand."""
+        if self._forks.forked(self):
+            self._consuming_client, self._subscriptions = None, {}
         if self._consuming_client is None:
+            self._token = token_hex(4)
             self._consuming_client = Client(self._options, "postroom-consumer")
             self._publishing_client = Client(
                 self._options, "postroom-publisher", fsync=self._publish_options.fsync
@@ -313,9 +318,9 @@ class RedisBroker:
         self, topics: Sequence[str], group: str, prefetch: int
     ) -> AsyncIterator[AsyncIterator[Delivery]]:
         used = set(self._subscriptions.values())
-        name = next(
-            each for each in (f"{self._identity}-{n}" for n in count(1)) if each not in used
-        )
+        # The process id is read here, because a fork may follow `open`.
+        identity = f"{socket.gethostname()}-{os.getpid()}-{self._token}"
+        name = next(each for each in (f"{identity}-{n}" for n in count(1)) if each not in used)
         subscription = self._subscription(topics, group, name, prefetch)
         self._subscriptions[subscription] = name
         try:

@@ -10,6 +10,7 @@ from azure.servicebus import ServiceBusMessage
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
     CLOSED,
+    ForkDetector,
     check_connect_timeout,
     check_positive,
     opened,
@@ -116,6 +117,7 @@ class ServiceBusBroker:
         self._known = Known(self._names)
         self._max_sessions = max_sessions if sessions else 0
         self._declare = declare
+        self._forks = ForkDetector()
         self._limit = max_message_bytes
         self._namespace: Namespace | None = None
         self._publisher: Publisher | None = None
@@ -149,6 +151,8 @@ class ServiceBusBroker:
 
     async def open(self) -> None:
         """Prepare for use; connections are opened on demand."""
+        if self._forks.forked(self):
+            self._namespace, self._subscriptions = None, set()
         if self._namespace is None:
             self._namespace = Namespace(self._options)
             self._publisher = Publisher(self._namespace)

@@ -1,0 +1,91 @@
+"""Workers that are forked from one parent share neither leases nor connections."""
+
+import asyncio
+import multiprocessing
+from contextlib import contextmanager
+
+import pytest
+
+from postroom.brokers.nats import NatsBroker
+from postroom.brokers.rabbitmq import RabbitmqBroker
+from postroom.brokers.redis import RedisBroker
+from tests.brokers.streams import TOPIC, forget
+from tests.nats import ground
+
+pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
+
+
+def in_child(work):
+    """Run a coroutine function in a forked process, and return its result."""
+    context = multiprocessing.get_context("fork")
+    reader, writer = context.Pipe(duplex=False)
+    child = context.Process(target=lambda: writer.send(asyncio.run(work())))
+    child.start()
+    writer.close()
+    try:
+        assert reader.poll(30)
+        return reader.recv()
+    finally:
+        child.kill()
+        child.join()
+        reader.close()
+
+
+@contextmanager
+def preloaded(broker, state):
+    with asyncio.Runner() as runner:
+        if state != "created":
+            runner.run(broker.open())
+        if state == "used":
+            runner.run(broker.ping())
+        try:
+            yield
+            if state == "used":
+                runner.run(broker.ping())
+        finally:
+            runner.run(broker.close())
+
+
+def member_names(broker, topic, state):
+    async def subscribe():
+        if state != "opened":
+            await broker.open()
+        await broker.ping()
+        async with broker.subscribe([topic], group="billing", prefetch=1) as deliveries:
+            return broker._subscriptions[deliveries]
+
+    with preloaded(broker, state):
+        return {in_child(subscribe) for _ in range(2)}
+
+
+@pytest.mark.parametrize("state", ["created", "opened", "used"])
+def test_redis_workers_have_their_own_names(one_redis_url, prefix, state):
+    broker = RedisBroker(one_redis_url, prefix=prefix, declare=True, single_active_consumer=True)
+
+    names = member_names(broker, TOPIC, state)
+
+    forget(one_redis_url, prefix)
+    assert len(names) == 2
+
+
+@pytest.mark.parametrize("state", ["created", "opened", "used"])
+def test_nats_workers_have_their_own_names(nats_url, state):
+    jetstream = ground(nats_url)
+    broker = NatsBroker(nats_url, stream=jetstream.stream, declare=True, partitions=2)
+
+    names = member_names(broker, jetstream.topic, state)
+
+    asyncio.run(jetstream.remove())
+    assert len(names) == 2
+
+
+def test_a_rabbitmq_worker_opens_its_own_connection(rabbit, prefix):
+    broker = RabbitmqBroker(rabbit.url, exchange=prefix, declare=True)
+
+    async def ping():
+        await broker.open()
+        await broker.ping()
+        await broker.close()
+
+    with preloaded(broker, "used"):
+        in_child(ping)
