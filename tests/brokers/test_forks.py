@@ -6,9 +6,12 @@ from contextlib import contextmanager
 
 import pytest
 
+from postroom import Relay
+from postroom.brokers.memory import MemoryBroker
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.redis import RedisBroker
+from postroom.stores.memory import MemoryStore
 from tests.brokers.streams import TOPIC, forget
 from tests.nats import ground
 
@@ -89,3 +92,15 @@ def test_a_rabbitmq_worker_opens_its_own_connection(rabbit, prefix):
 
     with preloaded(broker, "used"):
         in_child(ping)
+
+
+@pytest.mark.parametrize("name", [None, "web"])
+def test_a_forked_relay_does_not_own_its_parents_lanes(name):
+    store = MemoryStore()
+    relay = Relay(store, MemoryBroker(), name=name)
+
+    async def step():
+        await relay.step()
+        return {status.name: status.lanes for status in (await store.stats()).relays}[relay.name]
+
+    assert (asyncio.run(step()), in_child(step)) == (64, 0)

@@ -110,6 +110,13 @@ class LaneLeases:
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
             return self._replace(lanes, lapsed=lapsed)
 
+    def rename(self, relay: str) -> None:
+        """Continue as a new relay, which owns no lanes."""
+        self._relay = relay
+        self._lanes.clear()
+        self._valid_until = 0.0
+        self._renew_at = None
+
     async def leave(self, *, silently: bool = False) -> None:
         """Give up all lanes; with `silently`, skip the database and let the lease expire."""
         async with self._lock:

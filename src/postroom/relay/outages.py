@@ -76,7 +76,7 @@ class StoreOutageGuard:
 
         The probe must write, because a locked database can still be read.
         """
-        self._relay = relay
+        self.relay = relay
         self._probe_store = probe_store
         self._observers = observers
         self._outage = outage
@@ -124,7 +124,7 @@ class StoreOutageGuard:
             self._outage.confirmed()
             if recovered():
                 self._failed_route = None
-                self._observers.emit(StoreBack(relay=self._relay))
+                self._observers.emit(StoreBack(relay=self.relay))
         return result
 
     def succeeded(self) -> None:
@@ -153,8 +153,8 @@ class StoreOutageGuard:
             else:
                 self._outage.end()
                 if self._failed_route is None:
-                    self._observers.emit(StoreBack(relay=self._relay))
+                    self._observers.emit(StoreBack(relay=self.relay))
 
     def _record_failure(self, error: StoreError) -> None:
         delay = self._outage.fail(immediately=False)
-        self._observers.emit(StoreLost(relay=self._relay, error=error.reason, delay=delay))
+        self._observers.emit(StoreLost(relay=self.relay, error=error.reason, delay=delay))

@@ -64,7 +64,8 @@ class Relay:
         does not stop the routes of the others.
 
         `name` must be unique among all relays that ever run. The default consists of the host name,
-        the process id and a random suffix. `outbox` is sent in the header `postroom-outbox`.
+        the process id and a random suffix. A forked process adds its own id and suffix to either.
+        `outbox` is sent in the header `postroom-outbox`.
         """
         check_arguments(
             Relay.__init__,
@@ -80,6 +81,8 @@ class Relay:
             outbox=outbox,
         )
         self.name = name or f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
+        self._pid = os.getpid()
+        self._name_prefix = name or socket.gethostname()
         self._store = store
         self._options = options or RelayOptions()
         self._intervals = Intervals(store, self._options)
@@ -111,6 +114,7 @@ class Relay:
         Each route processes up to `overlap` batches concurrently, and all finish before the call
         returns. Raises StoreUnavailable while the database is unavailable.
         """
+        self._rename_if_forked()
         if self._leases.due:
             await self._leases.renew()
         total = Step()
@@ -124,6 +128,7 @@ class Relay:
         Outages of the broker and of the database are waited out. Other database errors, such as
         SchemaMismatch, are raised until the first lease is granted, and waited out after that.
         """
+        self._rename_if_forked()
         with tracer().detached():  # the caller's span, such as a web app's startup, is unrelated
             await self._run(stop)
 
@@ -164,6 +169,7 @@ class Relay:
 
     async def leave(self) -> None:
         """Give up all lanes. Call this at shutdown if you drive the relay with `step`."""
+        self._rename_if_forked()
         await self._leases.leave()
 
     def wake(self, *, due: bool = False) -> None:
@@ -177,6 +183,13 @@ class Relay:
             # The loop may have closed; that must not make the caller's commit look failed.
             with suppress(RuntimeError):
                 loop.call_soon_threadsafe(self._sweep_now if due else self._wake_all)
+
+    def _rename_if_forked(self) -> None:
+        """Take a new name in a forked process: relays with one name would own the same lanes."""
+        if self._pid != os.getpid():
+            self._pid = os.getpid()
+            self.name = self._store_outage.relay = f"{self._name_prefix}-{self._pid}-{token_hex(4)}"
+            self._leases.rename(self.name)
 
     def _dispatcher(self, route: Route, broker: RelayBroker | Carrier) -> Dispatcher:
         return Dispatcher(
