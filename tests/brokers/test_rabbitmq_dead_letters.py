@@ -24,6 +24,7 @@ from tests.brokers.rabbit import (
     message,
     outcome,
     put,
+    raw,
     receive,
     restricted,
     set_policy,
@@ -279,3 +280,35 @@ async def test_a_letter_too_large_to_replay_is_named(broker, rabbit, exchange, c
     assert await source.replay(Selection(), Desk(MemoryStore()), limit=1, dry_run=False) == 1
 
     assert "'a' of billing was not replayed" in caplog.text
+
+
+@pytest.mark.parametrize("queue_type", ["classic", "quorum"])
+async def test_concurrent_readers_each_list_everything(broker, client):
+    ids = await bury(broker, 20)
+    await (other := client()).open()
+
+    assert await asyncio.gather(listed(broker), listed(other), listed(broker)) == [ids] * 3
+
+
+async def test_a_replay_does_not_pass_a_letter_that_another_program_holds(
+    broker, rabbit, exchange, monkeypatch
+):
+    await bury(broker, 3)
+    monkeypatch.setattr("postroom.brokers.rabbitmq.dead_letters._POLLS", 1)
+
+    async with raw(rabbit.url) as channel:
+        await channel.begin(commands.Basic.Get(queue=f"{exchange}.billing.dead"))
+        with pytest.raises(BrokerUnavailable, match="another reader"):
+            await broker.replay_dead("billing")
+
+    assert await count(rabbit.url, f"{exchange}.billing") == 0
+
+
+async def test_a_user_who_may_not_lock_replays_with_a_warning(broker, client, rabbit, caplog):
+    await bury(broker, 2)
+
+    with restricted(rabbit, read=".*", write="amq.default") as url:
+        await (operator := client(url)).open()
+        assert await operator.replay_dead("billing") == 2
+
+    assert "billing.dead.lock" in caplog.text

@@ -1,7 +1,7 @@
 """Report queue status, and list, replay and discard dead letters, using only AMQP.
 
 AMQP can count and consume a queue, but not browse it. A reader takes the dead letters and puts them
-back, so concurrent readers each see only a part.
+back, so readers take turns: concurrent ones would each see only a part.
 """
 
 import logging
@@ -19,6 +19,7 @@ from postroom.brokers.rabbitmq.client import PublishingClient, call_all, passive
 from postroom.brokers.rabbitmq.connection import Connection
 from postroom.brokers.rabbitmq.dead_letters import DeadLetterBrowser, FetchedLetter
 from postroom.brokers.rabbitmq.layouts import Layouts
+from postroom.brokers.rabbitmq.locks import Locks
 from postroom.brokers.rabbitmq.subscription import OversizedError, PublishCopy
 from postroom.brokers.rabbitmq.topology import LEVELS, Names, unbinding
 from postroom.errors import BrokerUnavailable
@@ -44,6 +45,7 @@ class Admin:
         self._connect = connect
         self._copy = copy
         self._publishing = publishing
+        self._locks = Locks()
 
     async def has_delayed(self) -> bool:
         """Return whether a message of any group is in the delay queues.
@@ -88,6 +90,12 @@ class Admin:
         done = 0
         names = await self._layouts.current(group) or self._names
         async with self._browse(group) as browser:
+            if not browser.locked:
+                _log.warning(
+                    "replaying without a lock, so a concurrent `dead` command could reorder "
+                    "messages: grant this user the configure permission on %s",
+                    names.dead_lock(group),
+                )
             for held in await _select(browser, positions):
                 if done >= limit:
                     break
@@ -135,18 +143,19 @@ class Admin:
 
     @asynccontextmanager
     async def _browse(self, group: str) -> AsyncIterator[DeadLetterBrowser]:
-        client = self._publishing()
-        channel = await (await self._connect()).channel()
-        browser = DeadLetterBrowser(channel, client, self._names, group)
-        try:
+        client, connection = self._publishing(), await self._connect()
+        async with self._locks.hold(connection, self._names.dead_lock(group)) as locked:
+            channel = await connection.channel()
+            browser = DeadLetterBrowser(channel, client, self._names, group, locked=locked)
             try:
-                yield browser
+                try:
+                    yield browser
+                finally:
+                    await to_its_end(browser.restore())
+            except ChannelLost as lost:
+                raise BrokerUnavailable(lost.closed.reason) from lost
             finally:
-                await to_its_end(browser.restore())
-        except ChannelLost as lost:
-            raise BrokerUnavailable(lost.closed.reason) from lost
-        finally:
-            await channel.close()
+                await channel.close()
 
 
 async def _select(

@@ -116,9 +116,11 @@ class DeadLetterBrowser:
     """Holds the dead letters of one group until `restore` puts back those that were not removed."""
 
     def __init__(
-        self, channel: Channel, client: PublishingClient, names: Names, group: str
+        self, channel: Channel, client: PublishingClient, names: Names, group: str, *, locked: bool
     ) -> None:
         """Read on `channel`, and republish on `client`."""
+        self.locked = locked
+        """Whether the caller holds the lock of this queue."""
         self._channel = channel
         self._client = client
         self._group = group
@@ -127,10 +129,26 @@ class DeadLetterBrowser:
         self._quorum = names.queue_type == "quorum"
         self._held: dict[int, FetchedLetter] = {}
         self._numbered: dict[int, DeadLetter] = {}
-        self._took_any = False
+        self._taken = 0
 
     async def read(self, limit: int | None = None) -> list[FetchedLetter]:
-        """Take all ready letters, or `limit` more; return all that are held, oldest first."""
+        """Take all ready letters, or `limit` more; return all that are held, oldest first.
+
+        Raises BrokerUnavailable if a reader that does not use the lock has some of them.
+        """
+        expected = self._taken + await self._take_ready(limit)
+        if self._held:
+            # A quorum queue counts each unsettled `basic.get` as a consumer.
+            _, consumers = await self._counts()
+            if self._taken < expected or consumers > self._taken:
+                raise BrokerUnavailable(
+                    f"another reader has some of the dead letters in {self._queue!r}, or they "
+                    "have just expired: try again when it has finished"
+                )
+        return sorted(self._held.values(), key=_age)
+
+    async def _take_ready(self, limit: int | None) -> int:
+        """Take ready letters; return how many were requested."""
         ready, _ = await self._counts()
         count = ready if limit is None else min(ready, limit)
         if count and self._quorum and not self._held:
@@ -143,7 +161,7 @@ class DeadLetterBrowser:
                 ) from error
         for start in range(0, count, _BATCH):
             await to_its_end(self._take(min(_BATCH, count - start)))
-        return sorted(self._held.values(), key=_age)
+        return count
 
     def remove(self, held: FetchedLetter) -> None:
         """Delete a letter from the queue."""
@@ -157,7 +175,7 @@ class DeadLetterBrowser:
             if not all(one.has(mapping.POSITION) for one in self._held.values()):
                 # `x-death` has whole seconds, so only queue order can sort these letters. After a
                 # partial read their copies would land behind the unread ones.
-                await self.read()
+                await self._take_ready(None)
             total = len(self._held)
             # A full queue refuses the last copies, so letters that were requeued before go first.
             held = sorted(
@@ -175,7 +193,7 @@ class DeadLetterBrowser:
         if self._held:
             number = self._channel.number
             self._channel.write(frames.tagged_method(frames.NACK, number, 0, _MULTIPLE_REQUEUE))
-        if self._took_any:
+        if self._taken:
             await self._wait_until_settled()
 
     async def _wait_until_settled(self) -> None:
@@ -195,7 +213,7 @@ class DeadLetterBrowser:
         for call in [self._channel.begin(get) for _ in range(count)]:
             if not isinstance(answer := await call, GetOk):
                 continue  # another reader has it
-            self._took_any = True
+            self._taken += 1
             held = self._held[answer.content.tag] = FetchedLetter(
                 answer.content, self._group, self._queues
             )

@@ -96,6 +96,10 @@ class Names:
         """Return the name of a group's dead-letter queue."""
         return f"{self.exchange}.{group}.dead"
 
+    def dead_lock(self, group: str) -> str:
+        """Return the name of the exclusive queue that a reader of the dead letters holds."""
+        return f"{self.dead(group)[: _MAX_QUEUE_NAME - len('.lock')]}.lock"
+
     def queues(self, group: str) -> tuple[str, ...]:
         """Return the names of a group's queues, ending with its dead-letter queue."""
         return *self.partition_queues(group), self.dead(group)

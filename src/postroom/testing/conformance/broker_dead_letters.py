@@ -1,5 +1,6 @@
 """Test that dead letters stay intact and in order, and that a deploy loses no topic."""
 
+import asyncio
 import random
 from dataclasses import replace
 
@@ -40,6 +41,20 @@ class DeadLetterTests(BrokerHooks):
         assert counts == [40, 210]
         async with stage.subscribe(prefetch=50) as deliveries:
             assert await drain(deliveries, len(names)) == names
+
+    async def test_concurrent_replays_keep_the_order(self, stage: Stage) -> None:
+        keeper, other = _keeper(stage), await stage.another()
+        assert isinstance(other, Keeper)
+        names = await _dead(stage, 20)
+        await other.dead_letters("billing")  # connects, so that the replays start together
+
+        await asyncio.gather(*(client.replay_dead("billing") for client in (keeper, other, keeper)))
+
+        arrived: list[str] = []
+        async with stage.subscribe(prefetch=50) as deliveries:
+            while len(set(arrived)) < len(names):
+                arrived += await drain(deliveries, 1)
+        assert list(dict.fromkeys(arrived)) == names  # an inbox drops duplicates
 
     async def test_the_largest_message_survives_retry_and_dead_letter(self, stage: Stage) -> None:
         if not stage.features.dead_letters:
