@@ -334,3 +334,14 @@ async def test_an_ack_just_after_the_socket_closed_is_an_outage(broker: NatsBrok
 
     assert isinstance(results[0], BrokerUnavailable)
     assert [one for one in results if not isinstance(one, BrokerUnavailable | None)] == []
+
+
+async def test_a_replay_arrives_within_the_duplicate_window_but_its_resend_does_not(broker, topic):
+    original = message("a", topic=topic)
+    first, second = (original.with_headers({"postroom-replay": seq}) for seq in "78")
+
+    assert not any(await outcome(broker, original, first, first, second))
+
+    assert [queue.ready for queue in await broker.queues()] == [3]
+    async with broker.subscribe([topic], group="billing", prefetch=5) as box:
+        assert [(await receive(box)).message for _ in range(3)] == [original, first, second]

@@ -51,6 +51,9 @@ def stable(raw, volatile):
     """Replace the values that differ on every run with their type."""
     if not isinstance(raw, dict):
         return raw
+    if {"postroom-replay", "postroom-id", "Nats-Msg-Id"} <= raw.keys():
+        # 0.2 sent a replay under its original's `Nats-Msg-Id`. All releases prefer `postroom-id`.
+        raw = raw | {"Nats-Msg-Id": raw["postroom-id"]}
     return {
         key: type(one) if key in volatile else stable(one, volatile) for key, one in raw.items()
     }

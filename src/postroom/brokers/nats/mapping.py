@@ -12,13 +12,13 @@ from postroom.brokers.nats.headers import Lines, block, line, quoted, unquoted, 
 from postroom.cloudevents import SPECVERSION
 from postroom.codecs import ENVELOPE, received
 from postroom.errors import RefusedForGood
-from postroom.message import NO_HEADERS, Message
+from postroom.message import NO_HEADERS, REPLAY, Message
 
 NATIVE_ID = b"Nats-Msg-Id"
 """Holds the message id; the server deduplicates by it within the stream's `duplicate_window`."""
 EXPECTED_STREAM = b"Nats-Expected-Stream"
 ID = b"postroom-id"
-"""Holds the message id when `Nats-Msg-Id` cannot: if it needs escaping, or on a copy."""
+"""Holds the message id when `Nats-Msg-Id` cannot: if it needs escaping, on a copy or a replay."""
 TYPE, CONTENT_TYPE = b"postroom-type", b"postroom-content-type"
 KEY, VERSION = b"postroom-key", b"postroom-version"
 DELIVER_AT, EXPIRES_AT = b"postroom-deliver-at", b"postroom-expires-at"
@@ -112,10 +112,7 @@ def is_subject(topic: str) -> bool:
 def _lines(message: Message, stream: bytes) -> list[bytes]:
     found = [_common_lines(stream, message.type, message.content_type)]
     if message.id:
-        name = quoted(message.id)
-        found.append(b"Nats-Msg-Id: %b\r\n" % name)
-        if name != message.id.encode():
-            found.append(line(ID, name))
+        found.append(_id_lines(message))
     if message.key is not None:
         found.append(b"postroom-key: %b\r\n" % quoted(message.key))
     if message.version is not None:
@@ -131,6 +128,14 @@ def _lines(message: Message, stream: bytes) -> list[bytes]:
     if SPECVERSION in message.headers:
         found.append(user_line(_EVENT_TYPE, message.content_type, _RESERVED))
     return found
+
+
+def _id_lines(message: Message) -> bytes:
+    name = native = quoted(message.id)
+    if (replay := message.headers.get(REPLAY)) is not None:
+        native += b"~replay-" + quoted(replay)  # or the server would drop it as a duplicate
+    header = b"Nats-Msg-Id: %b\r\n" % native
+    return header if native == message.id.encode() else header + line(ID, name)
 
 
 @lru_cache(maxsize=4096)
