@@ -1,7 +1,7 @@
 """Implement the broker contract and queue administration for RabbitMQ."""
 
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
 
@@ -41,11 +41,18 @@ from postroom.brokers.rabbitmq.topology import (
     Names,
     QueueType,
     declarations,
+    discard_route,
 )
 from postroom.brokers.rabbitmq.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
-from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, TopologyMissing
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    RefusedForGood,
+    SettingsError,
+    TopologyMissing,
+)
 from postroom.message import Message
 
 
@@ -248,6 +255,8 @@ class RabbitmqBroker:
         """Return why the group may miss some topics. With `repair`, bind them if permitted."""
         if (mismatch := await self._layouts.mismatch(group)) is not None:
             return [mismatch]
+        if repair:
+            await self._restore_discard_route()
         return await self._bindings.check(group, topics, repair=repair)
 
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
@@ -321,8 +330,17 @@ class RabbitmqBroker:
         """
         if topics is None:
             self._groups.discard(group)
+            await self._restore_discard_route()
         await self._bindings.unmark(group, topics)
         return await self._admin.drop(group, topics)
+
+    async def _restore_discard_route(self) -> None:
+        """Declare the route, if permitted: an older topology or a restarted server lacks it."""
+        connection = await self._consuming().connection()
+        wanted = list(discard_route(self._names, connection.version))
+        if wanted and await exchange_exists(connection, self._names.delayed):
+            with suppress(BrokerUnavailable, SettingsError):
+                await apply(connection, wanted)
 
     async def _apply(self, groups: Mapping[str, Sequence[str]], *, move: bool) -> None:
         connection = await self._consuming().connection()

@@ -176,6 +176,7 @@ def declarations(
     found = [_exchange(names.exchange, "direct")]
     if groups:
         found += map(_common, _cascade(names, version))
+        found += map(_common, discard_route(names, version))
     for group in groups:
         found += _group(names, group, version)
     routes = [(group, topic) for group, topics in groups.items() for topic in topics]
@@ -286,6 +287,21 @@ def _cascade(names: Names, version: tuple[int, int]) -> Iterator[Declaration]:
         yield _binding(here, here, f"{before}1.#")
         yield _bridge(below, here, f"{before}0.#")
         below = here
+
+
+def discard_route(names: Names, version: tuple[int, int]) -> Iterator[Declaration]:
+    """Also route every delayed copy to a queue that drops it, so that none is unroutable.
+
+    A quorum queue keeps a copy whose target is gone, and forwards nothing more once it has 32. The
+    exchange is transient, because a starting server restores bindings one by one: if this route
+    came first, the copies of an existing group would be lost.
+    """
+    if names.queue_type == "quorum":
+        name = "postroom.delay.quorum.discard"
+        yield _queue(name, names.queue_type, version, ttl=0)
+        yield _exchange(name, "fanout", durable=False, internal=True)
+        yield _binding(name, name, "")
+        yield _bridge(name, names.delayed, "#")
 
 
 def _exchange(
