@@ -5,6 +5,7 @@ from datetime import timedelta
 
 import pytest
 
+from postroom.brokers.partitions import partition_of
 from postroom.brokers.redis import RedisBroker
 from postroom.errors import BrokerUnavailable, SettingsError
 from postroom.testing.conformance.broker_stage import SOON, drain, receive
@@ -141,6 +142,45 @@ async def test_lost_data_is_recreated_with_its_partitions_and_groups(connect, re
             assert await drain(box, 1) == ["a"]
 
 
+@pytest.mark.parametrize("recovery", ["consumer", "declare", "apply"])
+async def test_lost_partitions_recover_after_others_wrote(connect, redis_url, prefix, recovery):
+    broker, keys = await connect(4, "billing"), [*KEYS, "é😀", ""]
+    async with subscribe(broker):
+        pass
+    forget(redis_url, prefix)
+    await ask(redis_url, "XADD", f"{prefix}:{TOPIC}", "*", "id", "foreign", "key", KEYS[1])
+    before, after = ([message(f"{key}/{n}", key=key) for key in keys] for n in (1, 2))
+    assert not any(await outcome(await connect(4), *before))
+
+    if recovery == "consumer":
+        with pytest.raises(BrokerUnavailable, match="it was recreated"):
+            async with subscribe(broker):
+                pass
+    else:
+        broker = await (connect(4, "billing") if recovery == "apply" else connect(4, declare=True))
+    async with subscribe(broker) as box:
+        assert not any(await outcome(broker, *after))
+        arrived = await drain(box, 2 * len(keys) + 1)
+
+    assert set(arrived) == {"foreign", *(sent.id for sent in before + after)}
+    for number in (1, 2, 3):
+        expected = [sent.id for sent in before + after if partition_of(sent, 4) == number]
+        assert await ids(redis_url, f"{prefix}.{number}of4:{TOPIC}") == expected
+
+
+async def test_a_running_relay_waits_for_lost_partitions(connect, redis_url, prefix):
+    broker = await connect(4, "billing")
+    await publish(broker, "a")
+    forget(redis_url, prefix)
+    await ask(redis_url, "XADD", f"{prefix}:{TOPIC}", "*", "id", "foreign")
+
+    [refusal] = await outcome(broker, message("b", key=KEYS[1]))
+
+    assert "has no stream" in str(refusal)
+    await connect(None, "billing")
+    await publish(broker, "b")
+
+
 async def test_groups_move_together_and_a_later_one_starts_at_the_move(connect):
     plain = await connect(None, "billing", "audit")
     await publish(plain, "old")
@@ -155,8 +195,8 @@ async def test_groups_move_together_and_a_later_one_starts_at_the_move(connect):
     assert [one.ready for one in await broker.queues()] == [1, 1, 1]
 
 
-async def test_entries_without_a_group_prevent_a_move(connect):
-    await publish(await connect(None, missing_stream="create"), "a")
+async def test_partitioned_entries_without_a_group_prevent_a_move(connect):
+    await publish(await connect(2, missing_stream="create"), "a")
 
     with pytest.raises(SettingsError, match="has 1 entries and no group"):
         await connect(4, "billing")

@@ -4,7 +4,7 @@ import json
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from redis.exceptions import NoPermissionError
+from redis.exceptions import NoPermissionError, ResponseError
 
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.partitions import MAX_PARTITIONS, describe, unfinished
@@ -13,6 +13,9 @@ from postroom.brokers.redis.client import Client
 from postroom.brokers.redis.protocol import command
 from postroom.brokers.redis.topology import Names
 from postroom.errors import BrokerUnavailable, SettingsError
+
+_MAX_UNREAD = 200_000
+"""The most entries that a move distributes; its script blocks the server meanwhile."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,9 +61,16 @@ class Layouts:
                     raise BrokerUnavailable(f"the key {key!r} holds no number of partitions")
         return found
 
-    async def adopt(self, topic: str, groups: Collection[str]) -> Layout:
-        """Give an unused topic our partitions and these groups; return its resulting layout."""
-        await self._move({topic: Layout()}, {topic: groups}, movable=())
+    async def is_lost(self, topic: str) -> bool:
+        """Return whether a topic has no groups, as after a loss of data; False if forbidden."""
+        [reply] = await self._client.run(command("XINFO", "GROUPS", self._names.stream(topic)))
+        return not reply or (isinstance(reply, ResponseError) and "no such key" in str(reply))
+
+    async def adopt(
+        self, topic: str, groups: Collection[str], *, max_unread: int = _MAX_UNREAD
+    ) -> Layout:
+        """Give a topic without groups our partitions and these groups; return its layout."""
+        await self._move({topic: Layout()}, {topic: groups}, movable=(), max_unread=max_unread)
         return (await self.read([topic]))[topic]
 
     async def move(self, old: Mapping[str, Layout], groups: Mapping[str, Collection[str]]) -> None:
@@ -78,6 +88,7 @@ class Layouts:
         groups: Mapping[str, Collection[str]],
         *,
         movable: Collection[str],
+        max_unread: int = _MAX_UNREAD,
     ) -> str | None:
         keys: list[bytes] = []
 
@@ -101,6 +112,7 @@ class Layouts:
         plan = {
             "partitions": self._wanted or 0,
             "movable": dict.fromkeys(movable, True),
+            "max_unread": max_unread,
             "topics": topics,
         }
         reply = await self._client.script(scripts.MOVE, keys, json.dumps(plan))
@@ -123,7 +135,7 @@ class Layouts:
             )
         if kind == b"unread":
             return (
-                f"{start} while it has {count} entries and no group: apply with the old URL and "
-                "let the consumers finish first, or delete its streams"
+                f"{start} while it has {count} entries and no group: apply with {describe(found)} "
+                "and let the consumers finish first, or delete its streams"
             )
         return f"{start}, because another client has just changed it: apply again"

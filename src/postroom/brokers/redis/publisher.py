@@ -20,7 +20,7 @@ from postroom.brokers.mapping import invalid_unicode, too_large
 from postroom.brokers.partitions import LAYOUT_MAX_AGE, partition_of
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Client, ConnectionBroken
-from postroom.brokers.redis.layout import Layouts
+from postroom.brokers.redis.layout import Layout, Layouts
 from postroom.brokers.redis.protocol import (
     DISCARD,
     EXEC,
@@ -124,6 +124,8 @@ class Publisher:
         self._layouts = Layouts(client, names, options.partitions)
         self._partitions: dict[str, int | None] = {}
         self._partitions_at = 0.0
+        self._last_layouts: dict[str, Layout] = {}
+        """The topics that had partitions when they were last read."""
         self._last = ""
 
     async def publish(self, messages: Sequence[Message], until: float) -> list[BrokerError | None]:
@@ -176,9 +178,25 @@ class Publisher:
         for topic, layout in found.items():
             if options.create and options.partitions and not layout.partitions:
                 with suppress(UnicodeEncodeError):  # `_encode` refuses such a topic
-                    found[topic] = await self._layouts.adopt(topic, ())
+                    found[topic] = await self._layouts.adopt(topic, (), max_unread=0)
+            if not found[topic].partitions and (last := self._last_layouts.get(topic)):
+                found[topic] = await self._layout_after(last, topic)
+            if found[topic].partitions:
+                self._last_layouts[topic] = found[topic]
+            else:
+                self._last_layouts.pop(topic, None)
         self._partitions |= {topic: layout.partitions for topic, layout in found.items()}
         return {topic: count for topic, layout in found.items() if (count := layout.partitions)}
+
+    async def _layout_after(self, last: Layout, topic: str) -> Layout:
+        """Return the layout to use for a topic whose layout key has disappeared.
+
+        Consumers restore a lost one at any moment. A batch that reached the plain stream just after
+        that would be overtaken by the next.
+        """
+        if not self._publish_options.create and await self._layouts.is_lost(topic):
+            return last
+        return (await self._layouts.read([topic]))[topic]
 
     def _encode_all(
         self, messages: Sequence[Message], batch: "Batch", layouts: Mapping[str, int]
