@@ -22,6 +22,10 @@ _inherited: list[object] = []
 """Keeps a parent's clients alive: their finalizers would use its sockets or join its threads."""
 
 
+class StorageFull(BrokerUnavailable):
+    """The broker refuses to store more, but still delivers."""
+
+
 class Connection(Protocol):
     """A driver's connection to its broker."""
 

@@ -2,17 +2,20 @@
 
 Leases decide who should read a partition. They cannot keep its order, because a frozen owner may
 resume at any moment, so each driver's `PartitionReader` protects the order by itself.
+
+While a full broker cannot store leases, members keep their partitions and take abandoned ones.
 """
 
 import asyncio
 from abc import abstractmethod
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from typing import Generic, TypeVar
 
 from postroom._clock import SystemClock
+from postroom.brokers.client import StorageFull
 from postroom.brokers.membership import Member, MemberStore, assignment, encode
 from postroom.brokers.partitions import fair_share
 from postroom.brokers.subscription import BufferedSubscription
@@ -41,6 +44,8 @@ class PartitionReader(BufferedSubscription[D]):
     """When the lease ends, in seconds of `Clock.elapsed`."""
     interrupted = False
     """Whether another reader has interfered, so that only a new reader can restore the order."""
+    leased = True
+    """Whether its lease is stored. If not, another live member may read the partition too."""
     read_ahead = 0
     """The most messages to buffer beyond those that the application holds."""
 
@@ -102,8 +107,12 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
         partitions: int,
         prefetch: int,
         lease: float,
+        is_abandoned: Callable[[int], Awaitable[bool]] | None = None,
     ) -> None:
-        """Be the member `name`; `lease` seconds also bound the wait before a handover."""
+        """Be the member `name`; `lease` seconds also bound the wait before a handover.
+
+        `is_abandoned` tells whether a partition has no reader, if `store` can raise StorageFull.
+        """
         super().__init__()
         self._store = store
         self._reader = reader
@@ -111,6 +120,8 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
         self._partitions = partitions
         self._prefetch = prefetch
         self._lease = lease
+        self._is_abandoned = is_abandoned
+        self._leased = True
         self._readers: dict[int, PartitionReader[D]] = {}
         self._turns: deque[int] = deque()
         """The partitions that deliver. The other readers are being handed over."""
@@ -159,6 +170,7 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
                 reader = self._readers[number] = self._reader(number)
                 reader.attach(self._changed, self.fail)
                 reader.valid_until, reader.read_ahead = self._valid_until, read_ahead
+                reader.leased = self._leased
                 await reader.join()
                 self._turns.append(number)
                 self._changed.set()
@@ -207,8 +219,13 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
         members = snapshot.members()
         if all(one.name != self._name for one in members):
             members.append(Member(name=self._name, until=0, owns=()))
-            due = True
+            due = due or self._leased
         rank = [one.name for one in members].index(self._name)
+        taken = {
+            number for member in members if member.name != self._name for number in member.owns
+        }
+        if not self._leased:
+            members[rank] = replace(members[rank], owns=tuple(self._readers.keys() - taken))
         before = members[rank]
         for number, reader in self._readers.items():
             if number not in before.owns:
@@ -219,15 +236,33 @@ class PartitionedSubscription(BufferedSubscription[D], Generic[D]):
         self._poll = _POLL if complete else _SHORT_POLL
         # A partition stays ours until its reader has returned its messages.
         owns = tuple(sorted({*wanted, *self._readers.keys() & before.owns}))
-        if due or owns != before.owns:
+        if due or (self._leased and owns != before.owns):
             until = snapshot.now + round(self._lease * 1000)
             members[rank] = replace(before, until=until, owns=owns)
-            if not await self._store.replace(snapshot, encode(members)):
-                return None
-            self._renewed_at = began
-            for reader in self._readers.values():
-                if _CLOCK.elapsed() < reader.valid_until:
-                    reader.valid_until = self._valid_until
+            try:
+                if not await self._store.replace(snapshot, encode(members)):
+                    return None
+            except StorageFull:
+                self._leased = False
+            else:
+                self._leased = True
+            self._extend_readers(began)
+        return wanted if self._leased else await self._without_lease(taken)
+
+    def _extend_readers(self, renewed_at: float) -> None:
+        self._renewed_at = renewed_at
+        for reader in self._readers.values():
+            reader.leased = self._leased
+            if _CLOCK.elapsed() < reader.valid_until:
+                reader.valid_until = self._valid_until
+
+    async def _without_lease(self, taken: set[int]) -> list[int]:
+        """Return our partitions, and the abandoned ones among those that are not `taken`."""
+        self._poll = _POLL
+        wanted = list(self._turns)
+        if self._is_abandoned is not None:
+            others = set(range(self._partitions)) - taken - self._readers.keys()
+            wanted += [number for number in others if await self._is_abandoned(number)]
         return wanted
 
     async def _hand_over(self, number: int) -> None:

@@ -24,7 +24,7 @@ from postroom.brokers.nats.client import Client, PublishingClient
 from postroom.brokers.nats.connection import Options
 from postroom.brokers.nats.jetstream import JetStream, any_covers
 from postroom.brokers.nats.mapping import EncodedMessage, encode
-from postroom.brokers.nats.partition import Members, Partition
+from postroom.brokers.nats.partition import ActivityMonitor, Members, Partition
 from postroom.brokers.nats.publisher import Outgoing, Unrouted
 from postroom.brokers.nats.subscription import NatsDelivery, Subscription, required_consumer
 from postroom.brokers.nats.topology import Names, TopologyOptions, check_stream_name
@@ -362,6 +362,7 @@ class NatsBroker:
                 client, self._names, group, prefetch=prefetch, inbox_prefix=inbox_prefix
             )
         else:
+            lease = max(consumers[0]["config"]["ack_wait"] / _SECOND, _SHORTEST_LEASE)
             subscription = PartitionedSubscription(
                 Members(client.api, self._names, group, self._partitions),
                 lambda number: Partition(
@@ -370,7 +371,8 @@ class NatsBroker:
                 name=name,
                 partitions=self._partitions,
                 prefetch=prefetch,
-                lease=max(consumers[0]["config"]["ack_wait"] / _SECOND, _SHORTEST_LEASE),
+                lease=lease,
+                is_abandoned=ActivityMonitor(client.api, parts, group, lease).is_abandoned,
             )
         self._subscriptions[subscription] = name
         try:

@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 
 from postroom.broker import APPLY
+from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.connection import Connection, NoResponders
 from postroom.brokers.nats.mapping import EncodedMessage
 from postroom.brokers.nats.publisher import PubAckParser
@@ -16,6 +17,8 @@ NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
 DIFFERENT = 10058
 MAX_BYTES_REQUIRED = 10113
 _BAD_REQUEST = 400
+_FULL = frozenset({10002, 10023, 10028, 10047, 10077})
+"""A storage limit of the account, the server or the stream is reached."""
 
 
 class ApiError(BrokerUnavailable):
@@ -77,7 +80,8 @@ class JetStream:
             ) from error
         refusal = PubAckParser(stream).read(arrived, message.subject)
         if refusal is not None:
-            raise BrokerUnavailable(refusal.reason) from refusal
+            kind = StorageFull if _error_number(arrived.data) in _FULL else BrokerUnavailable
+            raise kind(refusal.reason) from refusal
 
     async def stream(self, name: str, *, subjects: str | None = None) -> dict[str, Any] | None:
         """Return a stream's configuration and state, or None if it does not exist.
@@ -180,6 +184,13 @@ class JetStream:
                     f"{kind} {name!r} cannot be created or updated: {refused.reason}"
                 ) from refused
             raise
+
+
+def _error_number(reply: bytes) -> int | None:
+    try:
+        return int(json.loads(reply)["error"]["err_code"])
+    except (ValueError, TypeError, KeyError):
+        return None
 
 
 def moment(text: str) -> datetime:

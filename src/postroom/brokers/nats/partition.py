@@ -1,6 +1,8 @@
 """Read one partition in order across owners, and keep the record of a group's members."""
 
 import asyncio
+import random
+from collections.abc import Sequence
 from contextlib import suppress
 
 from postroom._clock import SystemClock, to_micros
@@ -123,7 +125,10 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
                 # A message that waits for a retry does not hold up its key.
                 failed = await self.failure_store.failed_sequences()
                 waiting = sum(sequence > floor for sequence in failed - self._held)
-                if missing <= waiting or self._loop.time() > until:
+                if missing <= waiting:
+                    break
+                if self._loop.time() > until:
+                    self.interrupted |= not self.leased  # a live reader may hold the others
                     break
                 await asyncio.sleep(pause)
                 pause = min(pause * 2, _LONGEST_PAUSE)
@@ -152,6 +157,40 @@ class Partition(Subscription, PartitionReader[NatsDelivery]):
         info = await required_consumer(await self._client.api(), self._names, self._group)
         floor = int(info["ack_floor"]["stream_seq"])
         return int(info["num_ack_pending"]) - sum(sequence > floor for sequence in held), floor
+
+
+class ActivityMonitor:
+    """Finds partitions without a reader from the state of their consumers, with no write.
+
+    A wrong answer costs only time: two readers of one partition interrupt each other.
+    """
+
+    def __init__(
+        self, connect: ApiFactory, parts: Sequence[Names], group: str, lease: float
+    ) -> None:
+        """Count a partition as abandoned after `lease` seconds without activity."""
+        self._connect = connect
+        self._parts = parts
+        self._group = group
+        self._lease = lease
+        self._check_at: dict[int, float] = {}
+        self._progress: dict[int, tuple[tuple[int, int], float]] = {}
+        """Each partition's counts of deliveries and pending messages, and when they changed."""
+
+    async def is_abandoned(self, number: int) -> bool:
+        """Return whether nobody seems to read the partition. Raises BrokerUnavailable."""
+        now = _CLOCK.elapsed()
+        later = now + random.random()  # noqa: S311 - members must not all take it at once
+        if now < self._check_at.setdefault(number, later):
+            return False
+        self._check_at[number] = later
+        info = await required_consumer(await self._connect(), self._parts[number], self._group)
+        counts = info["delivered"]["consumer_seq"], info["num_ack_pending"]
+        previous, since = self._progress.get(number, (None, now))
+        if info["num_waiting"] or counts != previous:
+            self._progress[number] = counts, now
+            return False
+        return not info["num_ack_pending"] or now - since > self._lease
 
 
 class Members:

@@ -9,6 +9,7 @@ from uuid import uuid4
 
 from postroom._clock import LONGEST, SystemClock
 from postroom.broker import APPLY
+from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.client import Client
 from postroom.brokers.nats.connection import NoResponders
 from postroom.brokers.nats.failures import FailureStore
@@ -345,9 +346,10 @@ class NatsDelivery:
         """Count a failed attempt, and redeliver the message after the delay."""
         nanos = round(min(delay, LONGEST).total_seconds() * 1_000_000_000)
         with self._settling():
-            await self._subscription.failure_store.record_failure(
-                self.metadata, self.message.id, self.failures + 1, printable(reason)
-            )
+            with suppress(StorageFull):  # the attempt is not counted, but consuming continues
+                await self._subscription.failure_store.record_failure(
+                    self.metadata, self.message.id, self.failures + 1, printable(reason)
+                )
             await self._subscription.acknowledge(self, NAK + b' {"delay": %d}' % max(nanos, 1))
 
     async def release(self) -> None:

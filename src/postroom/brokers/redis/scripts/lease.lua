@@ -10,6 +10,7 @@ end
 if holder then
   redis.call('PEXPIRE', KEYS[1], ARGV[2])
 else
+  redis.call('DEL', KEYS[1]) -- after a write, a script may also SET while memory is full
   redis.call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2])
 end
 return 1
