@@ -360,3 +360,22 @@ async def test_tier_premium_takes_larger_messages():
             assert await attempt(await bus.broker(), *messages) == [None, RefusedForGood]
     finally:
         server.remove()
+
+
+@soak
+@pytest.mark.usefixtures("bus")
+async def test_a_batch_that_costs_more_than_a_seconds_credits_is_halved():
+    server = ServiceBusServer()
+    server.start()
+    try:
+        async with bus_on(server.url) as bus:
+            bus.create()
+            broker, names = await bus.broker("send"), [str(number) for number in range(100)]
+            bus.control.throttle(bus.topic, 60, strict=True)
+
+            await publish(broker, *(bus.message(name, "k") for name in names))
+
+            assert bus.arrived() == names
+            assert bus.counters().throttled
+    finally:
+        server.remove()

@@ -12,8 +12,8 @@ from postroom._redact import redacted
 from postroom.broker import APPLY
 from postroom.errors import BrokerUnavailable, TopologyMissing
 
-THROTTLE_PAUSE = 1.0
-"""Seconds until a throttled namespace has new credits."""
+THROTTLE_PAUSE = 2.0
+"""Seconds that Azure asks a throttled client to wait."""
 _NOT_FOUND = 404
 _REFUSALS = frozenset(
     {"amqp:not-allowed", "com.microsoft:argument-error", "com.microsoft:argument-out-of-range"}

@@ -107,6 +107,8 @@ class Publisher:
         self._senders: dict[str, tuple[Link[ServiceBusSender], asyncio.Future[None]]] = {}
         self._batching: dict[str, _Batching] = {}
         """What partitioned entities accept."""
+        self._batch_limits: dict[str, int] = {}
+        """Lowered by throttling: with subscriptions, a batch can exceed a second's credits."""
         self._refused: dict[str, tuple[float, RefusedForNow]] = {}
         """Entities that were missing or forbidden. Asking again would delay all others."""
         self._confirmed_at = -math.inf
@@ -187,7 +189,8 @@ class Publisher:
                     position += 1
                     continue
                 batch = await (await self._sender(topic, call)).sdk.create_message_batch()
-                most = 1 if batching() is _Batching.NONE else _MAX_BATCH
+                limit = self._batch_limits.get(topic, _MAX_BATCH)
+                most = 1 if batching() is _Batching.NONE else limit
                 members, taken = _fill(batch, part[position : position + most], call)
                 position += taken
                 if members:
@@ -200,6 +203,10 @@ class Publisher:
         error = await self._transfer(topic, batch, members, call)
         if error is None:
             call.finish(members, None)
+            if (size := len(members)) == self._batch_limits.get(topic):
+                self._batch_limits[topic] = min(size + size // 8 + 1, _MAX_BATCH)
+        elif errors.is_throttled(error):
+            await self._send_all(topic, members, call, _Batching.ANY)
         elif len(members) > 1:
             # The service refuses a batch as a whole.
             smaller = _Batching.ONE_SESSION if len(_by_session(members)) > 1 else _Batching.NONE
@@ -215,15 +222,16 @@ class Publisher:
     async def _transfer(
         self, topic: str, batch: Any, members: Sequence[Outgoing], call: _Call
     ) -> Exception | None:
-        """Send one batch; return the error if the service refused its content."""
+        """Send one batch; return the error if the service refused its content or size."""
         unknown: OutcomeUnknown | None = None
         reopened = False
         try:
             while (error := await self._send_once(topic, batch, call)) is not None:
                 if isinstance(error, MessageSizeExceededError) or errors.is_refusal(error):
                     return error
-                if errors.is_throttled(error) and call.remaining > 2 * errors.THROTTLE_PAUSE:
-                    await asyncio.sleep(errors.THROTTLE_PAUSE)
+                if errors.is_throttled(error) and await self._back_off(topic, len(members), call):
+                    if len(members) > 1 and unknown is None:
+                        return error
                     continue
                 self._senders[topic][0].close()
                 failure = self._failure(error, topic)
@@ -240,6 +248,15 @@ class Publisher:
                 call.finish(members, unknown)
             raise
         return None
+
+    async def _back_off(self, topic: str, size: int, call: _Call) -> bool:
+        """Halve the batches after one was throttled, and wait; False if there is no time."""
+        if size > 1:
+            self._batch_limits[topic] = (size + 1) // 2
+        if call.remaining < 1.5 * errors.THROTTLE_PAUSE:
+            return False
+        await asyncio.sleep(errors.THROTTLE_PAUSE)
+        return True
 
     async def _send_once(self, topic: str, batch: Any, call: _Call) -> Exception | None:
         link, began = await self._sender(topic, call), _now()
@@ -293,6 +310,7 @@ class Publisher:
             topic = next(iter(self._senders))
             self._senders.pop(topic)[0].close()
             self._refused.pop(topic, None)
+            self._batch_limits.pop(topic, None)
 
     def _record_outage(self, failure: BrokerError) -> BrokerError:
         """Let pings report an outage for a while."""

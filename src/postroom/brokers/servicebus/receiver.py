@@ -30,7 +30,7 @@ _HEARTBEAT = 30.0
 """Seconds without a reply after which the receiver checks its connection."""
 _MAX_RENEWAL_INTERVAL = 20.0
 """Keeps the locks alive if the local clock is behind."""
-_THROTTLE_PAUSE = errors.THROTTLE_PAUSE / 2
+_THROTTLE_PAUSE = errors.THROTTLE_PAUSE / 4
 """Shorter than elsewhere, because locks are waiting for their renewal."""
 _MAX_DELAYED = 1000
 _QUEUED_SETTLEMENTS = 3

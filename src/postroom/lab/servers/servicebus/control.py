@@ -62,14 +62,16 @@ class Control:
             return False
         return True
 
-    def throttle(self, prefix: str, per_second: int | None) -> None:
+    def throttle(self, prefix: str, per_second: int | None, *, strict: bool = False) -> None:
         """Share so many credits a second among the entities; None lifts the limit.
 
         A message that is sent, delivered or peeked costs one credit. Without credits, AMQP
         requests get server-busy and deliveries wait. With 0, a receiver that has a message
-        due is also detached with server-busy.
+        due is also detached with server-busy. With `strict`, a batch that costs more than the
+        remaining credits is refused.
         """
-        self._call("throttle", prefix=prefix, per_second=per_second)
+        options = {"strict": True} if strict else {}
+        self._call("throttle", prefix=prefix, per_second=per_second, **options)
 
     def expire_locks(self, prefix: str) -> int:
         """Expire all message locks and session locks now; return how many."""

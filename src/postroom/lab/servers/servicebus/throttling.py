@@ -11,13 +11,14 @@ from postroom.lab.servers.servicebus.errors import Condition, Refused
 class _Limit:
     per_second: int
     started: float
+    strict: bool
     used: int = 0
 
-    def has_credit(self) -> bool:
+    def has_credit(self, cost: int) -> bool:
         periods = int(time.monotonic() - self.started)
         self.started += periods
         self.used = max(0, self.used - periods * self.per_second)
-        return self.used < self.per_second
+        return self.used + (max(cost, 1) if self.strict else 1) <= self.per_second
 
 
 class Meter:
@@ -28,21 +29,21 @@ class Meter:
         self.counters: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self._limits: dict[str, _Limit] = {}
 
-    def limit(self, prefix: str, per_second: int | None) -> None:
+    def limit(self, prefix: str, per_second: int | None, *, strict: bool = False) -> None:
         """Set or lift the limit that the entities with this prefix share."""
         if per_second is None:
             self._limits.pop(prefix, None)
         else:
-            self._limits[prefix] = _Limit(per_second, time.monotonic())
+            self._limits[prefix] = _Limit(per_second, time.monotonic(), strict)
 
     def blocked(self, path: str) -> bool:
         """Return whether the entity's limit is zero."""
         return any(limit.per_second == 0 for limit in self._limits_of(path))
 
     def take(self, path: str, cost: int) -> bool:
-        """Use credits if any are left. A batch may use more; the next seconds pay for it."""
+        """Use credits if any are left. Unless strict, a batch may use those of later seconds."""
         limits = self._limits_of(path)
-        if not all(limit.has_credit() for limit in limits):
+        if not all(limit.has_credit(cost) for limit in limits):
             return False
         for limit in limits:
             limit.used += cost
