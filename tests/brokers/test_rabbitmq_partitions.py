@@ -12,7 +12,6 @@ from postroom.brokers.rabbitmq import RabbitmqBroker, frames, membership, partit
 from postroom.brokers.rabbitmq.channel import Channel
 from postroom.drivers import open_broker
 from postroom.errors import BrokerUnavailable, DeliveryLost, SettingsError, TopologyMissing
-from postroom.lane import lane_of
 from postroom.testing.conformance.broker_stage import drain
 from postroom.testing.conformance.broker_suite import BrokerSuite
 from postroom.testing.conformance.partition_suite import KEYS, PartitionSuite
@@ -117,21 +116,14 @@ def test_invalid_options_are_refused(options, error):
         open_broker(f"amqp://127.0.0.1/?{options}")
 
 
-async def test_the_lane_header_is_sent_only_while_a_group_has_partitions(connect, rabbit, exchange):
-    theirs = await amqp.bound_queue(rabbit.url, exchange, TOPIC)
+async def test_a_connected_relay_without_the_option_uses_new_partitions(connect, rabbit, exchange):
+    relay = await connect(None, "audit")
+    await publish(relay, "before")
+    await connect(4, "billing")
 
-    async def lane():
-        await publish(await connect(None), "a")
-        content = await until(lambda: amqp.get(rabbit.url, theirs))
-        assert content.routing_key == TOPIC.encode()
-        return frames.read_header(content.header)[1].header(b"postroom-lane")
+    await publish(relay, "after")
 
-    before = await lane()
-    broker = await connect(2, "billing")
-    during = await lane()
-    await broker.drop_group("billing")
-
-    assert [before, during, await lane()] == [None, str(lane_of(KEYS[1], "")), None]
+    assert await amqp.count(rabbit.url, f"{exchange}.billing.p4.1") == 1
 
 
 async def test_groups_choose_their_own_partitions_and_unbound_topics_are_refused(connect):

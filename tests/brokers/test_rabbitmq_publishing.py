@@ -402,6 +402,7 @@ async def test_native_fields_are_used(broker: RabbitmqBroker, rabbit: Ground, qu
     stamp = int.from_bytes(properties.fields[frames.TIMESTAMP])
     assert abs(datetime.now(UTC).timestamp() - stamp) < 60
     assert {name.decode(): frames.decoded(value) for name, value in properties.headers.items()} == {
+        "postroom-lane": "26",
         "traceparent": "00-1",
         "postroom-key": "order-7",
         "postroom-version": 3,

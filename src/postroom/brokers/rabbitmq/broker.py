@@ -155,7 +155,6 @@ class RabbitmqBroker:
             Management(str(management), self._options) if management else None,
         )
         self._prepared: Connection | None = None
-        self._lanes_checked: Connection | None = None
 
     def __repr__(self) -> str:
         """Return the hosts and the exchange, without credentials."""
@@ -227,8 +226,6 @@ class RabbitmqBroker:
             async with respond_by(self.place, until):
                 await self._prepare(client)
                 channel = await client.confirms(copies=False)
-                if channel.connection is not self._lanes_checked:
-                    await self._check_lanes(channel.connection)
         except BrokerError as error:
             return [error] * len(messages)
         packed = self._encoder.pack(
@@ -416,16 +413,6 @@ class RabbitmqBroker:
         if self._declare and (connection := await client.connection()) is not self._prepared:
             await apply(connection, declarations(self._names, {}))
             self._prepared = connection
-
-    async def _check_lanes(self, connection: Connection) -> None:
-        """Send lane headers if any group has partitions, even without the option.
-
-        Relays that disagreed would send one key to two partitions.
-        """
-        self._encoder.lanes = self._names.partitions is not None or await exchange_exists(
-            connection, self._names.partitioned
-        )
-        self._lanes_checked = connection
 
     def _publishing(self) -> PublishingClient:
         return opened(self._publishing_client)

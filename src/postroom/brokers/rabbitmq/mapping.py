@@ -54,18 +54,16 @@ _MAX_NAME_BYTES = 255
 _INT64_LIMIT = 2**63
 
 
-def properties_of(
-    message: Message, stamp: bytes, *, lanes: bool = False
-) -> tuple[int, tuple[bytes, ...]]:
+def properties_of(message: Message, stamp: bytes) -> tuple[int, tuple[bytes, ...]]:
     """Return the property flags and the encoded properties, in pieces.
 
-    `stamp` is the encoded publish time, and `lanes` adds the lane header. Raises RefusedForGood,
+    `stamp` is the encoded publish time. Raises RefusedForGood,
     which names the invalid field.
     """
     try:
         table = _table(message)
-        if lanes:
-            table += _LANE_ENTRIES[lane_of(message.key, message.id)]
+        # Always, because a group can get partitions at any time.
+        table += _LANE_ENTRIES[lane_of(message.key, message.id)]
         kind, name = _short(message.content_type), _short(message.type)
         message_id = frames.short(message.id)
     except UnicodeEncodeError as error:

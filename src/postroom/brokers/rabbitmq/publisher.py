@@ -297,8 +297,6 @@ class Encoder:
         """Refuse payloads over `limit` bytes."""
         self._exchange = exchange
         self._limit = limit
-        self.lanes = False
-        """Whether messages get the lane header."""
         self._methods: dict[tuple[int, str], bytes] = {}
 
     def pack(
@@ -315,7 +313,7 @@ class Encoder:
         if len(payload) > self._limit:
             return too_large(len(payload), self._limit)
         try:
-            flags, properties = mapping.properties_of(message, stamp, lanes=self.lanes)
+            flags, properties = mapping.properties_of(message, stamp)
             method = self._methods.get((channel, topic)) or self._method(channel, topic)
         except RefusedForGood as error:
             return error

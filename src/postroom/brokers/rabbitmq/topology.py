@@ -89,7 +89,7 @@ class Names:
 
     @property
     def partitioned(self) -> str:
-        """The marker exchange that exists while any group has partitions."""
+        """The marker exchange that exists while any group has partitions; relays of 0.2 read it."""
         return f"{self.exchange}.partitioned"
 
     def dead(self, group: str) -> str:
