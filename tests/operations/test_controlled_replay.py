@@ -11,6 +11,7 @@ import pytest
 
 from postroom import Consumer, Message, Postroom, Settings, State
 from postroom.connections import run, sqlite3_transactions
+from postroom.consumer import ParkGaps
 from postroom.errors import InboxUnknown, InvalidOperation
 from postroom.message import new_id
 from postroom.operations import Operations, ReplayControl, Selection
@@ -147,6 +148,25 @@ async def test_a_parked_head_is_replayed_ahead_of_its_held_messages(system):
     rows = await system.postroom.desk.find(Query())
     assert counts(end) == (None, 1, 0, 0, 0)
     assert (rows[0].message.id, [one.state for one in rows]) == (head, [State.SENT] * 2)
+
+
+@pytest.mark.parametrize(
+    ("options", "replayed"),
+    [({"canary": 1}, 1), ({"rate": 1}, 1), ({"rate": 1, "max_failures": 1}, 2)],
+)
+async def test_failures_of_unblocked_messages_stop_the_replay(system, options, replayed):
+    heads = [await system.parked(key) for key in "abc"]
+    system.sql(
+        "update postroom_outbox set payload = (select payload from postroom_outbox where id = ?)",
+        heads[0],
+    )
+    repair(system, *heads)
+
+    end = await replay(system.operations, clock=await with_relay(system), **options)
+
+    assert counts(end) == ("failed", replayed, 0, 0, 3 - replayed)
+    assert "unblocked failed" in end.detail
+    assert end.failed_id not in {None, *heads}
 
 
 async def test_a_canary_behind_a_parked_message_is_reported_at_once(system):
@@ -349,3 +369,23 @@ async def test_a_consumer_that_is_not_running_is_named(billing):
 
     assert counts(end) == ("not_running", 0, 0, 1, 1)
     assert end.detail == f"consumer {CONSUMER} is not running"
+
+
+@on("sqlite-embedded")
+async def test_a_failure_of_the_next_version_stops_the_replay(billing):
+    first, second, other = billing.orders(3, version=1)
+    second = replace(second, version=2, type="refund")
+    billing.store_dead([first, replace(other, key="b")])
+    consumer, billing.broken = billing.consumer(versions=ParkGaps()), False
+    postroom = billing.postroom
+
+    @consumer.on("refund", topic=billing.topic)
+    def refund(_message, _context):
+        raise KeyError("amount")
+
+    async with postroom.running_consumer(consumer):
+        await postroom.broker.publish([second], timeout=HOUR)
+        await until(lambda: postroom.store.find(Query(states=(State.WAITING,)), limit=1))
+        end = await billing.replay(consumer, canary=1)
+
+    assert (counts(end), end.failed_id) == (("failed", 1, 0, 0, 1), second.id)

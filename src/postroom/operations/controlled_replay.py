@@ -69,7 +69,8 @@ class ControlledReplay:
     """One run over a fixed list of messages, so that none is replayed twice.
 
     A batch starts only when the previous one has its outcomes. That keeps the order of a key
-    across batches and sources, and bounds the number of new failures.
+    across batches and sources, and bounds the number of new failures. The messages that a batch
+    unblocks are awaited too, and their failures count.
     """
 
     def __init__(
@@ -85,6 +86,9 @@ class ControlledReplay:
         self._running: set[_Place] = set()
         self._failed_keys: set[Key] = set()
         self._blocked: dict[DeadRef, str] = {}
+        self._unblocked_failures = 0
+        self._versions: dict[Key, int] = {}
+        """The highest version of each key that has succeeded."""
         self._next_at = -math.inf
         """When the rate allows the next batch."""
 
@@ -145,8 +149,20 @@ class ControlledReplay:
             await self._wait_until_running(batch)
             if rate is not None:
                 self._next_at = self._clock.elapsed() + len(batch) / rate
+            behind = await self._waiting_behind(batch)
             # A cancellation must not separate a change from its count.
             await self._wait_for_outcomes(await to_its_end(self._queue(batch, desk)))
+            for start in range(0, len(behind), MAX_BATCH):
+                part = behind[start : start + MAX_BATCH]
+                unblocked = [ref for ref in part if (ref.route, ref.key) not in self._failed_keys]
+                await self._wait_for_outcomes(unblocked, replayed=False)
+
+    async def _waiting_behind(self, batch: Sequence[DeadRef]) -> list[DeadRef]:
+        waiting: list[DeadRef] = []
+        for place, refs in _by_place(batch).items():
+            if isinstance(watcher := self._watchers[place], RowWatcher):
+                waiting += await watcher.waiting_behind(refs)
+        return waiting
 
     async def _queue(self, batch: Sequence[DeadRef], desk: OperatorDesk) -> list[DeadRef]:
         """Replay the batch; return the messages to wait for."""
@@ -169,7 +185,9 @@ class ControlledReplay:
             self._running.add(place)
             self._report(detail=None)
 
-    async def _wait_for_outcomes(self, pending: Sequence[DeadRef]) -> None:
+    async def _wait_for_outcomes(
+        self, pending: Sequence[DeadRef], *, replayed: bool = True
+    ) -> None:
         """Wait until each message has an outcome, or until no further one comes in time."""
         polls = self._polls()
         while pending:
@@ -180,8 +198,12 @@ class ControlledReplay:
             found: dict[DeadRef, Outcome] = {}
             for place, refs in _by_place(pending).items():
                 found |= await self._watchers[place].outcomes(refs)
+            self._note_versions(found)
+            if not replayed:
+                found = self._without_due(found)
             if found:
-                self._record([(one, found[one]) for one in pending if one in found])
+                record = self._record if replayed else self._record_unblocked
+                record([(one, found[one]) for one in pending if one in found])
                 pending, polls = [one for one in pending if one not in found], self._polls()
             elif delay == _MAX_POLL:
                 # The rest of the batch may be queued behind a failed message until its last retry.
@@ -216,12 +238,48 @@ class ControlledReplay:
             state = replace(state, failed=state.failed + 1)
         self._publish(state)
 
+    def _note_versions(self, outcomes: Mapping[DeadRef, Outcome]) -> None:
+        for ref, outcome in outcomes.items():
+            if outcome.kind == "succeeded" and ref.version is not None:
+                key = ref.route, ref.key
+                self._versions[key] = max(ref.version, self._versions.get(key, ref.version))
+
+    def _without_due(self, outcomes: Mapping[DeadRef, Outcome]) -> dict[DeadRef, Outcome]:
+        """Leave out the keys that only look blocked, because their next version is about to run."""
+        blocked = {ref for ref, outcome in outcomes.items() if outcome.kind == "blocked"}
+        due = {
+            (ref.route, ref.key)
+            for ref in blocked
+            if ref.version is not None
+            and self._versions.get((ref.route, ref.key)) == ref.version - 1
+        }
+        return {
+            ref: outcome
+            for ref, outcome in outcomes.items()
+            if ref not in blocked or (ref.route, ref.key) not in due
+        }
+
+    def _record_unblocked(self, outcomes: Sequence[tuple[DeadRef, Outcome]]) -> None:
+        for ref, outcome in outcomes:
+            if outcome.kind == "failed":
+                self._unblocked_failures += 1
+                self._failed_keys.add((ref.route, ref.key))
+                if self._state.failed_id is None:
+                    self._report(failed_id=ref.id, error=first_line(outcome.reason))
+
     def _stop_on_failures(self) -> None:
-        state = self._state
-        if state.phase == "canary" and state.failed:
-            raise _Stopped("failed", f"{counted(state.failed, 'canary message')} failed again")
-        if state.failed > self._control.max_failures:
-            raise _Stopped("failed", f"{counted(state.failed, 'message')} failed again")
+        failed, unblocked = self._state.failed, self._unblocked_failures
+        canary = self._state.phase == "canary"
+        if failed + unblocked <= (0 if canary else self._control.max_failures):
+            return
+        causes = []
+        if failed:
+            causes.append(
+                f"{counted(failed, 'canary message' if canary else 'message')} failed again"
+            )
+        if unblocked:
+            causes.append(f"{counted(unblocked, 'message')} that the replay had unblocked failed")
+        raise _Stopped("failed", ", and ".join(causes))
 
     async def _timed_out(self, pending: Sequence[DeadRef]) -> _Stopped:
         for place in _by_place(pending):

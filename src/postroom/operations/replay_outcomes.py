@@ -8,8 +8,8 @@ from postroom.broker import QueueStatus
 from postroom.consumer.backlog import STILL_RUNNING
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
-from postroom.operations.dead_sources import BrokerSource, DeadRef
-from postroom.operations.selection import ALL, live_relays, quick_stats
+from postroom.operations.dead_sources import BrokerSource, DeadRef, message_of_row, ref_of
+from postroom.operations.selection import ALL, live_relays, quick_stats, scan_rows
 from postroom.store import InboxLookup, Query, Store, consumer_of
 
 
@@ -23,6 +23,7 @@ class Outcome:
 
 
 _SUCCEEDED = Outcome("succeeded")
+_UNFINISHED = (State.READY, State.HELD, State.WAITING)
 
 
 class Watcher(Protocol):
@@ -64,6 +65,18 @@ class RowWatcher:
         blocked = {key for key in held if key is not None and await self._is_blocked(key)}
         found = {ref: _outcome(rows.get(ref.id), blocked=ref.key in blocked) for ref in refs}
         return {ref: outcome for ref, outcome in found.items() if outcome is not None}
+
+    async def waiting_behind(self, refs: Sequence[DeadRef]) -> list[DeadRef]:
+        """Return the untried messages that the success of these dead ones may unblock."""
+        keys = {ref.key for ref in refs if ref.parked or ref.version is not None} - {None}
+        waiting = []
+        for key in keys:
+            query = Query(states=_UNFINISHED, route=self.route, key=key)
+            async for row in scan_rows(self.store, query):
+                untried = row.state is not State.WAITING and not row.attempts
+                if untried or waits_for_version(row.error or ""):
+                    waiting.append(ref_of(refs[0].source, message_of_row(row), row.seq))
+        return waiting
 
     async def _is_blocked(self, key: str) -> bool:
         """Return whether the key's head is parked or has failed; a slow head does not count."""
