@@ -73,6 +73,9 @@ _CHOICES = {
 _CALLBACKS = frozenset({"oauth_cb", "stats_cb", "throttle_cb"})
 _ENDPOINT, _METHOD = "sasl.oauthbearer.token.endpoint.url", "sasl.oauthbearer.method"
 _TOKEN_SOURCES = ("oauth_cb", _METHOD, "enable.sasl.oauthbearer.unsecure.jwt")
+_EVENT_HUBS = tuple(
+    f".servicebus.{cloud}" for cloud in ("windows.net", "usgovcloudapi.net", "chinacloudapi.cn")
+)
 _SENTINEL = "postroom.end.of.properties"
 
 
@@ -184,6 +187,13 @@ class Security(Tls):
             )
 
 
+def request_timeout_ms(config: Mapping[str, Any]) -> int:
+    """Return the default timeout of requests; Azure Event Hubs needs more than 20 seconds."""
+    host = str(config.get("bootstrap.servers")).rpartition(":")[0].lower()
+    event_hubs = host.endswith(_EVENT_HUBS) or config.get("sasl.username") == "$ConnectionString"
+    return 60_000 if event_hubs else 10_000
+
+
 def client_config(url: KafkaUrl, security: Security) -> dict[str, Any]:
     """Return the configuration shared by all librdkafka clients."""
     sasl = security.sasl or ("PLAIN" if url.username else None)
@@ -198,7 +208,6 @@ def client_config(url: KafkaUrl, security: Security) -> dict[str, Any]:
         # Reconnect within a second of a broker's restart.
         "reconnect.backoff.ms": 50,
         "reconnect.backoff.max.ms": 1000,
-        "socket.timeout.ms": 10_000,
         "socket.connection.setup.timeout.ms": 5_000,
         "socket.nagle.disable": True,
         "socket.keepalive.enable": True,
@@ -223,4 +232,5 @@ def client_config(url: KafkaUrl, security: Security) -> dict[str, Any]:
             "ssl.key.location": security.keyfile,
         }
         config |= {name: path for name, path in files.items() if path is not None}
+    config["socket.timeout.ms"] = request_timeout_ms(config)
     return config

@@ -10,6 +10,7 @@ from confluent_kafka import KafkaError, KafkaException, Producer
 from confluent_kafka import Message as KafkaMessage
 
 from postroom.brokers.kafka import codes
+from postroom.brokers.kafka.config import request_timeout_ms
 from postroom.brokers.kafka.errors import describe, error_of, is_refusal
 from postroom.brokers.kafka.mapping import Record
 from postroom.errors import BrokerUnavailable
@@ -73,7 +74,7 @@ class BatchProducer:
                 "partitioner": "murmur2_random",
                 # Bounds the whole buffer; record sizes are checked before sending.
                 "queue.buffering.max.kbytes": _BUFFER_KILOBYTES,
-                "request.timeout.ms": 10_000,
+                "request.timeout.ms": request_timeout_ms(config),
                 "topic.metadata.propagation.max.ms": 2_000,
                 "topic.metadata.refresh.interval.ms": 30_000,
                 **config,

@@ -235,6 +235,18 @@ class RedisBroker:
             problems.append(Problem(problem=problem, fix=APPLY))
         return problems
 
+    async def diagnose(self) -> Sequence[Problem]:
+        """Report a memory policy that evicts Postroom's keys."""
+        policy = await self._admin().eviction_policy()
+        if policy.startswith("allkeys-"):
+            loss = "whole streams with their messages"
+        elif policy.startswith("volatile-") and self._single and self._partitions is None:
+            loss = "the lease of the single active consumer"
+        else:
+            return []
+        problem = f"maxmemory-policy is {policy}, so a full server silently evicts {loss}"
+        return [Problem(problem=problem, fix="set maxmemory-policy to noeviction")]
+
     def topology(self, groups: Mapping[str, Sequence[str]]) -> Sequence[TopologyPart]:
         """Return the streams and consumer groups needed for these groups and their topics."""
         return topology.parts(self._names, groups, self._partitions)

@@ -41,6 +41,8 @@ from postroom.errors import (
 )
 from postroom.message import Message
 
+_SHORTEST_WINDOW = timedelta(seconds=20)
+
 
 class ServiceBusBroker:
     """Azure Service Bus broker: topics are topics or queues, groups are subscriptions.
@@ -98,6 +100,9 @@ class ServiceBusBroker:
             raise ValueError("an emulator needs the name and key of a policy")
         if management is not None and not address.emulator:
             raise ValueError("the option management is only for an emulator")
+        too_short = duplicate_window is not None and duplicate_window < _SHORTEST_WINDOW
+        if too_short and not address.emulator:
+            raise ValueError("duplicate_window must be at least 20s, which is Azure's minimum")
         self.place = address.host
         self._names = Names(queues)
         self._options = Options(

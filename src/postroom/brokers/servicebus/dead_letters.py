@@ -42,6 +42,8 @@ _BATCH = 50
 _RECEIVE_WAIT = 1.0
 _POSITIONS = 1 << 52
 """JavaScript reads larger numbers in JSON inexactly."""
+_PARTITION_SHIFT = 48
+"""The higher bits of a sequence number name its partition. A peek reads only one partition."""
 _log = logging.getLogger(__name__)
 
 
@@ -150,6 +152,12 @@ class _Queue:
                         died_at=rejection.at,
                     )
                     found.append(letter)
+        if start >> _PARTITION_SHIFT and positions is None:
+            _log.warning(
+                "%s is partitioned, so some dead letters may be missing here: compare with the "
+                "count in `postroom status`",
+                self.source,
+            )
         return found[:limit]
 
     async def receive(self, count: int) -> list[ServiceBusReceivedMessage]:

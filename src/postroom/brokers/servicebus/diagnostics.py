@@ -149,6 +149,16 @@ class Diagnostics:
         found += _disabled(source, settings)
         found += _losses(source, settings, _lifetime(entity.settings, settings))
         found += self._redeliveries(source, settings)
+        if entity.settings.enable_partitioning:
+            found.append(
+                Problem(
+                    problem=f"{source} is partitioned, so a list or replay of its dead letters "
+                    "may miss some",
+                    fix="repeat a replay until `postroom status` counts none, or use an entity "
+                    "without partitioning",
+                    advisory=True,
+                )
+            )
         return settings, found
 
     def _competing(self, source: Source, settings: Any) -> Iterator[Problem]:
