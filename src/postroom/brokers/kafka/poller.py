@@ -12,12 +12,14 @@ from typing import Any, Protocol
 from confluent_kafka import (
     OFFSET_BEGINNING,
     OFFSET_INVALID,
-    Consumer,
     KafkaError,
     KafkaException,
     TopicPartition,
 )
 from confluent_kafka import Message as KafkaMessage
+
+# Tracing libraries replace `confluent_kafka.Consumer` with one that fails on binary trace headers.
+from confluent_kafka.cimpl import Consumer
 
 from postroom.brokers.kafka import codes
 from postroom.brokers.kafka.errors import ConnectionState, describe, error_of

@@ -6,8 +6,11 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any
 
-from confluent_kafka import KafkaError, KafkaException, Producer
+from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka import Message as KafkaMessage
+
+# Tracing libraries replace `confluent_kafka.Producer` with one that overrides our trace headers.
+from confluent_kafka.cimpl import Producer
 
 from postroom.brokers.kafka import codes
 from postroom.brokers.kafka.config import request_timeout_ms
