@@ -13,6 +13,7 @@ from urllib.parse import parse_qsl, unquote
 from postroom._redact import redacted
 from postroom._settings_reader import duration, flag, size, suggestion
 from postroom.broker import Broker
+from postroom.brokers.security import check_security
 from postroom.errors import SettingsError
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
@@ -369,6 +370,8 @@ def _construct(what: str, driver: _Driver, url: str, options: Mapping[str, objec
             f"{what}: write 'memory:' with nothing after it; it takes no name or path"
         )
     try:
+        if what == "broker":
+            check_security([*parse_qsl(query), *options.items(), *parse_qsl(foreign)])
         return make(*arguments, **given)
     except ValueError as error:
         raise SettingsError(f"{what}: {redacted(url)}: {error}") from error

@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from urllib.parse import parse_qsl
 
 from postroom._clock import check_span
 from postroom.broker import APPLY, BrokerFeatures, Delivery, TopologyPart
@@ -28,6 +29,7 @@ from postroom.brokers.kafka.publisher import Deadline, Publisher
 from postroom.brokers.kafka.subscription import Subscription
 from postroom.brokers.kafka.topics import Topic, TopicAdmin
 from postroom.brokers.kafka.url import parse
+from postroom.brokers.security import check_security
 from postroom.diagnostics import Problem
 from postroom.errors import BrokerError, BrokerUnavailable, SettingsError
 from postroom.message import Message
@@ -79,6 +81,7 @@ class KafkaBroker:
         Raises ValueError for an invalid URL or option, or one that would break a guarantee.
         """
         parsed = parse(url)
+        check_security([("sasl", sasl), *parse_qsl(parsed.query), *(config or {}).items()])
         given = {**parsed.properties, **(config or {})}
         if compression is not None:
             given["compression.type"] = compression

@@ -110,6 +110,7 @@ def merged(ours: Mapping[str, Any], extra: Mapping[str, Any]) -> dict[str, Any]:
         raise ValueError("sasl.mechanism needs credentials, or a security.protocol with SASL")
     if not protocol.endswith("ssl") and any(name.startswith("ssl.") for name in extra):
         raise ValueError("ssl.* properties need the option tls=true")
+    _check_verification(config, extra)
     if _ENDPOINT in config:
         config.setdefault(_METHOD, "oidc")
     if config.get("sasl.mechanism") == "OAUTHBEARER" and config.keys().isdisjoint(_TOKEN_SOURCES):
@@ -119,6 +120,18 @@ def merged(ours: Mapping[str, Any], extra: Mapping[str, Any]) -> dict[str, Any]:
     if "debug" in config:
         config["log_level"] = 7
     return config
+
+
+def _check_verification(config: Mapping[str, Any], extra: Mapping[str, Any]) -> None:
+    certificate, host = (
+        "enable.ssl.certificate.verification",
+        "ssl.endpoint.identification.algorithm",
+    )
+    verifies = str(config.get(certificate)).lower() in {"true", "t", "1"}
+    if verifies and not config["security.protocol"].endswith("ssl"):
+        raise ValueError(f"{certificate} needs the option tls=true")
+    if not verifies and str(extra.get(host)).lower() == "https":
+        raise ValueError(f"{host} contradicts an unverified certificate: remove one of the options")
 
 
 def _token(callback: Callable[[str], object], setting: str) -> object:

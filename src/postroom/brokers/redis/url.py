@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import Any
 from urllib.parse import parse_qsl
 
+from postroom.brokers.security import check_security
 from postroom.brokers.url import BrokerUrl
 
 USERNAME = "POSTROOM_REDIS_USERNAME"
@@ -52,6 +53,7 @@ def parse(text: str, environ: Mapping[str, str] = os.environ) -> RedisUrl:
             "host lists, Sentinel and Cluster are not supported"
         )
     url = RedisUrl.split(text)
+    check_security(parse_qsl(url.query))
     query = dict(parse_qsl(url.query))
     database = query.pop("db", url.path[1:] or "0")
     if "@" in url.query:

@@ -98,6 +98,8 @@ class ServiceBusBroker:
                 raise ValueError("credential must be an Azure credential object")
         elif address.emulator and not address.secret:
             raise ValueError("an emulator needs the name and key of a policy")
+        if cacertfile is not None and address.emulator:
+            raise ValueError("an emulator is reached without TLS: remove cacertfile or emulator")
         if management is not None and not address.emulator:
             raise ValueError("the option management is only for an emulator")
         too_short = duplicate_window is not None and duplicate_window < _SHORTEST_WINDOW

@@ -4,6 +4,7 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
+from postroom.brokers.security import check_security
 from postroom.brokers.url import BrokerUrl
 
 _PUBLIC_CLOUD = ".servicebus.windows.net"
@@ -79,7 +80,7 @@ def normalized(text: str) -> str:
 
 
 def _fields(text: str) -> dict[str, str]:
-    fields = {}
+    fields = []
     for part in filter(str.strip, text.split(";")):
         name, equals, value = map(str.strip, part.partition("="))
         if not equals or not (name.lower() in _FIELDS or _OPTION.fullmatch(name)):
@@ -87,13 +88,15 @@ def _fields(text: str) -> dict[str, str]:
                 "the connection string has a field that is neither Azure's nor an option such as "
                 f"sessions=false: {_COPY_AGAIN}"
             )
-        fields[name.lower()] = value
-    return fields
+        fields.append((name.lower(), value))
+    check_security((_AS_OPTIONS.get(name, name), value) for name, value in fields)
+    return dict(fields)
 
 
 def parse(text: str, *, emulator: bool = False) -> Address:
     """Parse a URL or a connection string. Raises ValueError."""
     url = _Url.split(normalized(text.strip()))
+    check_security(parse_qsl(url.query))
     options = dict(parse_qsl(url.query, keep_blank_values=True))
     if (flag := options.pop("emulator", "false").lower()) not in {"true", "false"}:
         raise ValueError("emulator must be true or false")
