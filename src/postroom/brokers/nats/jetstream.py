@@ -15,6 +15,7 @@ from postroom.errors import BrokerUnavailable, SettingsError, TopologyMissing, p
 
 NO_STREAM, NO_CONSUMER, NO_MESSAGE = 10059, 10014, 10037
 DIFFERENT = 10058
+_DELETE_FAILED = 10057
 MAX_BYTES_REQUIRED = 10113
 _BAD_REQUEST = 400
 _FULL = frozenset({10002, 10023, 10028, 10047, 10077})
@@ -155,6 +156,10 @@ class JetStream:
         except ApiError as refused:
             if refused.number in {NO_MESSAGE, NO_STREAM} or refused.code == _BAD_REQUEST:
                 return False
+            if refused.number == _DELETE_FAILED and not await self.message(
+                stream, {"seq": sequence}
+            ):
+                return False  # another client has deleted it
             raise
         return True
 
