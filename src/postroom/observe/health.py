@@ -20,7 +20,7 @@ _SLOW = 3.0
 """Seconds after which a running handler is listed as a warning."""
 
 _RECENT = 30.0
-"""Seconds for which a failed reply to the broker is listed as a warning."""
+"""Seconds for which a failed reply to the broker, or a repeated pause, is listed as a warning."""
 
 _OF_RELAYS = (events.RelayStarted, events.RelayStopped, events.Renewed, events.Turned)
 _OF_OUTAGES = (
@@ -86,6 +86,7 @@ class _Component:
     """By message id: the start time and event of each running handler."""
     failed: bool = False
     warnings: tuple[str, ...] = ()
+    resumed_at: float = -math.inf
     last_problem: tuple[float, str] = (-math.inf, "")
     last_warning: tuple[float, str] = (-math.inf, "")
     """Each with its expiry: these are reported again while they last, and have no end event."""
@@ -283,7 +284,17 @@ class Health:
             case events.Reached(route=name) | events.Resumed(route=name):
                 self._part(f"route {name}").problems.pop("broker", None)
 
+    def _note_repeated_pause(self, event: events.ConsumerPaused | events.ConsumerResumed) -> None:
+        """Warn of a consumer that is ready between its pauses, but may get nothing done."""
+        now, part = self._elapsed(), self._part(f"consumer {event.consumer}")
+        if isinstance(event, events.ConsumerResumed):
+            part.resumed_at = now
+        elif now - part.resumed_at < _RECENT:
+            part.last_warning = now + _RECENT, f"has paused repeatedly: {event.error}"
+
     def _note_consumer(self, event: events.Event) -> None:
+        if isinstance(event, events.ConsumerPaused | events.ConsumerResumed):
+            self._note_repeated_pause(event)
         match event:
             case events.ConsumerStarted(consumer=name):
                 self._parts[f"consumer {name}"] = _Component({"broker": "has not subscribed yet"})
