@@ -31,6 +31,7 @@ PUT = (
     "from django.db import transaction; from shop.billing import *; "
     "transaction.atomic(lambda: put(Placed('1')))()"
 )
+MIGRATE = "from django.core.management import call_command; call_command('migrate')"
 soak = pytest.mark.soak
 pytestmark = pytest.mark.slow
 
@@ -65,13 +66,14 @@ class Site:
         }
         self.settings = {"DATABASES": databases, "SECRET_KEY": "test", **settings}
 
-    def manage(self, *words, code=0):
+    def manage(self, *words, code=0, **variables):
         """Run a management command; return all that it prints."""
         done = subprocess.run(
             [os.environ.get("DJANGO_PYTHON", sys.executable), "-m", "django", *words],
             cwd=self.folder,
             env={
                 **environment(),
+                **variables,
                 "PYTHONPATH": os.pathsep.join([str(SITE), str(ROOT / "src")]),
                 "DJANGO_SETTINGS_MODULE": "site_settings",
                 "SITE_SETTINGS": json.dumps(self.settings),
@@ -128,6 +130,26 @@ def test_cases_on_postgresql(tmp_path, postgresql, client):
         site.settings["POSTROOM"] = {"databases": {"default": names, "other": {"prefix": "x_"}}}
 
     site.run_cases("cases_*.py")
+
+
+@soak
+def test_a_test_run_touches_no_real_outbox_or_broker(tmp_path):
+    site = Site(tmp_path, POSTROOM={"databases": ["default", "other"]})
+    site.settings["DATABASES"]["default"]["TEST"] = {"NAME": "test.db"}
+    site.manage("shell", "-c", f"{MIGRATE}; {PUT}")
+    real = [shutil.copy(tmp_path / "site.db", tmp_path / name) for name in ("other.db", "eu.db")]
+    before = {path: path.read_bytes() for path in [*real, tmp_path / "site.db"]}
+    site.settings["POSTROOM"]["outboxes"] = {"eu": "sqlite:///eu.db"}
+
+    site.manage(
+        "test",
+        "shop.isolation_cases",
+        POSTROOM_STORE="sqlite:///site.db",
+        POSTROOM_BROKER="sqlite:///real-broker.db",
+    )
+
+    assert all(path.read_bytes() == content for path, content in before.items())
+    assert not any(b"shop.placed" in path.read_bytes() for path in tmp_path.glob("real-broker*"))
 
 
 def on_mysql(url):

@@ -1,6 +1,5 @@
 """Read Postroom's settings from Django's POSTROOM and DATABASES."""
 
-import os
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -10,6 +9,7 @@ from django.conf import settings as django_settings
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from postroom.errors import SettingsError
+from postroom.integrations.django.isolation import environment, in_test_run, isolated
 from postroom.integrations.django.store_url import store_url
 from postroom.settings import PREFIX, Settings, resolve_sqlite_url, suggestion
 
@@ -43,12 +43,12 @@ def load_settings() -> Settings:
             'POSTROOM: remove "store", because the store comes from DATABASES; options for its '
             f'URL go into {_DATABASES}, as in {{"default": {{"schema": "postroom"}}}}'
         )
-    urls = {alias: store_url(connections[alias], options) for alias, options in databases().items()}
+    urls = {alias: _url(alias, options) for alias, options in databases().items()}
     origins = {f"outboxes.{alias}": f"DATABASES[{alias!r}]" for alias in urls}
     if DEFAULT_DB_ALIAS in urls:
         document["store"] = urls.pop(DEFAULT_DB_ALIAS)
         origins["store"] = origins.pop(f"outboxes.{DEFAULT_DB_ALIAS}")
-    environ = {name: text for name, text in os.environ.items() if name != _STORE}
+    environ = {name: text for name, text in environment().items() if name != _STORE}
     settings = Settings.from_mapping(document, source="POSTROOM", environ=environ)
     if both := sorted(urls.keys() & settings.outboxes.keys()):
         raise SettingsError(
@@ -78,9 +78,15 @@ def settings_of(alias: str) -> Settings:
 def command_settings() -> Settings:
     """Return the settings of `manage.py postroom`, which POSTROOM_STORE can point elsewhere."""
     settings = load_settings()
-    if url := os.environ.get(_STORE, "").strip():
-        return replace(settings, store=url, origins={**settings.origins, "store": _STORE})
-    return settings
+    if url := environment().get(_STORE, "").strip():
+        settings = replace(settings, store=url, origins={**settings.origins, "store": _STORE})
+    return isolated(settings, databases())
+
+
+def _url(alias: str, options: Mapping[str, object]) -> str:
+    if in_test_run():  # these would replace the name of the test database
+        options = {key: options[key] for key in options if key not in {"dbname", "database"}}
+    return store_url(connections[alias], options)
 
 
 def _document() -> Mapping[str, Any]:

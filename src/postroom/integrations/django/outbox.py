@@ -10,6 +10,7 @@ from django.dispatch import receiver
 from postroom.app import Postroom
 from postroom.codecs import PutOptions
 from postroom.integrations.django.conf import settings_of
+from postroom.integrations.django.isolation import guard_opening
 from postroom.message import Message
 
 
@@ -34,7 +35,9 @@ def get_postroom(using: str | None = None) -> Postroom:
 
 @lru_cache(maxsize=256)
 def _postroom(alias: str, _name: object) -> Postroom:
-    return Postroom(settings_of(alias))
+    postroom = Postroom(settings_of(alias))
+    guard_opening(postroom.store, alias)
+    return postroom
 
 
 @receiver(setting_changed)

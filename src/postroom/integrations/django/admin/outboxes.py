@@ -6,7 +6,8 @@ from typing import TypeVar
 
 from postroom.app import Postroom
 from postroom.errors import SettingsError
-from postroom.integrations.django.conf import load_settings
+from postroom.integrations.django.conf import databases, load_settings
+from postroom.integrations.django.isolation import isolated
 from postroom.integrations.django.store_url import IN_MEMORY
 from postroom.outboxes import Outboxes
 from postroom.settings import DEFAULT_OUTBOX, Settings, unknown_outbox
@@ -26,7 +27,7 @@ class OutboxChoice:
 
     def run(self, work: Callable[[Postroom], Awaitable[T]]) -> T:
         """Open the outbox, do the work and close it again; raises PostroomError."""
-        settings = load_settings()
+        settings = isolated(load_settings(), databases())
         if any(url.startswith(IN_MEMORY) for url in settings.by_outbox.values()):
             raise SettingsError(
                 "Postroom cannot open an in-memory SQLite database: set a file as NAME in "

@@ -1,0 +1,146 @@
+"""Keep Postroom's own connections inside the isolation of a Django test run."""
+
+import logging
+import os
+import sys
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
+
+from django.conf import UserSettingsHolder
+from django.conf import settings as django_settings
+from django.core.exceptions import SynchronousOnlyOperation
+from django.db import DEFAULT_DB_ALIAS, Error, connections
+
+from postroom.errors import SettingsError
+from postroom.settings import DEFAULT_OUTBOX, PREFIX, Discovery, Settings
+from postroom.store import Store
+
+_log = logging.getLogger(__name__)
+_INHERITED = {name: text for name, text in os.environ.items() if name.startswith(PREFIX)}
+"""The variables when Django started, as opposed to those that a test sets."""
+
+
+def in_test_run() -> bool:
+    """Return whether `setup_test_environment` is in effect, as under pytest-django too."""
+    return hasattr(getattr(sys.modules.get("django.test.utils"), "_TestState", None), "saved_data")
+
+
+def environment() -> dict[str, str]:
+    """Return the environment, without the inherited variables that would defeat a test's setup."""
+    ignored = {f"{PREFIX}STORE", *_overridden()} if in_test_run() else ()
+    return {
+        name: text
+        for name, text in os.environ.items()
+        if name not in ignored or text != _INHERITED.get(name)
+    }
+
+
+def isolated(settings: Settings, aliases: Collection[str]) -> Settings:
+    """Return the settings with only the outboxes that the current test, if any, may open."""
+    if not in_test_run():
+        return settings
+    variable = f"{PREFIX}BROKER"
+    if settings.origins.get("broker") == variable and not _set_by_test("BROKER"):
+        _log.warning('this test uses the broker in %s; override POSTROOM["broker"]', variable)
+    outboxes = {
+        name: url
+        for name, url in settings.outboxes.items()
+        if (_may_connect(name) if name in aliases else _chosen_by_test("outboxes", name))
+    }
+    allowed = replace(settings, outboxes=outboxes)
+    if settings.discovery.callback and not _chosen_by_test("discovery", "callback"):
+        allowed = replace(allowed, discovery=Discovery())
+    if DEFAULT_DB_ALIAS in aliases and not (
+        _set_by_test("STORE") or _may_connect(DEFAULT_DB_ALIAS)
+    ):
+        allowed = replace(allowed, store=Settings().store)
+    if allowed.has_many_outboxes:
+        return allowed
+    if allowed.store_is_implicit:
+        raise _forbidden(next(iter(aliases)))
+    if settings.has_many_outboxes:  # its messages and topics carry its name
+        return allowed.for_outbox(settings.outbox_name or DEFAULT_OUTBOX)
+    return allowed
+
+
+def guard_opening(store: Store, alias: str) -> None:
+    """Make the store of this alias refuse to open in a test that must not use its database."""
+    open_store, database = store.open, connections[alias].settings_dict["NAME"]
+
+    async def open_if_allowed() -> None:
+        if in_test_run():
+            if not _may_connect(alias):
+                raise _forbidden(alias)
+            if database != connections[alias].settings_dict["NAME"]:
+                raise SettingsError(
+                    f"this store was created before the test database of {alias!r}, and would "
+                    "open the real one: call get_postroom() when it is needed, not at import"
+                )
+        await open_store()
+
+    setattr(store, "open", open_if_allowed)  # noqa: B010
+
+
+def _forbidden(alias: str) -> SettingsError:
+    return SettingsError(
+        f"this test may not use the database {alias!r}: add it to the `databases` of a "
+        "TransactionTestCase, or of the django_db mark"
+    )
+
+
+def _may_connect(alias: str) -> bool:
+    """Try Django's connection, which test runners block if the test has not declared it."""
+    connection = connections[alias]
+    was_closed = connection.connection is None
+    try:
+        connection.ensure_connection()
+        connection.cursor().close()
+    except (AssertionError, RuntimeError):  # from Django and pytest-django
+        return False
+    except (SynchronousOnlyOperation, Error):  # raised after the runner's check
+        return True
+    if was_closed:
+        connection.close()
+    return True
+
+
+def _chosen_by_test(table: str, key: str) -> bool:
+    """Return whether the test has set this source of outboxes; warn if it has not."""
+    if _set_by_test(f"{table}__{key}".upper()):
+        return True
+    _log.warning(
+        "%s.%s is left out, because Django creates no test database for it: to include it, set it "
+        "with override_settings(POSTROOM=...)",
+        table,
+        key,
+    )
+    return False
+
+
+def _set_by_test(name: str) -> bool:
+    variable = PREFIX + name
+    text = os.environ.get(variable)
+    return bool(text and text != _INHERITED.get(variable)) or variable in _overridden()
+
+
+def _overridden() -> set[str]:
+    """Return the variables of the settings that `override_settings` has set."""
+    project = getattr(django_settings, "_wrapped", None)
+    # `settings.configure()` also uses a holder, whose defaults are a module.
+    while isinstance(project, UserSettingsHolder) and hasattr(
+        project.default_settings, "is_overridden"
+    ):
+        project = project.default_settings
+    original = dict(_by_variable(getattr(project, "POSTROOM", {})))
+    current = _by_variable(getattr(django_settings, "POSTROOM", {}))
+    # By identity: a value that `{**settings.POSTROOM}` has copied is not the test's choice.
+    return {name for name, value in current if value is not original.get(name)}
+
+
+def _by_variable(table: Mapping[str, object], prefix: str = PREFIX) -> Iterator[tuple[str, object]]:
+    for key, value in table.items():
+        name = prefix + str(key).upper()
+        if isinstance(value, Mapping):
+            yield from _by_variable(value, f"{name}__")
+        else:
+            yield name, value
