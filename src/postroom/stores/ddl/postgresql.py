@@ -14,6 +14,14 @@ _REQUIRE_UTF8 = """\
 if current_setting('server_encoding') <> 'UTF8' then
     raise 'Postroom needs a database created with ENCODING ''UTF8''';
 end if;"""
+_IN_CURRENT_SCHEMA = """\
+declare path text := current_setting('search_path');
+begin
+perform set_config('search_path', coalesce(quote_ident(current_schema()), ''), true);
+{}
+perform set_config('search_path', path, true);
+end;"""
+"""Hides the later schemas of the search path, whose tables other tenants may share."""
 
 
 class PostgresqlTables(Tables):
@@ -109,7 +117,8 @@ class PostgresqlTables(Tables):
         sql = "\n".join(one.sql for one in migrations(Names(None, self._prefix)))
         objects = [("table", name) for name in table_names(self._prefix)] + _OBJECT.findall(sql)
         lines += [f"drop {kind} if exists {self._names.in_schema(name)};" for kind, name in objects]
-        return [_block("\n".join(lines))]
+        body = "\n".join(lines)
+        return [_block(body if self._names.schema else _IN_CURRENT_SCHEMA.format(body))]
 
 
 def _block(body: str) -> Step:
