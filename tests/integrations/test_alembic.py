@@ -513,3 +513,20 @@ def test_missing_tables_point_to_alembic(on_postgresql):
 
     with pytest.raises(SchemaMismatch, match="alembic upgrade head"):
         on_postgresql.postroom(lambda postroom: postroom.store.stats())
+
+
+@pytest.mark.parametrize("offline", [False, True])
+def test_a_tenants_downgrade_keeps_the_shared_tables(on_postgresql, offline):
+    project = on_postgresql
+    in_tenant = "op.execute('set search_path = acme, public')"
+    project.revise(f"upgrade_tables({LATEST})", f"{in_tenant}; drop_tables(force=True)")
+    project.upgrade()
+    project.sql("create schema acme")
+    before = project.objects()
+
+    if offline:
+        project.run_script(project.script(command.downgrade, "head:base"))
+    else:
+        project.downgrade()
+
+    assert project.objects() == before

@@ -225,6 +225,25 @@ def test_migrating_backwards_on_mysql(tmp_path, case):
         migrate_backwards(Site(tmp_path, on_mysql(url)))
 
 
+@soak
+@pytest.mark.parametrize("schema", [None, "shared"])
+def test_commands_in_a_tenants_schema_keep_the_shared_tables(tmp_path, postgresql, schema):
+    settings = {"databases": {"default": {"schema": schema}}}
+    public = Site(tmp_path, on_server(postgresql), POSTROOM=settings)
+    in_tenant = on_server(postgresql, options="-c search_path=acme,public")
+    tenant = Site(tmp_path, in_tenant, POSTROOM=settings)
+    public.manage("shell", "-c", f"{MIGRATE}; {PUT}")
+    with psycopg.connect(postgresql, autocommit=True) as admin:
+        admin.execute("create schema acme; set search_path = shared, public")
+        admin.execute("create table acme.django_migrations as table django_migrations")
+
+        tenant.manage("flush", "--noinput")
+        assert admin.execute("select count(*) from postroom_outbox").fetchone() == (1,)
+        public.manage("flush", "--noinput")
+        assert "left unchanged" in tenant.manage("migrate", "postroom", "zero")
+        assert admin.execute("select count(*) from postroom_outbox").fetchone() == (0,)
+
+
 def migrate_backwards(site):
     assert "migrate` creates them" in site.manage("shell", "-c", PUT, code=1)
     assert "postroom_outbox" in site.manage("sqlmigrate", "postroom", "0001")

@@ -57,9 +57,11 @@ def drop_tables(
     """Drop the tables; call it in the `downgrade` of the revision that created them.
 
     Raises OperationError if any message is unsent, unhandled or dead, unless `force` is set.
+    Without `schema`, it keeps tables that are not in the first schema of the search path.
     """
     migration = _migration("drop_tables")
-    _run(migration, _tables(migration, schema, prefix).drop(_fetch(migration), force=force))
+    tables = _tables(migration, schema, prefix, dropping=True)
+    _run(migration, tables.drop(_fetch(migration), force=force))
 
 
 def ignore_tables(
@@ -108,7 +110,9 @@ def _migration(function: str) -> MigrationContext:
     )
 
 
-def _tables(migration: MigrationContext, schema: str | None, prefix: str) -> Tables:
+def _tables(
+    migration: MigrationContext, schema: str | None, prefix: str, *, dropping: bool = False
+) -> Tables:
     if not migration.as_sql and migration.connection is not None:
         # SQLAlchemy applies this map only to statements that it compiles itself.
         translated = migration.connection.get_execution_options().get("schema_translate_map") or {}
@@ -117,6 +121,14 @@ def _tables(migration: MigrationContext, schema: str | None, prefix: str) -> Tab
             # Functions that are created without a schema would need this search path forever.
             found = migration.connection.execute(_SCHEMA, {"table": f"{prefix}outbox"}).scalar()
             schema = None if found == "public" else found
+            if dropping:
+                schema = migration.connection.scalar(text("select current_schema()"))
+                if schema != found:
+                    _log.warning(
+                        "Postroom's tables were kept, because other tenants may use them: they are "
+                        "not in the current schema; pass schema=%r to drop them",
+                        found,
+                    )
     return tables_for(migration.dialect.name, schema=schema, prefix=prefix)
 
 

@@ -1,7 +1,9 @@
 """Create, drop, empty and read Postroom's tables on Django's connections."""
 
+import logging
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -17,11 +19,19 @@ from postroom.stores.postgresql.names import Names
 from postroom.stores.rows import entry_of, text_of
 from postroom.stores.sql.queries import load_queries
 
+_log = logging.getLogger(__name__)
 _LABEL = "postroom"
 _PAYLOAD = 19
 """The payload's position in the rows of the query `find`."""
 _NOT_FLUSHED = {"schema", "lane", "relay"}
 """These hold no messages, and running relays depend on their rows."""
+_SCHEMAS = """
+select current_schema(), nspname, exists (
+    select from pg_tables where tablename = 'django_migrations' and schemaname <> current_schema()
+)
+from pg_class join pg_namespace on pg_namespace.oid = relnamespace
+where pg_class.oid = to_regclass(%s)"""
+"""The current schema, that of a table, and whether Django has also migrated other schemas."""
 
 
 def tables_of(alias: str) -> Tables:
@@ -43,6 +53,8 @@ def upgrade_tables(alias: str, version: int) -> None:
 
 def drop_tables(alias: str) -> None:
     """Drop the tables; raises OperationError if that would lose messages."""
+    if _own_names(alias) is None:
+        return
     with _altering(alias):
         try:
             steps = tables_of(alias).drop(partial(_run, alias))
@@ -72,12 +84,11 @@ def create_missing_tables(*, using: str, plan: object = None, **_: object) -> No
 
 def empty_tables(alias: str) -> None:
     """Delete all messages, inbox rows and history, if the database has an outbox."""
-    if alias not in databases():
+    if alias not in databases() or (names := _own_names(alias)) is None:
         return
-    names = _names(alias)
     with transaction.atomic(using=alias):
         for table in (name.removeprefix(names.prefix) for name in table_names(names.prefix)):
-            if table not in _NOT_FLUSHED and _exists(alias, table):
+            if table not in _NOT_FLUSHED and _exists(alias, table, names):
                 _run(alias, f"delete from {names.quoted(table)}")  # noqa: S608
 
 
@@ -116,7 +127,26 @@ def _names(alias: str) -> Names:
     return Names(None if schema is None else str(schema), str(options.get("prefix", "postroom_")))
 
 
-def _exists(alias: str, table: str) -> bool:
+def _own_names(alias: str) -> Names | None:
+    """Return the names with their schema; None in a tenant's schema that shares the tables."""
+    names = _names(alias)
+    if connections[alias].vendor != "postgresql":
+        return names
+    if not (rows := _run(alias, _SCHEMAS, [names.quoted("schema")])):
+        return names
+    current, schema, has_tenants = rows[0]
+    if current == schema or (names.schema and (current == "public" or not has_tenants)):
+        return replace(names, schema=schema)
+    _log.warning(
+        "Postroom's tables were left unchanged, because other tenants may use them: they are in "
+        "the schema %s, and this command runs in %s",
+        schema,
+        current,
+    )
+    return None
+
+
+def _exists(alias: str, table: str, names: Names | None = None) -> bool:
     query = "select 1 from sqlite_master where name = %s"
     if connections[alias].vendor == "postgresql":
         query = "select 1 from pg_class where oid = to_regclass(%s)"
@@ -125,7 +155,7 @@ def _exists(alias: str, table: str) -> bool:
             "select 1 from information_schema.tables "
             "where table_schema = database() and table_name = %s"
         )
-    return bool(_run(alias, query, [_names(alias).quoted(table)]))
+    return bool(_run(alias, query, [(names or _names(alias)).quoted(table)]))
 
 
 def _run(alias: str, sql: str, values: Sequence[str] | None = None) -> Sequence[Sequence[Any]]:
