@@ -530,3 +530,22 @@ def test_a_tenants_downgrade_keeps_the_shared_tables(on_postgresql, offline):
         project.downgrade()
 
     assert project.objects() == before
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "included"),
+    [
+        ("function", "app.mail_wake(asleep regclass, outbox regclass)", False),
+        ("function", "app.mail_behind(stored_route text, stored_key text)", False),
+        ("grant_table", "app.PGGrantTable: app.mail_outbox.relay.SELECT", False),
+        ("sequence", "mail_place", False),
+        ("function", "app.mail_merge()", True),
+        ("grant_table", "app.PGGrantTable: app.orders.mail_outbox.SELECT", True),
+        ("column", "mail_state", True),
+    ],
+)
+def test_other_objects_are_hidden_from_autogenerate_plugins(kind, name, included):
+    parents = {"schema_name": "app"}
+
+    assert ignore_tables(prefix="mail_")(name, kind, parents) is included
+    assert ignore_tables(prefix="mail_", schema="other")(name, kind, parents)

@@ -1,6 +1,7 @@
 """Create and upgrade Postroom's tables in Alembic revisions, and hide them from autogenerate."""
 
 import logging
+import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from itertools import groupby
@@ -12,6 +13,7 @@ from sqlalchemy import text
 
 from postroom.errors import SettingsError
 from postroom.stores.ddl import Fetch, Step, Tables, table_names, tables_for
+from postroom.stores.postgresql.names import Names, migrations
 
 __all__ = ["drop_tables", "ignore_tables", "upgrade_tables"]
 
@@ -22,6 +24,7 @@ _SCHEMA = text(
     " where pg_class.oid = to_regclass(quote_ident(:table))), current_schema())"
 )
 """The schema in which the search path finds the table, or would create it."""
+_CREATED = re.compile(r"^create (sequence|domain|function) postroom_(\w+)", re.MULTILINE)
 
 NameFilter = Callable[[Any, Any, Any], bool]
 """Alembic's `include_name` hook: it gets a name, its type, and the names of its parents."""
@@ -69,6 +72,7 @@ def ignore_tables(
 ) -> NameFilter:
     """Return an `include_name` hook that hides Postroom's tables, in `schema` or in all schemas.
 
+    It also hides their functions, sequences, domains and grants from plugins such as alembic_utils.
     Your own `include_name` decides about every other name.
     """
     if include_name is not None and not callable(include_name):
@@ -76,20 +80,33 @@ def ignore_tables(
             "ignore_tables() takes your own include_name function; pass schema and prefix by name"
         )
     try:
-        names = table_names(prefix)
+        objects = {("table", name) for name in table_names(prefix)}
     except ValueError as error:
         raise SettingsError(str(error)) from error
+    for migration in migrations(Names(None, "postroom_")):
+        objects.update((kind, prefix + name) for kind, name in _CREATED.findall(migration.sql))
 
     def include(name: Any, type_: Any, parent_names: Any) -> bool:
-        if (
-            type_ == "table"
-            and name in names
-            and (schema is None or schema == (parent_names["schema_name"] or _default_schema()))
+        parent = parent_names.get("schema_name")
+        if _object(name, type_, parent) in objects and (
+            schema is None or schema == (parent or _default_schema())
         ):
             return False
         return include_name is None or include_name(name, type_, parent_names)
 
     return include
+
+
+def _object(name: str | None, kind: str, schema: str | None) -> tuple[str, str | None]:
+    """Return the kind and plain name of an object; a grant counts as its table."""
+    if name is None or kind == "table":
+        return kind, name
+    # alembic_utils passes `schema.function(arguments)` and
+    # `schema.PGGrantTable: schema.table.role.privilege`.
+    name = name.removeprefix(f"{schema}.")
+    if kind == "grant_table":
+        return "table", name.removeprefix(f"PGGrantTable: {schema}.").partition(".")[0]
+    return kind, name.partition("(")[0]
 
 
 def _default_schema() -> str | None:
