@@ -204,6 +204,17 @@ def driver_connections_async(caller: AsyncCaller) -> list[Any]:
     return [] if inner is None else driver_connections(inner)
 
 
+def joined_connection(caller: Caller | AsyncCaller) -> Connection | None:
+    """Return the connection on which a statement has just run; None if a session has several."""
+    inner: Any = caller
+    if isinstance(caller, AsyncConnection | AsyncSession | async_scoped_session):
+        joined = _joined(caller)
+        inner = joined.sync_session if isinstance(joined, AsyncSession) else joined.sync_connection
+    inner = _unscoped(inner)
+    opened = {inner} if isinstance(inner, Connection) else sessions.connections_of(inner)
+    return opened.pop() if len(opened) == 1 else None
+
+
 def begin_immediately(engine: EngineType) -> EngineType:
     """Make every transaction of an SQLite engine begin with BEGIN IMMEDIATE; return the engine.
 
