@@ -17,6 +17,7 @@ from postroom._signals import stopped_by_signals
 from postroom._tasks import task_group
 from postroom.broker import Broker, Introduced, TopicsIntroduced
 from postroom.connections.sqlstates import is_transient
+from postroom.connections.tenants import register_outbox
 from postroom.consumer import Consumer
 from postroom.desk import Desk
 from postroom.doctor import (
@@ -116,6 +117,8 @@ class Postroom:
         self.observers: tuple[Observer, ...] = (*named, self.health, *given, self._subscribers)
         self.routes = Routes(self.settings.routes)
         self.store: Store = store or store_of(self.settings)
+        if self.name is not None:
+            register_outbox(self.name, self.store)
         for route in self.routes.external:
             if reason := unsupported(self.store, route.name):
                 raise SettingsError(reason)

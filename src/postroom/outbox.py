@@ -21,6 +21,7 @@ from postroom.connections import (
 )
 from postroom.connections.await_check import must_await
 from postroom.connections.clients import async_client, sync_client, unwrapped
+from postroom.connections.tenants import tenant_check
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused, SettingsError
 from postroom.external import Replicating, check_message, unsupported
 from postroom.limits import Limits
@@ -73,6 +74,8 @@ class SyncOutbox:
             run(connection, self._encoder.insert(messages))
         if (here := self._encoder.database_check()) is not None:
             self._encoder.warn_if_elsewhere(run(connection, here))
+        if self._encoder.tenant is not None:
+            self._encoder.tenant.check(connection)
         return messages
 
     def cancel(self, connection: SyncConnection, *message_ids: str) -> int:
@@ -148,6 +151,8 @@ class Outbox:
             await run_async(connection, self._encoder.insert(messages))
         if (here := self._encoder.database_check()) is not None:
             self._encoder.warn_if_elsewhere(await run_async(connection, here))
+        if self._encoder.tenant is not None:
+            self._encoder.tenant.check(connection)
         return messages
 
     @must_await
@@ -289,6 +294,7 @@ class _Encoder:
         check_arguments(_Encoder.__init__, SettingsError, store=store, routes=routes, limits=limits)
         self.store = store
         self.driver = driver_of(store)
+        self.tenant = tenant_check(store)
         self._limits = limits
         self._destination_of = _by_type(routes)
         self._fans_out = any(len(route.places) > 1 for route in routes)
