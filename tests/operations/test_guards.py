@@ -125,3 +125,22 @@ async def test_naming_a_consumer_does_not_turn_a_replay_into_reprocessing(system
         await system.operations.replay_sent(recent(consumer="billing")).apply(actor=ACTOR)
     by_route = system.operations.replay_sent(recent(route="inbox:billing"))
     assert (await by_route.apply(actor=ACTOR)).count == 0
+
+
+async def test_a_first_replay_does_not_hide_the_age_from_a_second(system):
+    (message_id,) = await system.sent()
+    system.age(31)
+    await system.operations.replay_sent(recent(), allow_duplicates=True).apply(actor=ACTOR)
+    await system.publish()
+
+    with pytest.raises(DuplicateRisk, match=message_id):
+        await system.operations.replay_sent(recent()).apply(actor=ACTOR)
+
+
+async def test_a_message_that_was_scheduled_long_ago_can_be_replayed_twice(system):
+    await system.sent()
+    system.sql("update postroom_outbox set deliver_at = created_at, created_at = 1")
+
+    for _ in range(2):
+        assert (await system.operations.replay_sent(recent()).apply(actor=ACTOR)).count == 1
+        await system.publish()

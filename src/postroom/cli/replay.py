@@ -103,6 +103,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
             else:
                 change = operations.reprocess(selection, limit=limit)
             recent = f"--since {span(postroom.settings.retention.inbox)} leaves them out"
+            recent += ", unless they were replayed since; then select by id, type or key"
             with suggesting({MessageNotFound: KEEP_HANDLED, DuplicateRisk: recent}):
                 await dialog.run(change)
 

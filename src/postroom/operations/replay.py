@@ -23,8 +23,9 @@ from postroom.operations.selection import (
     with_spellings,
     with_stored_ids,
 )
-from postroom.store import Query, consumer_of
+from postroom.store import Query, Store, consumer_of
 
+_AUDIT_RECORDS = 1000
 KEEP_HANDLED = (
     "a consumer keeps the messages that it has stored and handled only with `keep_handled=True`, "
     "and stores all messages only with `mode='store-first'`"
@@ -90,6 +91,31 @@ async def _duplicate_risk(postroom: Postroom, queries: Sequence[Query]) -> str |
                 f"some messages were sent more than {span(retention)} ago (retention.inbox): "
                 "consumers may have pruned their ids, and would repeat the effects"
             )
+    if (message_id := await _replayed_and_old(postroom.store, queries, cutoff)) is not None:
+        return (
+            f"message {message_id} is older than {span(retention)} (retention.inbox) and may have "
+            "been replayed before: consumers may have pruned its id, and would repeat the effect"
+        )
+    return None
+
+
+async def _replayed_and_old(store: Store, queries: Sequence[Query], cutoff: datetime) -> str | None:
+    """Return the id of a message that may have been sent for the first time before the cutoff.
+
+    A replay renews the time of sending, but the dropped duplicate does not renew the inbox id.
+    """
+    records = await store.audit(limit=_AUDIT_RECORDS)
+    replays = [record.at for record in records if record.action == "replay"]
+    if len(records) == _AUDIT_RECORDS:
+        replays.append(records[-1].at)  # older records may be replays
+    if not replays:
+        return None
+    due_before = min(cutoff, max(replays))
+    for query in queries:
+        old = replace(query, created_before=min(due_before, query.created_before or due_before))
+        async for entry in scan_rows(store, old):
+            if entry.message.deliver_at is None or entry.message.deliver_at < due_before:
+                return entry.message.id
     return None
 
 
