@@ -54,6 +54,8 @@ SETTLED = timedelta(seconds=30)
 """The time in which a process's consumers start and the ones that it replaces exit."""
 _RENAME_WINDOW = timedelta(hours=1)
 """A consumer that starts within this time after another went idle may be the same one, renamed."""
+_NEW_FOR = timedelta(days=7)
+"""How long after its first message a consumer counts as new."""
 
 _MIN_FREE_BYTES = 16 * 2**20
 """The minimum free disk space: four times the size of a SQLite WAL at a checkpoint."""
@@ -101,14 +103,7 @@ async def predecessors(store: Store, consumer: str) -> Finding | None:
         for one in found
         if one.consumer != consumer and not one.alive and now - one.last_at >= SETTLED
     ]
-    if not inactive:
-        return None
-    return Finding(
-        about=f"consumer {consumer}",
-        problem=f"its name is new, and these consumers are inactive: {', '.join(inactive)}; if it "
-        "was renamed, redelivered messages take effect a second time",
-        fix="restore the old name; if it is a different consumer, ignore this",
-    )
+    return _new_name(consumer, inactive) if inactive else None
 
 
 def successors(inboxes: Sequence[InboxStatus], now: datetime) -> Iterator[Finding]:
@@ -130,6 +125,40 @@ def successors(inboxes: Sequence[InboxStatus], now: datetime) -> Iterator[Findin
                     fix=f"name it {old.consumer} again; if it is a different consumer, delete the "
                     "old ids with `postroom prune --inbox-older-than`",
                 )
+
+
+def possible_renames(
+    inboxes: Sequence[InboxStatus], named: Collection[str], now: datetime
+) -> Iterator[Finding]:
+    """Yield a warning for each new consumer whose inbox begins after another's has ended.
+
+    Unlike `successors`, it needs no history, so it can warn before a renamed consumer first runs.
+    `named` are the consumers that the application is known to have in this database.
+    """
+    reported = {finding.about for finding in successors(inboxes, now)}
+    started = dict.fromkeys(named, now) | {inbox.consumer: inbox.first_at for inbox in inboxes}
+    current = {*named, *(inbox.consumer for inbox in inboxes if inbox.alive)}
+    for name, first_at in started.items():
+        if f"consumer {name}" in reported or now - first_at > _NEW_FOR:
+            continue
+        inactive = [
+            old.consumer
+            for old in inboxes
+            if old.consumer not in {name, *current}
+            and old.last_at <= first_at
+            and (name in current or now - old.last_at >= SETTLED)
+        ]
+        if inactive:
+            yield _new_name(name, inactive)
+
+
+def _new_name(consumer: str, inactive: Sequence[str]) -> Advice:
+    return Advice(
+        about=f"consumer {consumer}",
+        problem=f"its name is new, and these consumers are inactive: {', '.join(inactive)}; if it "
+        "was renamed, redelivered messages take effect a second time",
+        fix="restore the old name; if it is a different consumer, ignore this",
+    )
 
 
 async def broker_retention(

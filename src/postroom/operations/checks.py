@@ -23,6 +23,7 @@ from postroom.errors import (
 from postroom.operations.groups import introduce, introduce_topics, is_own_group, published_topic
 from postroom.operations.passive import can_browse, has_read_only_ping
 from postroom.operations.status import collect_status, ping
+from postroom.outboxes.member import location_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX, Settings
 from postroom.store import Query, Store
@@ -130,7 +131,7 @@ class _Checker:
         return CheckReport(
             checked=tuple(self._checked),
             findings=findings,
-            warnings=tuple(self._warnings),
+            warnings=tuple(dict.fromkeys(self._warnings)),
             notes=tuple(self._notes),
         )
 
@@ -157,7 +158,9 @@ class _Checker:
                     stores[name] = consumer.store
         postroom.know(consumer.group for consumer in prepared)
         for name, store in stores.items():
-            await self._collect(name, self._store_findings(name, store))
+            location = location_of(store)
+            named = [one.name for one in available if location_of(one.store) == location]
+            await self._collect(name, self._store_findings(name, store, named))
         for consumer in available if self._probe else ():
             mismatch = await doctor.database_mismatch(consumer)
             self._add(mismatch or await doctor.missing_commit(consumer))
@@ -209,7 +212,9 @@ class _Checker:
             fix = _FIX_STORE if down else fix_for(error, broker=variable)
             self._add(Finding(about=name, problem=error.reason, fix=fix))
 
-    async def _store_findings(self, name: str, store: Store) -> AsyncIterator[Finding | None]:
+    async def _store_findings(
+        self, name: str, store: Store, consumers: Sequence[str]
+    ) -> AsyncIterator[Finding | None]:
         yield doctor.hard_link("store", store)
         yield doctor.low_disk("store", store)
         async for one in doctor.diagnosed("store", store):
@@ -222,7 +227,10 @@ class _Checker:
             self._notes.append(found)
         now, inboxes = await store.now(), await store.inboxes(window=doctor.SETTLED)
         introduce(self._postroom, (each.consumer for each in inboxes))
-        for one in doctor.successors(inboxes, now):
+        for one in (
+            *doctor.successors(inboxes, now),
+            *doctor.possible_renames(inboxes, consumers, now),
+        ):
             yield one
         yield await doctor.old_dead(store, self._postroom.settings.retention)
         yield await doctor.unpruned(store, self._postroom.settings.retention)
