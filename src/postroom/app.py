@@ -1,7 +1,7 @@
 """`Postroom`: build the store, brokers, relay and consumers from settings, and run them."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -35,7 +35,7 @@ from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
 from postroom.observers import Observers, Subscribers, naming
-from postroom.outbox import Outbox, SyncOutbox
+from postroom.outbox import Outbox, SyncOutbox, put_count
 from postroom.relay import Relay
 from postroom.retry import Backoff
 from postroom.route import DEFAULT_BROKER, Routes
@@ -43,6 +43,13 @@ from postroom.settings import Settings, require_broker
 from postroom.store import Store, Writer
 
 _HOUR = 3600.0
+_DRAIN = timedelta(seconds=5)
+"""How long a stopping relay may continue, to send what its process has put."""
+_NOT_DRAINED = Finding(
+    about="stop",
+    problem="the relay stops before it could confirm that this process's messages were sent",
+    fix="unsent ones stay in the outbox for the next relay; if none follows, run `postroom relay`",
+)
 _OPEN_BACKOFF = Backoff(initial=timedelta(seconds=0.5), maximum=timedelta(seconds=10))
 
 
@@ -135,6 +142,7 @@ class Postroom:
         self._failures = FailureRecorder(self.store, Observers(self.observers).emit)
         self._broker_given = broker is not None or DEFAULT_BROKER in (brokers or {})
         self._patient = patient
+        self._drained_puts = put_count(self.name)
         self._opened = AsyncExitStack()
         self._stores: list[Writer] = [self.store]
         self._opening = asyncio.Lock()
@@ -223,12 +231,34 @@ class Postroom:
     ) -> None:
         """Run a relay until `stop` is set, or forever; it gives up its lanes at the end.
 
-        With `retention.automatic`, it also prunes every hour, in small transactions.
+        If this process has put messages, the relay first sends those that are ready, for at most
+        five seconds or `grace`. With `retention.automatic`, it also prunes every hour.
         """
+        relay, stopping = relay or self.relay(), asyncio.Event()
+
+        async def drain_at_stop() -> None:
+            await (stop or asyncio.Event()).wait()
+            await self._drain(relay.drain)
+            stopping.set()
+
         async with task_group() as group:
+            draining = group.create_task(drain_at_stop(), name="drain")
             pruning = group.create_task(self._prune(), name="prune")
-            await (relay or self.relay()).run(stop or asyncio.Event())
+            await relay.run(stopping)
+            draining.cancel()
             pruning.cancel()
+
+    async def _drain(self, drain: Callable[[], Awaitable[bool]]) -> None:
+        """Wait for `drain` if this process has put messages: no other relay may follow."""
+        if self._drained_puts == put_count(self.name):
+            return
+        self._drained_puts, grace = put_count(self.name), self.settings.grace
+        limit = _DRAIN if grace is None else min(grace, _DRAIN)
+        with suppress(StoreError, TimeoutError):
+            async with asyncio.timeout(limit.total_seconds()):
+                if await drain():
+                    return
+        self._report(_NOT_DRAINED)
 
     async def _prune(self) -> None:
         retention = self.settings.retention

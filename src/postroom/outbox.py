@@ -1,6 +1,7 @@
 """The outbox: write messages as rows in the caller's transaction."""
 
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -32,10 +33,18 @@ from postroom.store import Addressed, Local, Writer, driver_of
 from postroom.tracing import tracer
 
 _log = logging.getLogger(__name__)
+_puts: Counter[str | None] = Counter()
+"""The puts of this process, by the name of their outbox."""
 _ELSEWHERE = (
     "a message was put into a different database than the store's, %s, whose relays never see it: "
     "point the store (`store` in postroom.toml, or POSTROOM_STORE) at the connection's database"
 )
+
+
+def put_count(outbox: str | None) -> int:
+    """Return a number that changes whenever this process may have written to this outbox."""
+    # An outbox without a name may reach any tables through the search path.
+    return sum(_puts.copy().values()) if outbox is None else _puts[outbox] + _puts[None]
 
 
 class SyncOutbox:
@@ -318,6 +327,7 @@ class _Encoder:
 
     def insert(self, messages: tuple[Message, ...]) -> Statement:
         """Return the statement that writes the messages."""
+        _puts[None if self.tenant is None else self.tenant.name] += 1
         destination_of = self._destination_of
         rows = [
             Addressed(place, each)

@@ -10,6 +10,7 @@ from datetime import timedelta
 from urllib.parse import urlsplit
 
 import httpx
+import psycopg
 import pytest
 from fastapi import FastAPI
 from litestar import Litestar, asgi
@@ -17,7 +18,7 @@ from litestar.testing import TestClient as LitestarClient
 from starlette.applications import Starlette
 from starlette.routing import Mount
 
-from postroom import Consumer, Postroom, Settings, message
+from postroom import Consumer, Outboxes, Postroom, Settings, message
 from postroom.codecs import encode
 from postroom.connections import sqlite3_transactions
 from postroom.errors import SchemaMismatch, SettingsError, StoreUnavailable
@@ -356,3 +357,38 @@ async def test_grace_limits_the_shutdown(simple, caplog):
 
     assert "grace" in caplog.text
     assert simple.query("select * from postroom_inbox") == []
+
+
+@pytest.mark.parametrize("kind", [Postroom, Outboxes])
+@pytest.mark.parametrize("block", ["lifespan", "running_relay"])
+async def test_a_relay_that_lives_for_one_request_sends_its_messages(postgresql, kind, block):
+    settings = Settings(store=postgresql, broker="memory:")
+    host, outbox = kind(settings), Postroom(settings).sync_outbox
+
+    @asynccontextmanager
+    async def running_relay():
+        async with host, host.running_relay():
+            yield
+
+    request = Lifespan(host) if block == "lifespan" else running_relay
+    with psycopg.connect(postgresql, autocommit=True) as connection:
+        for count in (1, 2):
+            async with request():
+                with connection.transaction():
+                    outbox.put(connection, OrderPlaced("7"))
+
+            states = connection.execute("select state from postroom_outbox").fetchall()
+            assert states == [("sent",)] * count
+
+
+async def test_a_relay_that_cannot_send_stops_with_a_warning(simple, caplog):
+    shop = Shop(simple.store.path, grace=timedelta(milliseconds=50))
+    hour = timedelta(hours=1)
+
+    async with shop.postroom as postroom:
+        await postroom.store.lease("frozen", routes={"default": True}, lease=hour, renewal=hour)
+        async with postroom.running_relay():
+            shop.put("7")
+    shop.begin.close()
+
+    assert "stay in the outbox" in caplog.text

@@ -17,6 +17,7 @@ from postroom.message import State
 from postroom.observe.health import Report
 from postroom.observers import Observers
 from postroom.outboxes.discovery import reason_of
+from postroom.relay import Relay
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
 from postroom.store import Query, Store, Writer
@@ -28,6 +29,9 @@ _UNSENT_WARNING = Finding(
     problem="the outbox was removed from the list, and unsent or dead messages stay in its tables",
     fix="list it again if they must be delivered",
 )
+_START_POLL = 0.01
+RELAY = "relay"
+"""The name under which the relay's failures are reported."""
 _RECOVERY = 1.0
 """Seconds for which a restarted relay or consumer must run to count as recovered."""
 
@@ -64,6 +68,7 @@ class Member(Postroom):
         self._is_open = False
         self._opening_store: asyncio.Task[None] | None = None
         self._running = 0
+        self._relay: Relay | None = None
         self._retired = self._replaced = False
 
     async def __aenter__(self) -> Self:
@@ -125,6 +130,32 @@ class Member(Postroom):
             async with asyncio.timeout(_UNSENT_CHECK_TIMEOUT):
                 if await self.store.find(Query(states=_UNFINISHED), limit=1):
                     self._report(_UNSENT_WARNING)
+
+    async def run_relay(
+        self, stop: asyncio.Event | None = None, *, relay: Relay | None = None
+    ) -> None:
+        """Run a relay, which `drain` can wait for."""
+        self._relay = relay or self.relay()
+        try:
+            await super().run_relay(stop, relay=self._relay)
+        finally:
+            self._relay = None
+
+    async def drain(self) -> None:
+        """Let the relay send what this process has put, even if its store is still opening."""
+
+        async def when_started() -> bool:
+            while self._relay is None:
+                if RELAY in self.failures:
+                    return False
+                await asyncio.sleep(_START_POLL)
+            return await self._relay.drain()
+
+        await self._drain(when_started)
+
+    async def _drain(self, drain: Callable[[], Awaitable[bool]]) -> None:
+        if not self._retired:  # a removed tenant's tables may be dropped next
+            await super()._drain(drain)
 
     def report(self) -> Report:
         """Return its health; what has failed is restarted here, and needs no new process."""

@@ -32,7 +32,7 @@ from postroom.observe.logs import LogObserver
 from postroom.observers import Observers, Subscribers
 from postroom.outboxes.discovery import Discover, Discoverer, reason_of
 from postroom.outboxes.health import CombinedHealth
-from postroom.outboxes.member import Member, Work, consumer_part, location_of, unnamed_member
+from postroom.outboxes.member import RELAY, Member, Work, consumer_part, location_of, unnamed_member
 from postroom.outboxes.tenant_consumer import TenantConsumer
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Settings, check_outbox_name, require_broker, unknown_outbox
@@ -318,7 +318,12 @@ class Outboxes:
             self._check_broker(postroom)
             await postroom.run_relay(stop, relay=postroom.relay(name=name))
 
-        await self._run_each("relay", self._members_now, relay, stop or asyncio.Event())
+        stopping = asyncio.Event()
+        async with task_group() as group:
+            group.create_task(self._run_each(RELAY, self._members_now, relay, stopping))
+            await (stop or asyncio.Event()).wait()
+            await asyncio.gather(*(member.drain() for member in self._members_now()))
+            stopping.set()
 
     async def run_consumer(
         self, consumer: Consumer | TenantConsumer, stop: asyncio.Event | None = None

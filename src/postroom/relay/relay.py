@@ -15,6 +15,7 @@ from postroom._clock import Clock, SystemClock
 from postroom._tasks import task_group
 from postroom.errors import PostroomError, SettingsError, StoreError, printable
 from postroom.events import Observer
+from postroom.message import State
 from postroom.observers import Observers
 from postroom.relay.dispatcher import Dispatcher
 from postroom.relay.intervals import Intervals
@@ -24,7 +25,7 @@ from postroom.relay.outages import Outage, StoreOutageGuard
 from postroom.relay.publisher import Carrier, RelayBroker, carrier_of
 from postroom.relay.results import Step
 from postroom.route import DEFAULT_BROKER, Route, Routes
-from postroom.store import Store
+from postroom.store import Query, Store
 from postroom.tracing import tracer
 
 T = TypeVar("T")
@@ -33,6 +34,8 @@ _HEARTBEAT = 1.0
 """Seconds between two heartbeat events of a loop."""
 _FINAL_SWEEP = 2.0
 """Seconds by which the last sweep may delay a stop."""
+_DRAIN_POLL = 0.02
+"""Seconds between two checks of `drain`."""
 _SLOW_FAILURE = 0.5
 """Seconds after which a database call that failed at shutdown is not followed by another."""
 
@@ -166,6 +169,24 @@ class Relay:
                 await self._leave(silently=store_hangs)
             finally:
                 self._observers.emit(events.RelayStopped(relay=self.name, error=failure))
+
+    async def drain(self) -> bool:
+        """While `run` runs, wait until any relay has settled the messages that are ready now.
+
+        Returns False if some wait for a broker that is down. The caller sets the deadline.
+        """
+        began, drained = await self._store.now(), True
+        self._wake_all()
+        for dispatcher in self._dispatchers:
+            ready = Query(states=(State.READY,), route=dispatcher.route.name)
+            while oldest := await self._store.find(ready, limit=1):
+                if (oldest[0].created_at or began) > began:
+                    break
+                if not dispatcher.reachable:
+                    drained = False
+                    break
+                await asyncio.sleep(_DRAIN_POLL)
+        return drained
 
     async def leave(self) -> None:
         """Give up all lanes. Call this at shutdown if you drive the relay with `step`."""

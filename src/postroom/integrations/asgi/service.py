@@ -149,7 +149,12 @@ class Service:
                 main.started()
                 await main.stop.wait()
             finally:
-                await asyncio.gather(*(one.close() for one in self._tasks if one is not main))
+                # The relay last, so that it sends what the last handlers put.
+                others = [task for task in self._tasks if task is not main]
+                try:
+                    await asyncio.gather(*(task.close() for task in others if task.name != "relay"))
+                finally:
+                    await asyncio.gather(*(task.close() for task in others if task.name == "relay"))
 
     async def _publish(self, task: _Task) -> None:
         task.started()
