@@ -34,13 +34,36 @@ def payload_of(event: object, cls: Any) -> bytes:
         raise InvalidMessage(_explain(event, error)) from error
     try:
         same = event == back if comparable else plain(event) == plain(back)
-    except (ArithmeticError, TypeError, ValueError):  # a signaling NaN cannot even be compared
+        same = same or _content(event) == _content(back)
+    except (ArithmeticError, TypeError, ValueError, RecursionError):  # as for a signaling NaN
         same = False
     if not same:
         raise InvalidMessage(_explain(event, None))
     if cls is not Any:
         _refuse_naive(event, cls)
     return payload
+
+
+def _content(value: object) -> object:
+    """Return a form of the value that compares by content, where `==` does not.
+
+    A time in a repeated or skipped hour equals no time of another zone (PEP 495), and a nested
+    class may compare by identity.
+    """
+    if isinstance(value, datetime) and value.utcoffset() is not None:
+        return value.astimezone(UTC)
+    if isinstance(value, Mapping):
+        return {_content(key): _content(item) for key, item in value.items()}
+    for container in (list, tuple, set, frozenset):
+        if isinstance(value, container):
+            return container(map(_content, value))
+    cls = type(value)
+    if not (names := _fields(cls)):
+        return value
+    declared = getattr(cls, "__dataclass_fields__", {})
+    compared = [name for name in names if name not in declared or declared[name].compare]
+    compared += ["__pydantic_private__", "__pydantic_extra__"]
+    return cls, *(_content(getattr(value, name, None)) for name in compared)
 
 
 @cache

@@ -1,0 +1,51 @@
+"""Ordinary values and spellings of event classes are accepted, and decode unchanged."""
+
+from dataclasses import dataclass, make_dataclass
+from datetime import UTC, datetime
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import attrs
+import msgspec
+import pydantic
+import pytest
+
+from postroom import message
+from postroom.codecs import decode, encode
+from postroom.errors import InvalidMessage
+
+CLASSES = {
+    "dataclass": lambda hint: make_dataclass("Event", [("value", hint)]),
+    "without-eq": lambda hint: make_dataclass("Event", [("value", hint)], eq=False),
+    "struct": lambda hint: msgspec.defstruct("Event", [("value", hint)]),
+    "attrs": lambda hint: attrs.define(type("Event", (), {"__annotations__": {"value": hint}})),
+    "pydantic": lambda hint: pydantic.create_model("Event", value=(hint, ...)),
+}
+REPEATED = datetime(2026, 10, 25, 2, 30, tzinfo=ZoneInfo("Europe/Berlin"))
+
+
+def round_trip(kind, hint, value):
+    cls = message("event")(CLASSES[kind](hint))
+    return decode(encode(cls(value=value)), cls).value
+
+
+@pytest.mark.parametrize("kind", CLASSES)
+@pytest.mark.parametrize(
+    "moment", [REPEATED, REPEATED.replace(fold=1), REPEATED.replace(month=3, day=29)]
+)
+def test_a_time_in_a_clock_change_keeps_its_instant(kind, moment):
+    instant = moment.astimezone(UTC)
+
+    assert round_trip(kind, datetime, moment) == instant
+    nested = round_trip(kind, dict[datetime, list[set[datetime]]], {moment: [{moment}]})
+    assert nested == {instant: [{instant}]}
+
+
+def test_a_nested_class_may_compare_by_identity():
+    @dataclass(eq=False)
+    class Line:
+        count: int
+
+    assert round_trip("dataclass", Line, Line(2)).count == 2
+    with pytest.raises(InvalidMessage, match="different value"):
+        round_trip("dataclass", Any, Line(2))
