@@ -1,7 +1,8 @@
 """Ordinary values and spellings of event classes are accepted, and decode unchanged."""
 
 from dataclasses import dataclass, make_dataclass
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -9,6 +10,7 @@ import attrs
 import msgspec
 import pydantic
 import pytest
+from django.utils.safestring import SafeString
 
 from postroom import message
 from postroom.codecs import decode, encode
@@ -49,3 +51,36 @@ def test_a_nested_class_may_compare_by_identity():
     assert round_trip("dataclass", Line, Line(2)).count == 2
     with pytest.raises(InvalidMessage, match="different value"):
         round_trip("dataclass", Any, Line(2))
+
+
+@pytest.mark.parametrize("kind", CLASSES)
+@pytest.mark.parametrize(
+    ("base", "arguments"),
+    [
+        (str, ["é"]),
+        (int, [7]),
+        (float, [0.1]),
+        (bytes, [b"a"]),
+        (Decimal, ["1.10"]),
+        (datetime, [2026, 1, 2, 3, 4, 5, 6, REPEATED.tzinfo]),
+        (date, [2026, 1, 2]),
+        (time, [3, 4, 5, 6]),
+        (timedelta, [-1, 2, 3]),
+        (list, [[1]]),
+        (dict, [{"a": 1}]),
+    ],
+)
+def test_a_subclass_of_a_builtin_type_is_sent_as_that_type(kind, base, arguments):
+    subclass = type("Subclass", (base,), {})
+
+    assert round_trip(kind, base, subclass(*arguments)) == base(*arguments)
+    if kind != "pydantic" and base not in {list, dict}:
+        assert type(round_trip(kind, subclass, subclass(*arguments))) is subclass
+
+
+def test_a_safe_string_works_wherever_a_string_does():
+    text = SafeString("a")
+
+    sent = encode({text: [text]}, type=text, key=text, topic=text, headers={text: text})
+
+    assert sent.payload == b'{"a":["a"]}'

@@ -1,6 +1,8 @@
 """Encode and decode JSON with msgspec, or with pydantic for pydantic classes."""
 
 from collections.abc import Callable
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from functools import cache
 from typing import Any
 
@@ -8,6 +10,20 @@ import msgspec
 
 JSON_ERRORS = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError)
 """The exceptions raised for a value that cannot be encoded or bytes that cannot be decoded."""
+
+_MICROSECOND = timedelta(microseconds=1)
+_COPIERS: dict[type, Callable[[Any, Any], object]] = {
+    str: lambda cls, value: cls(str.__str__(value)),
+    int: lambda cls, value: cls(int.__int__(value)),
+    float: lambda cls, value: cls(float.__float__(value)),
+    bytes: lambda cls, value: cls(value),
+    Decimal: lambda cls, value: cls(value),
+    datetime: lambda cls, value: cls.combine(datetime.date(value), datetime.timetz(value)),
+    date: lambda cls, value: cls(value.year, value.month, value.day),
+    time: lambda cls, value: cls.fromisoformat(time.isoformat(value)),
+    timedelta: lambda cls, value: cls(microseconds=timedelta.__floordiv__(value, _MICROSECOND)),
+}
+"""The types whose subclasses msgspec rejects, each with a function that copies into a class."""
 
 
 def to_json(value: object) -> bytes:
@@ -38,7 +54,16 @@ def reader(cls: Any) -> Callable[[bytes], object]:
 
 def plain(value: object) -> object:
     """Return the value as dicts, lists and simple values, for a comparison by content."""
-    return msgspec.to_builtins(value, enc_hook=vars)
+    return msgspec.to_builtins(value, enc_hook=_plain_part)
+
+
+def _plain_part(value: object) -> object:
+    base = _builtin_base(type(value))
+    return vars(value) if base is None else _COPIERS[base](base, value)
+
+
+def _builtin_base(cls: type) -> type | None:
+    return next((base for base in getattr(cls, "__mro__", ()) if base in _COPIERS), None)
 
 
 @cache
@@ -47,16 +72,20 @@ def _is_model(cls: Any) -> bool:
     return hasattr(cls, "__pydantic_validator__")
 
 
-def _write_part(value: object) -> msgspec.Raw:
-    """Encode a pydantic model that is nested in another type."""
+def _write_part(value: object) -> object:
+    """Encode a subclass of a built-in type, or a pydantic model that is nested in another type."""
     cls: Any = type(value)
+    if (base := _builtin_base(cls)) is not None:
+        return _COPIERS[base](base, value)
     if not _is_model(cls):
         raise TypeError(f"Encoding objects of type {cls.__qualname__} is unsupported")
     return msgspec.Raw(to_json(value))
 
 
 def _read_part(cls: type, value: object) -> object:
-    """Decode a pydantic model that is nested in another type; return other values unchanged."""
+    """Decode what `_write_part` encodes; return other values unchanged."""
+    if (base := _builtin_base(cls)) is not None:
+        return _COPIERS[base](cls, msgspec.convert(value, base))
     return reader(cls)(_encoder.encode(value)) if _is_model(cls) else value
 
 
