@@ -7,7 +7,7 @@ from datetime import datetime, timedelta
 from enum import Enum
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
+from typing import Any, Generic, Literal, Union, get_args, get_origin, get_type_hints
 
 from postroom._redact import redacted
 
@@ -84,6 +84,8 @@ def _fits(value: object, kind: Any, of: tuple[Any, ...]) -> bool:
     if kind is Literal:
         return value in of
     if kind is type:
+        if Generic in getattr(get_origin(value), "__mro__", ()):
+            value = get_origin(value)
         return isinstance(value, type) and issubclass(value, of or object)
     if kind in (int, float):
         return isinstance(value, int | kind) and not isinstance(value, bool)

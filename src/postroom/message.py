@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
 from types import MappingProxyType
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar, cast, get_origin
 from uuid import UUID
 
 from postroom._arguments import check_arguments
@@ -205,9 +205,18 @@ def message(
 
 
 def message_type(cls: type) -> MessageType | None:
-    """Return the `@message` metadata of this exact class; subclasses do not inherit it."""
-    declared = cls.__dict__.get(_TYPE_ATTRIBUTE)
+    """Return the `@message` metadata of a class; `Changed[T]` shares it, but no subclass does."""
+    declared = _declaring(cls).__dict__.get(_TYPE_ATTRIBUTE)
     return declared if isinstance(declared, MessageType) else None
+
+
+def _declaring(cls: type) -> type:
+    """Return the generic class of a parameterized one, unless that has its own `@message`."""
+    if _TYPE_ATTRIBUTE in cls.__dict__:
+        return cls
+    # pydantic creates a subclass for each parameterization.
+    generic = cls.__dict__.get("__pydantic_generic_metadata__", {})
+    return generic.get("origin") or get_origin(cls) or cls
 
 
 def upcast(cls: type, /, *, from_revision: int) -> Callable[[U], U]:
@@ -235,13 +244,13 @@ def upcast(cls: type, /, *, from_revision: int) -> Callable[[U], U]:
         )
 
     def register(function: U) -> U:
-        setattr(cls, _UPCASTERS, {**upcasters(cls), from_revision: function})
+        setattr(_declaring(cls), _UPCASTERS, {**upcasters(cls), from_revision: function})
         return function
 
     return register
 
 
 def upcasters(cls: type) -> dict[int, Upcaster]:
-    """Return the upcasters of this exact class, by the revision that they convert from."""
-    found: dict[int, Upcaster] = cls.__dict__.get(_UPCASTERS, {})
+    """Return the upcasters of this class, by the revision that they convert from."""
+    found: dict[int, Upcaster] = _declaring(cls).__dict__.get(_UPCASTERS, {})
     return found

@@ -144,3 +144,22 @@ async def test_async_sessions_of_every_make(simple: Place) -> None:
     await engine.dispose()
 
     assert simple.keys() == ["1", "2", "3"]
+
+
+@pytest.mark.parametrize("spelling", ["sessionmaker", "scoped", "subclass"])
+async def test_other_factories_of_async_sessions(simple, spelling):
+    outbox, engine = SessionOutbox(simple.store), simple.async_engine()
+    factory = sessionmaker(class_=AsyncSession)
+    if spelling == "scoped":
+        factory = async_scoped_session(factory, scopefunc=lambda: 1)
+    elif spelling == "subclass":
+        factory = type("ShopSession", (AsyncSession,), {})
+
+    async with outbox.bind(outbox.bind(factory))(bind=engine) as session, session.begin():
+        outbox.put(session, OrderPlaced("a"))
+    async with AsyncSession(engine) as unrelated, unrelated.begin():
+        with pytest.raises(PutRefused, match="not bound"):
+            outbox.put(unrelated, OrderPlaced("b"))
+    await engine.dispose()
+
+    assert simple.keys() == ["a"]

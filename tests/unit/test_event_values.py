@@ -3,7 +3,7 @@
 from dataclasses import dataclass, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
-from typing import Any
+from typing import Any, Generic, TypeVar
 from zoneinfo import ZoneInfo
 
 import attrs
@@ -12,10 +12,12 @@ import pydantic
 import pytest
 from django.utils.safestring import SafeString
 
-from postroom import message
+from postroom import Message, message, upcast
 from postroom.codecs import decode, encode
+from postroom.consumer.handlers import Handlers
 from postroom.errors import InvalidMessage
 
+T = TypeVar("T")
 CLASSES = {
     "dataclass": lambda hint: make_dataclass("Event", [("value", hint)]),
     "without-eq": lambda hint: make_dataclass("Event", [("value", hint)], eq=False),
@@ -84,3 +86,28 @@ def test_a_safe_string_works_wherever_a_string_does():
     sent = encode({text: [text]}, type=text, key=text, topic=text, headers={text: text})
 
     assert sent.payload == b'{"a":["a"]}'
+
+
+@pytest.mark.parametrize("kind", ["pydantic", "struct", "dataclass", "frozen"])
+def test_a_parameterized_class_has_the_type_of_its_generic_class(kind):
+    bases = {"pydantic": [pydantic.BaseModel], "struct": [msgspec.Struct]}.get(kind, [])
+
+    @dataclass
+    class ByCard:
+        digits: str
+
+    @message("changed", revision=2)
+    class Changed(*bases, Generic[T]):
+        payment: T
+
+    if not bases:
+        dataclass(Changed, frozen=kind == "frozen")
+    upcast(Changed, from_revision=1)(lambda old: {"payment": old})
+    event, handlers = Changed[ByCard](payment=ByCard("42")), Handlers()
+
+    sent = encode(event)
+    handlers.add(Changed[ByCard], lambda *_: None, into=None, topic=None)
+
+    assert handlers.of(sent)[1] == event
+    assert handlers.of(Message(type="changed", payload=b'{"digits": "42"}'))[1] == event
+    assert encode(event, type=Changed[ByCard]).payload == sent.payload

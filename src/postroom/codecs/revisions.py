@@ -1,7 +1,7 @@
 """Read a message's revision, and upcast older payloads to the current one."""
 
 import re
-from typing import Any
+from typing import Any, get_origin
 
 from postroom.codecs.serializers import reader, to_json
 from postroom.errors import Undecodable, UnknownType
@@ -27,7 +27,8 @@ def known_revision(message: Message, cls: type) -> int:
 
     Revisions apply only to the class's own type names; any other type is not upcast.
     """
-    declared = message_type(cls) if isinstance(cls, type) else None
+    is_class = isinstance(get_origin(cls) or cls, type) and hasattr(cls, "__dict__")
+    declared = message_type(cls) if is_class else None
     if declared is None or declared.revision == 1 or message.type not in declared.names:
         return 1
     return declared.revision

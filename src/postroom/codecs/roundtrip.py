@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, get_type_hints
 from uuid import UUID
 
 import msgspec
@@ -25,6 +25,31 @@ class _Codec(NamedTuple):
 
 def payload_of(event: object, cls: Any) -> bytes:
     """Return the event as JSON. Raises `InvalidMessage` unless it decodes to an equal value."""
+    try:
+        return _checked_payload(event, cls)
+    except InvalidMessage:
+        if cls is not type(event) or (parameterized := _parameterized(event)) is None:
+            raise
+    return _checked_payload(event, parameterized)
+
+
+def _parameterized(event: object) -> Any:
+    """Return `Changed[ByCard]` for an instance of a generic class, if the arguments are known."""
+    cls: Any = type(event)
+    if (recorded := getattr(event, "__orig_class__", None)) is not None:
+        return recorded
+    if not (parameters := getattr(cls, "__parameters__", ())):
+        return None
+    # A frozen or slotted instance cannot record them, so take them from its fields.
+    try:
+        hints = get_type_hints(cls)
+    except NameError:
+        return None
+    held = {hint: type(getattr(event, name)) for name, hint in hints.items() if hint in parameters}
+    return cls[tuple(held[each] for each in parameters)] if len(held) == len(parameters) else None
+
+
+def _checked_payload(event: object, cls: Any) -> bytes:
     actual: Any = type(event)
     try:
         write, read, comparable = _codec(actual, cls)

@@ -14,6 +14,7 @@ Sessions = (
     | sessionmaker[Any]
     | scoped_session[Any]
     | AsyncSession
+    | type[AsyncSession]
     | async_sessionmaker[Any]
     | async_scoped_session[Any]
 )
@@ -44,17 +45,23 @@ def sync_session(session: AnySession) -> Session:
 
 def target_of(sessions: Sessions) -> Any:
     """Return the SQLAlchemy event target that covers these sessions and no others."""
-    if isinstance(sessions, async_scoped_session):
-        sessions = sessions.session_factory
-    if isinstance(sessions, AsyncSession):
-        return sessions.sync_session
-    if not isinstance(sessions, async_sessionmaker):
-        return sessions
-    inner: Any = sessions.kw.get("sync_session_class") or sessions.class_.sync_session_class
-    if isinstance(inner, sessionmaker) or inner in _subclasses:
+    factory: Any = sessions
+    if isinstance(factory, scoped_session | async_scoped_session):
+        factory = factory.session_factory
+    if isinstance(factory, AsyncSession):
+        return factory.sync_session
+    cls = getattr(factory, "class_", factory)
+    if not (isinstance(cls, type) and issubclass(cls, AsyncSession)):
+        return factory if isinstance(sessions, async_scoped_session) else sessions
+    configured = (vars(cls) if factory is cls else factory.kw).get("sync_session_class")
+    inner: Any = configured or cls.sync_session_class
+    if isinstance(inner, sessionmaker) or configured in _subclasses:
         return inner
     # Other factories share the class, so give this one its own subclass.
     own = type(inner.__name__, (inner,), {})
     _subclasses.add(own)
-    sessions.configure(sync_session_class=own)
+    if factory is cls:
+        cls.sync_session_class = own
+    else:
+        factory.configure(sync_session_class=own)
     return own
