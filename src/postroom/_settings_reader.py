@@ -3,6 +3,7 @@
 import difflib
 import re
 import tomllib
+import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass, replace
 from datetime import timedelta
@@ -24,7 +25,7 @@ class Kind:
     read: Callable[[object], object]
     """Raises ValueError for an invalid value."""
     toml: bool = False
-    """Whether an environment variable is parsed as TOML (a number, a list) rather than as text."""
+    """Whether a string, as from the environment, is parsed as TOML: a number or a list."""
     secret: bool = False
     """Whether the value must be kept out of error messages."""
 
@@ -304,8 +305,9 @@ class Reader:
     def _value(self, kind: Kind, raw: object, path: str) -> object:
         origin, value = self.origin(path), raw
         if path in self.variables:
-            text = _unquoted(self.variables[path][1])
-            value = _from_text(text) if kind.toml else text
+            value = _unquoted(self.variables[path][1])
+        if kind.toml and isinstance(value, str):
+            value = _from_text(value)
         try:
             return kind.read(value)
         except ExplainedError as error:
@@ -320,6 +322,7 @@ class Reader:
             key = path.rpartition(".")[2]
             raise SettingsError(
                 f"{origin}: expected {kind.wanted}, not {got}; for example {key} = {kind.example}"
+                + (_invisible(value) if isinstance(value, str) else "")
             ) from None
 
     def origin(self, path: str) -> str:
@@ -349,7 +352,21 @@ def parse(text: str, file: str) -> Mapping[str, Any]:
         hint = '; put strings in quotes: store = "sqlite:///shop.db"' if _BARE.search(text) else ""
         if _MISSPELLED_FLAG.search(text):
             hint = "; write true or false, in lower case"
+        if position := re.search(r"at line (\d+), column (\d+)", str(error)):
+            line, column = (int(number) - 1 for number in position.groups())
+            hint = _invisible(text.split("\n")[line][column : column + 1], quotes=True) or hint
         raise SettingsError(f"{file}: not valid TOML: {error}{hint}") from error
+
+
+def _invisible(text: str, *, quotes: bool = False) -> str:
+    """Return a hint that names the first invisible character, or typographic quote, if any."""
+    for character in text:
+        name = f"U+{ord(character):04X} {unicodedata.name(character, '')}".strip()
+        if not character.isprintable() and character not in "\t\r\n":
+            return f"; remove the invisible character {name}"
+        if quotes and "QUOTATION MARK" in name and not character.isascii():
+            return f'; replace {name} with "'
+    return ""
 
 
 def dotted_keys(table: Table, path: str = "") -> Iterator[str]:
@@ -375,7 +392,7 @@ def unknown(key: str, table: Table, path: str, root: Table) -> str:
     place = f"in [{path}]" if path else "at the top level"
     headings = list(_headings_of(key, root))
     hint = f"it belongs to {' or '.join(headings)}" if headings else suggestion(key, table.keys)
-    return f"unknown key {key!r} {place}; {hint}"
+    return f"unknown key {key!r} {place}{_invisible(str(key))}; {hint}"
 
 
 def _headings_of(

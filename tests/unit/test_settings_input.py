@@ -95,3 +95,29 @@ def test_the_broker_is_implicit_until_something_names_it(tmp_path):
     assert not replace(implicit, broker=DEFAULT_BROKER).broker_is_implicit
     assert not load(tmp_path, POSTROOM_BROKER=DEFAULT_BROKER).broker_is_implicit
     assert not load(tmp_path, template("postgresql://db/shop", DEFAULT_BROKER)).broker_is_implicit
+
+
+def test_numbers_may_be_quoted():
+    document = {"relay": {"batch": "250", "probe": {"factor": " 2.5"}}}
+
+    relay = Settings.from_mapping(document, environ={}).relay
+
+    assert (relay.batch, relay.probe.factor) == (250, 2.5)
+
+
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ("batch\u00a0= 500", "NO-BREAK SPACE"),
+        ("batch =\u00a0500", "NO-BREAK SPACE"),
+        ("batch = 500\u200b", "ZERO WIDTH SPACE"),
+        ('"batch\u00a0" = 500', "NO-BREAK SPACE"),
+        ('lease = "15s\u200b"', "ZERO WIDTH SPACE"),
+        ("lease = \u201c15s\u201d", "LEFT DOUBLE QUOTATION MARK"),
+    ],
+)
+def test_a_character_that_is_hard_to_see_is_named(tmp_path, line, name):
+    (tmp_path / "postroom.toml").write_text(f"[relay]\n{line}\n", "utf-8")
+
+    with pytest.raises(SettingsError, match=name):
+        Settings.load(tmp_path / "postroom.toml", {})

@@ -103,9 +103,9 @@ def test_routes_by_the_environment_are_refused(tmp_path: Path) -> None:
             ),
         ),
         (
-            "[relay]\nbatch = '500'",
+            "[relay]\nbatch = 'many'",
             (
-                "postroom.toml: relay.batch: expected a positive integer, not '500'; "
+                "postroom.toml: relay.batch: expected a positive integer, not 'many'; "
                 "for example batch = 500"
             ),
         ),
