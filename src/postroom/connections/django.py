@@ -4,6 +4,7 @@ Django is imported on first use, so that this module can be imported without it.
 """
 
 import logging
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
@@ -18,7 +19,7 @@ from postroom.connections.outages import ROLLED_BACK, FailedTransaction, read_on
 from postroom.connections.paramstyle import bind, positional
 from postroom.connections.redaction import redact_error
 from postroom.connections.steps import Result, Steps
-from postroom.errors import NoTransaction, PutRefused, StoreUnavailable
+from postroom.errors import NoTransaction, PutRefused, SettingsError, StoreUnavailable
 from postroom.statement import Row, Statement
 
 VENDORS = ("sqlite", "postgresql", "mysql")
@@ -42,6 +43,11 @@ _FAILED = (
 _ENDED = (
     "the transaction of the atomic block was ended without Django, so the message would be "
     "committed alone; do not run COMMIT or ROLLBACK inside transaction.atomic()"
+)
+_GREEN_THREADS = (
+    "{library} has replaced threads with greenlets, so handlers would run in the thread of the "
+    "event loop, where Django refuses queries: do not monkey-patch the process of `postroom "
+    "consume`; patch in wsgi.py instead of manage.py"
 )
 _PSYCOPG2_BEGUN = 2
 """`psycopg2.extensions.STATUS_BEGIN`."""
@@ -201,6 +207,7 @@ def django_transactions(using: str = "default") -> Callable[[], AbstractContextM
     def begin() -> Iterator[Any]:
         from django.db import connections
 
+        _require_native_thread()
         connection = connections[using]
         if connection.in_atomic_block:
             with savepoint(connection):
@@ -217,6 +224,23 @@ def django_transactions(using: str = "default") -> Callable[[], AbstractContextM
                 yield connection
 
     return begin
+
+
+def _require_native_thread() -> None:
+    """Raise SettingsError if Django would refuse queries here because of monkey-patching."""
+    if (gevent := sys.modules.get("gevent.monkey")) and gevent.is_module_patched("threading"):
+        library = "gevent"
+    elif (eventlet := sys.modules.get("eventlet.patcher")) and eventlet.is_monkey_patched("thread"):
+        library = "eventlet"
+    else:
+        return
+    from django.core.exceptions import SynchronousOnlyOperation
+    from django.utils.asyncio import async_unsafe
+
+    try:
+        async_unsafe(lambda: None)()
+    except SynchronousOnlyOperation:
+        raise SettingsError(_GREEN_THREADS.format(library=library)) from None
 
 
 @contextmanager
