@@ -26,6 +26,7 @@ from postroom.doctor import (
     grace_exceeded,
     implicit_broker,
     mismatch_after_commit,
+    partly_patched,
 )
 from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
@@ -156,6 +157,7 @@ class Postroom:
 
     async def __aenter__(self) -> Self:
         """Open the store and the brokers, and take ownership of them."""
+        self._report(partly_patched())
         async with AsyncExitStack() as opened:
             await self._open(self.store)
             opened.push_async_callback(self.store.close)

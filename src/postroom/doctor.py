@@ -3,6 +3,7 @@
 import asyncio
 import math
 import shutil
+import sys
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
@@ -403,6 +404,18 @@ def unlisted(name: str, error: ListingUnavailable) -> Finding:
         about=f"broker {name}",
         problem=f"its queues and their settings were not checked: {error.reason}",
         fix="relays and consumers do not need this access; run the check again with it",
+    )
+
+
+def partly_patched() -> Finding | None:
+    """Report gevent's queues between native threads, where a waiting thread may never wake."""
+    monkey = sys.modules.get("gevent.monkey")
+    if not monkey or not monkey.is_module_patched("queue") or monkey.is_module_patched("threading"):
+        return None
+    return Finding(
+        about="gevent",
+        problem="it has patched queues but not threads, so Postroom's worker threads may hang",
+        fix="do not monkey-patch this process, or use patch_all(thread=False, queue=False)",
     )
 
 
