@@ -15,7 +15,7 @@ from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.mysql.connection import MysqlConnection, log_in
 from postroom.stores.mysql.greeting import lacks_tls
 from postroom.stores.mysql.url import parse
-from postroom.stores.passwords import Password, resolve
+from postroom.stores.passwords import Login, Password, resolve
 from postroom.stores.polling.server import Cause, Timeouts
 
 _OLDEST = {False: ("MySQL", (8, 0, 16)), True: ("MariaDB", (10, 6, 0))}
@@ -149,12 +149,14 @@ class MysqlServer:
 
     async def _open(self, host: tuple[str, int], tls: ssl.SSLContext | None) -> Any:
         url = self._url
-        password = await resolve(self._password, StoreError)
+        user, password = url.user, await resolve(self._password, StoreError)
+        if isinstance(password, Login):
+            user, password = password.user or user, password or url.password
         return await log_in(
             host=host[0],
             port=host[1],
             unix_socket=url.options.get("unix_socket"),
-            user=url.user,
+            user=user,
             password=password.encode(),  # asyncmy would encode text as Latin-1
             database=url.database,
             charset="utf8mb4",

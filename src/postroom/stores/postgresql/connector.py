@@ -12,7 +12,7 @@ import asyncpg
 
 from postroom._redact import redacted
 from postroom.errors import SettingsError
-from postroom.stores.passwords import Password, resolve
+from postroom.stores.passwords import Login, LoginSource, Password, resolve
 from postroom.stores.postgresql.url import ParsedUrl, parse_url, variable_of
 
 _log = logging.getLogger(__name__)
@@ -80,14 +80,15 @@ class Connector:
         hosts = self._url.hosts[first:] + self._url.hosts[:first]
         ports = [port for _, port in hosts]
         system = options.get("sslrootcert") == "system"
+        login = await self._login()
         try:
             return await asyncpg.connect(
                 self._url.dsn,
                 host=[host for host, _ in hosts],
                 port=[port or _DEFAULT_PORT for port in ports] if any(ports) else None,
-                password=self._fetch_password if callable(self._password) else self._password,
                 ssl=await asyncio.to_thread(_system_context, options) if system else None,
                 timeout=self._timeout,
+                **login,
                 **arguments,
             )
         except asyncpg.TargetServerAttributeNotMatched as error:
@@ -102,6 +103,13 @@ class Connector:
             raise
         except ValueError as error:  # such as a host name that cannot be encoded
             raise asyncpg.ClientConfigurationError(str(error)) from error
+
+    async def _login(self) -> Mapping[str, Any]:
+        if isinstance(self._password, LoginSource):
+            login = await asyncio.wait_for(self._fetch_password(), self._timeout)
+            if isinstance(login, Login):
+                return {"user": login.user or None, "password": str(login) or None}
+        return {"password": self._fetch_password if callable(self._password) else self._password}
 
     async def _fetch_password(self) -> str:
         return await resolve(self._password or "", asyncpg.ClientConfigurationError)
