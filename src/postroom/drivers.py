@@ -18,6 +18,7 @@ from postroom.errors import SettingsError
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
 from postroom.store import Store
+from postroom.stores.passwords import UrlWithLogin
 
 MEMORY = "memory"
 _log = logging.getLogger(__name__)
@@ -289,6 +290,8 @@ def open_broker(url: str, **options: object) -> Broker:
 def store_of(settings: Settings) -> Store:
     """Return the configured store; errors include the source of the setting."""
     with _origin(settings, "store"):
+        if isinstance(settings.store, UrlWithLogin):
+            return open_store(settings.store, password=settings.store.login)
         return open_store(settings.store)
 
 

@@ -453,3 +453,25 @@ def test_store_url_reads_the_option_file_of_mysql(tmp_path):
     url = store_url(connection, {"host": "db", "prefix": "x_"})
 
     assert url == "mysql://bob:a%23b@db/shop?ssl_ca=ca.pem&prefix=x_"
+
+
+def relay_with_credentials_from_the_backend(folder, default):
+    vault = {"user": default["USER"], "password": default["PASSWORD"]}
+    without_login = default | {"ENGINE": "vault", "USER": "expired", "PASSWORD": ""}
+    site = Site(folder, without_login, VAULT=vault, VAULT_ENGINE=default["ENGINE"])
+    relay = "call_command('postroom', 'relay', '--until-empty')"
+    consume = "call_command('postroom', 'consume', 'shop.billing:billing', '--until-empty')"
+
+    assert "1 handled" in site.manage("shell", "-c", f"{MIGRATE}; {PUT}; {relay}; {consume}")
+
+
+@soak
+def test_backend_supplies_the_credentials_on_postgresql(tmp_path, postgresql):
+    relay_with_credentials_from_the_backend(tmp_path, on_server(postgresql))
+
+
+@soak
+@pytest.mark.parametrize("case", on_servers(["mysqlclient"]))
+def test_backend_supplies_the_credentials_on_mysql(tmp_path, case):
+    with mysql.database(case[1].url) as url:
+        relay_with_credentials_from_the_backend(tmp_path, on_mysql(url))

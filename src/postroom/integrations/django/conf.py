@@ -10,7 +10,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from postroom.errors import SettingsError
 from postroom.integrations.django.isolation import environment, in_test_run, isolated
-from postroom.integrations.django.store_url import store_url
+from postroom.integrations.django.store_url import store_url, with_backend_login
 from postroom.settings import PREFIX, Settings, resolve_sqlite_url, suggestion
 
 _DATABASES = 'POSTROOM["databases"]'
@@ -56,6 +56,7 @@ def load_settings() -> Settings:
         )
     return replace(
         _with_resolved_brokers(settings),
+        store=document.get("store", settings.store),  # parsing has dropped its login source
         outboxes={**urls, **settings.outboxes},
         origins={**settings.origins, **origins},
     )
@@ -86,7 +87,9 @@ def command_settings() -> Settings:
 def _url(alias: str, options: Mapping[str, object]) -> str:
     if in_test_run():  # these would replace the name of the test database
         options = {key: options[key] for key in options if key not in {"dbname", "database"}}
-    return store_url(connections[alias], options)
+    url = store_url(connections[alias], options)
+    has_own_login = options.keys() & {"user", "password"}
+    return url if has_own_login else with_backend_login(url, connections[alias])
 
 
 def _document() -> Mapping[str, Any]:

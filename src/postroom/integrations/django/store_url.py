@@ -2,14 +2,17 @@
 
 import os
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
+from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from postroom.errors import SettingsError
 from postroom.integrations.django.mysql_url import mysql_url
+from postroom.stores.passwords import LoginSource, UrlWithLogin
 
 IN_MEMORY = "sqlite:////in-memory-database/postroom.db"
 """Stands for an in-memory database: enough to build statements, but it cannot be opened."""
@@ -40,6 +43,24 @@ def store_url(connection: BaseDatabaseWrapper, overrides: Mapping[str, object]) 
         "with Django, Postroom needs SQLite, PostgreSQL, MySQL or MariaDB: change it, or list "
         'other aliases in POSTROOM["databases"]'
     )
+
+
+def with_backend_login(url: str, connection: BaseDatabaseWrapper) -> str:
+    """Make the store ask a custom backend for the user and password at every connect."""
+    method = connection.get_connection_params
+    builtin = method.__module__.startswith("django.") and not hasattr(method, "__wrapped__")
+    if builtin or connection.vendor == "sqlite":
+        return url
+    marked = UrlWithLogin(url)
+    marked.login = LoginSource(partial(_credentials, connection.alias))
+    return marked
+
+
+def _credentials(alias: str) -> tuple[str, str]:
+    # A new wrapper, because this runs in a worker thread; it does not connect.
+    parameters = connections.create_connection(alias).get_connection_params()
+    password = parameters.get("password") or parameters.get("passwd")
+    return os.fsdecode(parameters.get("user") or ""), os.fsdecode(password or "")
 
 
 def _sqlite(database: Mapping[str, Any]) -> str:
