@@ -29,7 +29,7 @@ from postroom.cli.output import eprint
 from postroom.doctor import file_of
 from postroom.drivers import MEMORY, scheme_of
 from postroom.errors import SchemaMismatch, SettingsError
-from postroom.events import Observer
+from postroom.events import Event, Observer
 from postroom.observe.logs import LogObserver, handler
 from postroom.operations.members import AnyConsumer
 from postroom.operations.monitor import Monitor, configured_meter_provider
@@ -176,21 +176,62 @@ def warn_of_new_broker(postroom: Postroom | Outboxes, used: Container[str | None
 
 @contextmanager
 def logging_to_stderr(settings: Settings) -> Iterator[LogObserver]:
-    """Send the `postroom` log to standard error during the block, as the settings specify."""
-    logger, log_handler = (
-        logging.getLogger("postroom"),
-        handler(sys.stderr, style=settings.log.format),
-    )
+    """Send the `postroom` log to standard error during the block, as the settings specify.
+
+    Each line appears once, however the application configures logging, even during the block.
+    """
+    logger = logging.getLogger("postroom")
+    log_handler = handler(sys.stderr, style=settings.log.format)
+
+    def is_foreign(record: logging.LogRecord) -> bool:
+        return record.name.partition(".")[0] != logger.name
+
+    def only_once(record: logging.LogRecord) -> bool:
+        # Records still propagate, so that the root logger's files and error trackers get them.
+        for root_handler in filter(_writes_to_console, logging.root.handlers):
+            root_handler.addFilter(is_foreign)
+        return not any(
+            other is not log_handler and _writes_to_console(other) and record.levelno >= other.level
+            for other in logger.handlers
+        )
+
+    log_handler.addFilter(only_once)
     before = logger.level
     logger.setLevel(settings.log.level.upper())
-    logger.addHandler(log_handler)
-    observer = LogObserver(logger)
+    observer = _CommandLog(logger, log_handler)
     try:
         yield observer
     finally:
         observer.flush()
         logger.removeHandler(log_handler)
         logger.setLevel(before)
+        for root_handler in logging.root.handlers:
+            root_handler.removeFilter(is_foreign)
+
+
+class _CommandLog(LogObserver):
+    """Restores the log after `dictConfig` or `fileConfig`, which disable existing loggers."""
+
+    def __init__(self, logger: logging.Logger, log_handler: logging.Handler) -> None:
+        super().__init__(logger)
+        self._handler = log_handler
+        self._restore()
+
+    def __call__(self, event: Event) -> None:
+        if self._logger.disabled or self._handler not in self._logger.handlers:
+            self._restore()
+        super().__call__(event)
+
+    def _restore(self) -> None:
+        self._logger.addHandler(self._handler)
+        for name, logger in logging.root.manager.loggerDict.copy().items():
+            if name.partition(".")[0] == self._logger.name and isinstance(logger, logging.Logger):
+                logger.disabled = False
+
+
+def _writes_to_console(log_handler: logging.Handler) -> bool:
+    rich_file = getattr(getattr(log_handler, "console", None), "file", None)
+    return getattr(log_handler, "stream", rich_file) in (sys.stderr, sys.stdout)
 
 
 @contextmanager
