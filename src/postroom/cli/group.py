@@ -22,9 +22,9 @@ class RootGroup(TyperGroup):
     """Takes the global options before and after the command, and prints errors."""
 
     def __init__(self, **options: Any) -> None:
-        """Build the group, and hide the value placeholder of flags in the help."""
+        """Build the group, and set the placeholders in the help of all commands."""
         super().__init__(**options)
-        _hide_flag_metavars(self)
+        _tidy_help(self)
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Move the global options to the front, where they are declared."""
@@ -56,12 +56,26 @@ class RootGroup(TyperGroup):
             ctx.exit(int(code))
 
 
-def _hide_flag_metavars(command: Any) -> None:
-    for option in command.params:
-        if getattr(option, "is_flag", False):
-            option.metavar = ""
-    for each in getattr(command, "commands", {}).values():
-        _hide_flag_metavars(each)
+def _tidy_help(command: Any) -> None:
+    """Show placeholders such as `--key KEY`; newer Typer shows Python types and adds brackets."""
+    for parameter in command.get_params(command.context_class(command)):
+        if parameter.param_type_name == "argument":
+            _tidy_argument(parameter)
+        elif parameter.is_flag:
+            parameter.metavar = ""
+        elif parameter.metavar is None and hasattr(parameter, "type_descriptor"):
+            choices = getattr(parameter.type_descriptor, "choices", None) or ()
+            listed = "|".join(str(getattr(choice, "value", choice)) for choice in choices)
+            parameter.metavar = listed or parameter.opts[0].lstrip("-").upper()
+    for subcommand in getattr(command, "commands", {}).values():
+        _tidy_help(subcommand)
+
+
+def _tidy_argument(argument: Any) -> None:
+    name = argument.metavar = argument.metavar or argument.name.upper()
+    usage = (name if argument.required else f"[{name}]") + ("" if argument.nargs == 1 else "...")
+    argument.get_usage_pieces = lambda *_, **__: [usage]
+    argument.display_type_rich = lambda *_, **__: None
 
 
 _HANDLED_BY_TYPER = (typer.Abort, BrokenPipeError)

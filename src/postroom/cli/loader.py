@@ -15,7 +15,7 @@ from postroom.settings import suggestion
 
 Consumers = Annotated[
     list[str] | None,
-    typer.Argument(metavar="[MODULE:CONSUMER]...", help="Also inspect these consumers."),
+    typer.Argument(metavar="MODULE:CONSUMER", help="Also inspect these consumers."),
 ]
 
 

@@ -56,7 +56,7 @@ def topology(
     *,
     consumers: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[MODULE:CONSUMER]...", help="The consumers that need queues."),
+        typer.Argument(metavar="MODULE:CONSUMER", help="The consumers that need queues."),
     ] = None,
     group: Annotated[
         list[str] | None,

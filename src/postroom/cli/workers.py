@@ -142,7 +142,7 @@ def relay(
 def consume(
     context: typer.Context,
     paths: Annotated[
-        list[str], typer.Argument(metavar="MODULE:CONSUMER...", help="The consumers to run.")
+        list[str], typer.Argument(metavar="MODULE:CONSUMER", help="The consumers to run.")
     ],
     *,
     until_empty: UntilEmpty = False,
