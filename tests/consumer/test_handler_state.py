@@ -1,6 +1,8 @@
 """Nothing that a handler leaves in memory reaches a retry or another message."""
 
 import asyncio
+import sqlite3
+from contextlib import closing
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 
@@ -8,7 +10,7 @@ import psycopg
 import pytest
 import sqlalchemy as sa
 
-from postroom import Consumer, message
+from postroom import Consumer, events, message
 from postroom.codecs import encode
 from postroom.connections import sqlite3_transactions
 from postroom.connections.at_once import Awaited
@@ -115,3 +117,30 @@ async def test_a_commit_hook_may_still_put(billing):
     await billing.consume(billing.consumer(), until=billing.done(1))
 
     assert len(await billing.store.find(Query(), limit=9)) == 2
+
+
+async def test_an_old_context_does_not_give_out_the_connection_of_another_message(simple, caplog):
+    contexts = []
+
+    def use_old_context(_order, context):
+        for old in contexts:
+            with pytest.raises(NoTransaction, match="handler has returned"):
+                old.connection.execute("delete from effect")
+        contexts.append(context)
+
+    simple.invoke = use_old_context
+    await simple.publish(OrderPlaced("ann", 1), OrderPlaced("ann", 2))
+    with closing(sqlite3.connect(simple.path, check_same_thread=False)) as connection:
+
+        def begin():
+            connection.execute("begin")
+            return connection
+
+        await simple.consume(
+            replace(simple.consumer(), begin=begin),
+            until=lambda: simple.done(2)() or simple.count(events.HandlerFailed),
+        )
+
+    assert simple.effects() == [("ann", 1), ("ann", 2)]
+    assert contexts[0].connection is connection
+    assert "used too late" in caplog.text

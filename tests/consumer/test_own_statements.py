@@ -153,3 +153,20 @@ async def test_a_message_over_max_allowed_packet_is_dead_in_the_broker(server, m
         (letter,) = await billing.broker.dead_letters()
         assert "max_allowed_packet" in letter.reason
         assert billing.count(events.Handling) == (2 if mode == "direct" else 0)
+
+
+@pytest.mark.parametrize("mode", ["direct", "broker"])
+async def test_a_trigger_that_rejects_every_row_dead_letters_nothing(simple, mode):
+    simple.query(
+        "create trigger frozen before insert on postroom_outbox "
+        "begin select raise(abort, 'maintenance'); end"
+    )
+    await simple.publish(OrderPlaced("ann", 1), OrderPlaced("ann", 2))
+
+    async with running(simple, mode=mode, retry=replace(SHORT, max_attempts=1)):
+        await until(lambda: simple.count((events.ConsumerPaused, events.DeadLettered)) > 1)
+        assert simple.count(events.DeadLettered) == 0
+        simple.query("drop trigger frozen")
+        await until(lambda: simple.count(events.Committed) == 2)
+
+    assert numbers(simple.effects(), "ann") == [1, 2]

@@ -28,6 +28,10 @@ _READS = {"read", "find", "now", "inboxes", "located", "started"}
 _WAKING = {"replay", "give", "leave"}
 
 
+def _identity(statement):
+    return id(statement.rows or statement)  # on PostgreSQL, a mark is copied with other SQL
+
+
 class FaultyDatabase:
     def __init__(self, backend, store, injector, *, is_async):
         self.begin = self.transaction if is_async else self._sync_transaction
@@ -38,7 +42,7 @@ class FaultyDatabase:
         self._lock = asyncio.Lock()
         self._waiters = []
         self._subjects = {}
-        """By statement name: the message ids of the one that was built last."""
+        """The first message id of each statement, and the statement, to keep its `id` in use."""
         self._statements = []
         """The names and subjects of the open transaction's statements."""
 
@@ -59,7 +63,7 @@ class FaultyDatabase:
     def _build(self, name, *args, **options):
         statement = getattr(self._store, name)(*args, **options)
         subject = args[0][0].message.id if name == "keep" else args[1]
-        self._subjects[statement.name] = subject if len(subject) <= 2 else "probe"
+        self._subjects[_identity(statement)] = subject if len(subject) <= 2 else "probe", statement
         return statement
 
     async def _call_store(self, name, *args, **options):
@@ -136,7 +140,7 @@ class FaultyDatabase:
 
     async def _run(self, client, connection, statement):
         name = statement.name or statement.sql.split()[0].lower()
-        self._statements.append((name, self._subjects.get(name, "")))
+        self._statements.append((name, self._subjects.get(_identity(statement), [""])[0]))
         return await self._injector.call(
             f"sql.{name}",
             lambda: self._perform(client.run(connection, statement)),

@@ -456,22 +456,23 @@ class AttemptRunner:
 
     async def _classify(self, message: Message, error: BaseException) -> AttemptOutcome:
         """Attribute the error to the message or to an outage, by `OutageClassifier`'s rules."""
-        suspected, has_rule = outage(error), self._failures.names(error)
+        suspected, counts = outage(error), self._failures.names(error)
         is_own = self._database.note_failure(error)
         if isinstance(error, NotBegunError):
-            error, has_rule = error.__cause__ or error, False
+            error, counts = error.__cause__ or error, False
             if suspected is not None or not caused_by_data(error):
                 return await self._not_begun(message, error, is_own)
             suspected = own_reason(error)
-        elif is_own and not caused_by_data(error):
-            suspected, has_rule = suspected or own_reason(error), False
+        elif is_own:
+            # Rejected data counts at once, unless a trigger or a limit rejects the probe's too.
+            suspected, counts = suspected or own_reason(error), caused_by_data(error)
         if suspected is not None:
-            if not has_rule and self._outages.is_first(message.id):
+            if not counts and self._outages.is_first(message.id):
                 return Unavailable(printable(suspected))
             if (reason := await self._check(self._database.probe())) is not None:
                 self._outages.forget(message.id)
                 return Unavailable(reason)
-            if not has_rule and self._outages.is_uncounted(message.id):
+            if not counts and self._outages.is_uncounted(message.id):
                 return Failed(AmbiguousError(reason_of(error)))
         if self._failures.action(error) == "pause":
             return Unavailable(reason_of(error))

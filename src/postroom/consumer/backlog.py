@@ -288,6 +288,8 @@ class InboxWorker:
             if task is None:
                 work = self._handle_when_free(entry, suspect=entry.seq in suspects)
                 task = self._running[name] = self._active.start(work)
+                # Retrieve the error, or asyncio logs it if no later call waits for this task.
+                task.add_done_callback(lambda done: done.cancelled() or done.exception())
             try:
                 answers[entry.seq] = answer = await asyncio.shield(task)
             finally:

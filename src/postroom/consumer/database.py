@@ -55,6 +55,8 @@ _PROBES: Mapping[str, Callable[[Writer, str], Statement]] = {
     "hurry": lambda store, name: store.hurry(name, probe_id(), up_to=1),
 }
 """By name: each statement with values that belong to no message."""
+_PROBE_FOR = 60.0
+"""Seconds after which messages are tried again, because a user's constraint may reject a probe."""
 _GUARD_CHECKS = {"release", "is-marked"}
 
 
@@ -81,8 +83,8 @@ class ConsumerDatabase:
         self._commits = CommitCheck(options, self.executor)
         self._first_probe = asyncio.Lock()
         self._probe_id = probe_id()
-        self._failed: set[str] = set()
-        """The statements that have failed since the last successful probe."""
+        self._failed: dict[str, float] = {}
+        """The statements that have failed since the last successful probe, and when."""
 
     def run(
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
@@ -97,7 +99,7 @@ class ConsumerDatabase:
         name = failed_statement(error)
         if name is None or name not in {*_PROBES, *_GUARD_CHECKS, "here", "commit"}:
             return False
-        self._failed.add(name)
+        self._failed[name] = time.monotonic()
         return True
 
     async def write(self, statement: Statement) -> int:
@@ -143,7 +145,7 @@ class ConsumerDatabase:
         try:
             return await self._store(rows)
         except Exception as error:
-            self._failed.add("keep")
+            self._failed["keep"] = time.monotonic()
             await self.raise_if_outage(error)
         return await self._store(rows)
 
@@ -216,9 +218,10 @@ class ConsumerDatabase:
         self._observers.emit(warning(name, problem.problem, problem.fix))
 
     async def _probe_pool(self) -> None:
-        failed = self._failed.copy()
+        began = time.monotonic()
+        failed = {name for name, at in self._failed.items() if began - at < _PROBE_FOR}
         # After a failover the whole pool may be read-only, and each try discards one connection.
-        deadline = time.monotonic() + _DISCARD_SECONDS
+        deadline = began + _DISCARD_SECONDS
         for remaining in reversed(range(_MAX_DISCARDS)):
             try:
                 await rolled_back(self.executor, lambda tx: self._probe_statements(tx, failed))
@@ -229,7 +232,7 @@ class ConsumerDatabase:
         if "commit" in failed:
             store, name = self._options.store, self._options.name
             await self.write(store.start(name, self._probe_id, 0, most=2**31 - 1))
-        self._failed -= failed
+        self._failed = {name: at for name, at in self._failed.items() if at > began}
 
     async def _probe_statements(self, transaction: HandlerTransaction, failed: set[str]) -> None:
         """Do the writes that every message needs, and those that have failed."""

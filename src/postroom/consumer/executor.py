@@ -47,6 +47,7 @@ from postroom.consumer.scope import (
     ContextScope,
     ScopedOutbox,
     ScopedSyncOutbox,
+    connections_in_use,
     running_task_or_thread,
 )
 from postroom.errors import HandlerTimeout, SettingsError
@@ -173,10 +174,12 @@ class _Executor:
                 async with self._begin() as connection:
                     try:
                         transaction = wrap(connection, scope)
+                        connections_in_use.add(id(connection))
                         try:
                             result = await work(transaction)
                         finally:
                             scope.ended = True
+                            connections_in_use.discard(id(connection))
                             if scope.puts:
                                 await transaction.finish_puts()
                     except BaseException as error:

@@ -17,7 +17,7 @@ from postroom.codecs import PutOptions, decode
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.connections.await_check import must_await
-from postroom.consumer.scope import ContextScope
+from postroom.consumer.scope import ContextScope, guard_connection
 from postroom.errors import SettingsError, UnknownType
 from postroom.message import Message, message_type
 from postroom.outbox import Outbox, SyncOutbox
@@ -63,7 +63,7 @@ class _BaseContext:
 class Context(_BaseContext, Generic[S]):
     """The open transaction and the message, for a handler that is a plain function."""
 
-    connection: S
+    connection: S = field(repr=False)
     """The connection whose transaction commits the effect together with the inbox row."""
     outbox: SyncOutbox
 
@@ -81,7 +81,7 @@ class Context(_BaseContext, Generic[S]):
 class AsyncContext(_BaseContext, Generic[A]):
     """The open transaction and the message, for a handler that is a coroutine function."""
 
-    connection: A
+    connection: A = field(repr=False)
     """The connection whose transaction commits the effect together with the inbox row."""
     outbox: Outbox
 
@@ -310,7 +310,7 @@ def is_async(handler: Handler) -> bool:
 class BatchContext(Generic[S]):
     """The open transaction and the messages, for a sync batch handler."""
 
-    connection: S
+    connection: S = field(repr=False)
     """The connection whose transaction commits all effects together with the inbox rows."""
     each: Sequence[Context[S]]
     """One context per event, in the same order, with its message, `idempotency_key` and `put`."""
@@ -320,10 +320,19 @@ class BatchContext(Generic[S]):
 class AsyncBatchContext(Generic[A]):
     """The open transaction and the messages, for an async batch handler."""
 
-    connection: A
+    connection: A = field(repr=False)
     """The connection whose transaction commits all effects together with the inbox rows."""
     each: Sequence[AsyncContext[A]]
     """One context per event, in the same order, with its message, `idempotency_key` and `put`."""
+
+
+def _scope_of(context: Any) -> ContextScope | None:
+    first = next(iter(getattr(context, "each", ())), context)
+    return first._scope if isinstance(first, _BaseContext) else None  # noqa: SLF001
+
+
+for _context in (Context, AsyncContext, BatchContext, AsyncBatchContext):
+    guard_connection(_context, _scope_of)
 
 
 class BatchHandler:

@@ -1,13 +1,23 @@
-"""Refuse the puts of a handler's context after its transaction."""
+"""Keep a handler's context from being used after its transaction."""
 
 import asyncio
+import logging
 import threading
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
+from typing import Any
 
 from postroom.connections import AsyncConnection, SyncConnection
 from postroom.errors import NoTransaction
 from postroom.outbox import Outbox, SyncOutbox
+
+_log = logging.getLogger(__name__)
+_ENDED = (
+    "this context's handler has returned, so its transaction has ended; finish the work before the "
+    "handler returns (deliver_at delays a message), or open a new transaction"
+)
+connections_in_use: set[int] = set()
+"""The `id` of each connection on which a consumer of this process is working."""
 
 
 class ContextScope:
@@ -23,19 +33,38 @@ class ContextScope:
         self.puts: list[None] = []
         """An item for each running put; a list, because threads can change it without a lock."""
 
+    def is_over(self) -> bool:
+        """Return whether the caller may no longer use the transaction."""
+        return self.ended and self.owner != running_task_or_thread()
+
     def __enter__(self) -> None:
         """Begin a put, or refuse it."""
         self.puts.append(None)
-        if self.ended and self.owner != running_task_or_thread():
+        if self.is_over():
             self.puts.pop()
-            raise NoTransaction(
-                "this context's handler has returned, so its transaction has ended; put before the "
-                "handler returns (with deliver_at to delay a message), or open a new transaction"
-            )
+            raise NoTransaction(_ENDED)
 
     def __exit__(self, *_: object) -> None:
         """End the put."""
         self.puts.pop()
+
+
+def guard_connection(cls: Any, scope_of: Callable[[Any], ContextScope | None]) -> None:
+    """Check each read of a context class's slot `connection`.
+
+    A late read can be harmless, as in a test, so it is refused only if it certainly is not.
+    """
+    slot = cls.connection
+
+    def read(context: object) -> object:
+        connection = slot.__get__(context)
+        if (scope := scope_of(context)) is not None and scope.is_over():
+            if id(connection) in connections_in_use:
+                raise NoTransaction(_ENDED)
+            _log.warning("context.connection was used too late: %s", _ENDED)
+        return connection
+
+    cls.connection = property(read, slot.__set__)
 
 
 def running_task_or_thread() -> object:
