@@ -7,6 +7,7 @@ import pytest
 
 from postroom.brokers.partitions import partition_of
 from postroom.brokers.redis import RedisBroker
+from postroom.brokers.redis.publisher import Publisher
 from postroom.errors import BrokerUnavailable, SettingsError
 from postroom.testing.conformance.broker_stage import SOON, drain, receive
 from postroom.testing.conformance.broker_suite import BrokerSuite
@@ -181,6 +182,44 @@ async def test_a_running_relay_waits_for_lost_partitions(connect, redis_url, pre
     await publish(broker, "b")
 
 
+@pytest.mark.parametrize("missing_stream", ["refuse", "create"])
+@pytest.mark.parametrize("partitions", [None, 4])
+async def test_a_batch_written_just_after_partitions_return_stays_in_order(
+    connect, redis_url, prefix, monkeypatch, partitions, missing_stream
+):
+    await ask(redis_url, "XADD", f"{prefix}:{TOPIC}", "*", "id", "foreign")
+    relay = await connect(partitions, missing_stream=missing_stream, max_in_flight=2)
+    await publish(relay, "a")
+    send = Publisher._send
+
+    async def restore_then_send(*arguments):
+        await connect(4, "billing")
+        return await send(*arguments)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Publisher, "_send", restore_then_send)
+        await publish(relay, "b", "c", "d")
+    await publish(relay, "e")
+
+    assert await ids(redis_url, f"{prefix}.1of4:{TOPIC}") == list("abcde")
+
+
+async def publish_to_plain_stream(url, prefix, name):
+    fields = ("id", name, "type", "t", "content_type", "text/plain", "key", KEYS[1])
+    await ask(url, "XADD", f"{prefix}:{TOPIC}", "*", *fields)
+
+
+async def test_a_misplaced_entry_does_not_overtake_its_key(connect, redis_url, prefix):
+    broker = await connect(4, "billing", "audit")
+    await publish(broker, *"abcdef")
+    for name in "gh":
+        await publish_to_plain_stream(redis_url, prefix, name)
+
+    for group in ("billing", "audit"):
+        async with subscribe(broker, group, prefetch=1) as box:
+            assert await drain(box, 8) == list("abcdefgh")
+
+
 async def test_groups_move_together_and_a_later_one_starts_at_the_move(connect):
     plain = await connect(None, "billing", "audit")
     await publish(plain, "old")
@@ -238,10 +277,11 @@ async def test_a_consumer_that_runs_during_a_move_is_stopped(connect, before, af
 
 
 @pytest.mark.soak
-async def test_consuming_continues_while_the_server_is_out_of_memory(connect, serve):
+async def test_consuming_continues_while_the_server_is_out_of_memory(connect, serve, prefix):
     server = serve()
     broker = await connect(4, "billing", url=server.url)
-    await publish(broker, "a", "b")
+    await publish(broker, "a")
+    await publish_to_plain_stream(server.url, prefix, "b")
     await ask(server.url, "CONFIG", "SET", "maxmemory", 1)
 
     async with subscribe(broker) as box:

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
 from redis.exceptions import ResponseError
@@ -25,6 +25,7 @@ from postroom.brokers.redis.protocol import (
 from postroom.brokers.redis.scripts import Script
 from postroom.brokers.redis.topology import Names
 from postroom.errors import BrokerUnavailable, TopologyMissing
+from postroom.lane import lane_of
 
 _MAX_LUA_ARGUMENTS = 7000
 """The most arguments that a Lua script can safely unpack into one command."""
@@ -176,6 +177,25 @@ class Consumer:
         keys = [self._names.active(self.group), *map(self._names.stream, topics)]
         reply = await self._script(scripts.READ, keys, count)
         return None if reply is None else (self.arrived(topics, reply[0]), reply[1])
+
+    async def forward(self, entry: Entry) -> bool:
+        """Move an entry of partition 0 to its key's partition; return False if it stays.
+
+        A relay that has not noticed the partitions yet writes here. Delivered from here, the entry
+        could overtake earlier ones of its key.
+        """
+        key = mapping.own_key(entry.fields)
+        if key is None or len(entry.fields) > _MAX_LUA_ARGUMENTS:
+            return False
+        names = self._names
+        partition = lane_of(key, "") % (names.partitions or 1)
+        if not partition:
+            return False
+        target = replace(names, partition=partition).stream(entry.topic)
+        keys = [names.active(self.group), names.stream(entry.topic), target]
+        fields = (*entry.fields, mapping.ONLY, self.group.encode())
+        await self._script(scripts.FORWARD, keys, self._delete, entry.id, *fields)
+        return True
 
     def wait(self, topics: Sequence[str], after: Sequence[bytes], block: int) -> bytes:
         """Return the command that waits for entries after these ids, without taking them."""

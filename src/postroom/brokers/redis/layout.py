@@ -45,12 +45,18 @@ class Layouts:
         self._wanted = wanted
         self._denied = False
 
+    def queries(self, topics: Iterable[str]) -> dict[str, bytes]:
+        """Return the command that reads each topic's layout; none if that is forbidden."""
+        if self._denied:
+            return {}
+        return {topic: command("GET", self._names.layout(topic)) for topic in topics}
+
     async def read(self, topics: Iterable[str]) -> dict[str, Layout]:
         """Return the layout of each topic."""
         found = dict.fromkeys(topics, Layout())
-        if self._denied or not found:
+        if not (queries := self.queries(found)):
             return found
-        replies = await self._client.run(*(command("GET", self._names.layout(t)) for t in found))
+        replies = await self._client.run(*queries.values())
         for topic, reply in zip(found, replies, strict=True):
             if isinstance(reply, NoPermissionError) and self._wanted is None:
                 self._denied = True  # a client without partitions does not need this permission

@@ -114,6 +114,12 @@ def message_of(topic: str, fields: Fields) -> Message:
     return received(message, typed=kind is not None)
 
 
+def own_key(fields: Fields) -> str | None:
+    """Return the key of an entry that `encode` wrote, as recognized by the order of its fields."""
+    ours = tuple(fields[:8:2]) == (ID, TYPE, CONTENT_TYPE, KEY)
+    return decode_text(fields[7]) if ours else None
+
+
 def named(fields: Fields) -> dict[bytes, bytes]:
     """Return the fields by name; for a repeated name, the last value wins."""
     pairs = iter(fields)

@@ -17,7 +17,7 @@ from redis.exceptions import ResponseError
 from postroom.broker import APPLY
 from postroom.brokers.client import check_positive, respond_by
 from postroom.brokers.mapping import invalid_unicode, too_large
-from postroom.brokers.partitions import LAYOUT_MAX_AGE, partition_of
+from postroom.brokers.partitions import LAYOUT_MAX_AGE, MAX_PARTITIONS, partition_of
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Client, ConnectionBroken
 from postroom.brokers.redis.layout import Layout, Layouts
@@ -143,7 +143,12 @@ class Publisher:
             if not part:
                 break
             self._last = part[-1].topic
-            todo = [*await self._send(part, batch, until), *todo]
+            resend, current = await self._send(part, batch, until)
+            todo = [*resend, *todo]
+            if not current.items() <= layouts.items():
+                layouts |= current
+                self._partitions |= current
+                todo = self._repartition(messages, part, todo, batch, layouts)
             todo.sort(key=lambda one: one.position)
         return batch.results()
 
@@ -191,12 +196,36 @@ class Publisher:
     async def _layout_after(self, last: Layout, topic: str) -> Layout:
         """Return the layout to use for a topic whose layout key has disappeared.
 
-        Consumers restore a lost one at any moment. A batch that reached the plain stream just after
-        that would be overtaken by the next.
+        Waiting for consumers to restore a lost one keeps the plain stream short enough to move.
         """
         if not self._publish_options.create and await self._layouts.is_lost(topic):
             return last
         return (await self._layouts.read([topic]))[topic]
+
+    def _repartition(
+        self,
+        messages: Sequence[Message],
+        written: list[Outgoing],
+        todo: list[Outgoing],
+        batch: "Batch",
+        layouts: Mapping[str, int],
+    ) -> list[Outgoing]:
+        """Return `todo` for new layouts, with the keyed messages that went to a wrong partition.
+
+        Without a copy in the right one, the next messages of their keys could overtake them.
+        """
+
+        def encode(old: Outgoing) -> Outgoing:
+            return self._encode(old.position, messages[old.position], layouts.get(old.topic))
+
+        misplaced = [
+            old
+            for old in written
+            if old.key is not None and batch.is_sent(old) and encode(old).data != old.data
+        ]
+        for old in misplaced:
+            batch.unconfirm(old)
+        return [encode(old) for old in (*misplaced, *todo)]
 
     def _encode_all(
         self, messages: Sequence[Message], batch: "Batch", layouts: Mapping[str, int]
@@ -239,21 +268,34 @@ class Publisher:
         found = self._heads[topic, partition, partitions] = len(parts), b"".join(map(bulk, parts))
         return found
 
-    async def _send(self, part: list[Outgoing], batch: "Batch", until: float) -> list[Outgoing]:
-        """Send one transaction and record its results; return the messages to send again."""
+    async def _send(
+        self, part: list[Outgoing], batch: "Batch", until: float
+    ) -> tuple[list[Outgoing], dict[str, int]]:
+        """Send one transaction and record its results.
+
+        Returns the messages to send again, and the partitions that topics have after the write.
+        """
         left = until - asyncio.get_running_loop().time()
         data, count = [MULTI, *(one.data for one in part), EXEC], len(part) + 2
         if self._publish_options.confirmed:
             data.append(self._publish_options.confirm(max(1, int(left * 1000 * _CONFIRMING))))
             count += 1
+        queries = self._layouts.queries({entry.topic for entry in part if entry.key is not None})
+        data += queries.values()
         try:
-            replies = await self._client.exchange(b"".join(data), count, until=until)
+            replies = await self._client.exchange(b"".join(data), count + len(queries), until=until)
         except BrokerUnavailable as error:
             batch.fail(error)
-            return []
+            return [], {}
         except ConnectionBroken as broken:
-            return self._broken(part, broken, batch)
-        return self._record_results(part, replies, batch)
+            return self._broken(part, broken, batch), {}
+        current = {
+            topic: partitions
+            for topic, reply in zip(queries, replies[count:], strict=True)
+            if isinstance(reply, bytes)
+            and 1 <= (partitions := Layout(reply).partitions or 0) <= MAX_PARTITIONS
+        }
+        return self._record_results(part, replies[:count], batch), current
 
     def _broken(
         self, part: list[Outgoing], broken: ConnectionBroken, batch: "Batch"
@@ -261,7 +303,7 @@ class Publisher:
         replies = broken.replies
         done = len(part) + 2
         if len(replies) >= done:
-            # The transaction ran; only the replica or fsync confirmation is missing.
+            # The transaction ran; only the replica or fsync confirmation or a layout is missing.
             return self._record_results(
                 part, [*replies[:done], ResponseError(broken.reason)], batch
             )
@@ -398,6 +440,14 @@ class Batch:
         self._results[one.position] = (
             OutcomeUnknown(f"it is stored, but {missing}", timed_out=True) if missing else None
         )
+
+    def is_sent(self, entry: Outgoing) -> bool:
+        """Return whether a message is recorded as stored and confirmed."""
+        return entry.position in self._results and self._results[entry.position] is None
+
+    def unconfirm(self, entry: Outgoing) -> None:
+        """Record that a stored message counts as sent only once it has been sent again."""
+        self._results[entry.position] = OutcomeUnknown("its topic's partitions changed meanwhile")
 
     def refuse(self, position: int, key: str | None, error: BrokerError) -> None:
         """Record a refused message, and stop its key."""

@@ -163,6 +163,8 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
         mine, others = [], []
         for entry in entries:
             only = mapping.named(entry.fields).get(mapping.ONLY) if entry.fields else None
+            if only is None and self.consumer.partition == 0 and await self.consumer.forward(entry):
+                continue
             if only is None or decode_text(only) == self.consumer.group:
                 mine.append(RedisDelivery(self, entry))
             else:
