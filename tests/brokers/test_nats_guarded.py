@@ -8,6 +8,7 @@ import pytest
 
 from postroom.errors import BrokerUnavailable, RefusedForNow
 from postroom.lab.servers.nats import NatsServer
+from postroom.message import new_id_text
 from tests.brokers.own_nats import TOPIC, Client, client, opened, own, running, server
 from tests.brokers.stream import kinds, message, outcome
 from tests.brokers.timing import NEVER
@@ -207,3 +208,18 @@ async def test_no_password_goes_to_a_server_that_offers_no_tls(
 
     assert isinstance(result, BrokerUnavailable)
     assert "offers no TLS" in result.reason
+
+
+@pytest.mark.soak
+@pytest.mark.usefixtures("own")
+async def test_a_relay_that_may_not_read_keeps_equal_ids_of_two_outboxes(client, caplog):
+    with running(_GUARDED, user="admin:pw") as server:
+        await opened(client(server.url))
+        await (relay := client(f"nats://relay:pw@127.0.0.1:{server.port}")).open()
+        tenants = [message("1", topic=TOPIC, headers={"postroom-outbox": name}) for name in "ab"]
+        resent = message(new_id_text(), topic=TOPIC)
+
+        assert not any(await outcome(relay, *tenants, resent, resent))
+
+        assert await Ground(server.url, "postroom", TOPIC).count() == 3
+    assert caplog.text.count("allow publishing to $JS.API.STREAM.MSG.GET.postroom") == 1

@@ -11,6 +11,7 @@ from nats.js.errors import NotFoundError
 
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.transport import RawMessage
+from postroom.cloudevents import event_of
 from postroom.errors import (
     BrokerUnavailable,
     NotAttempted,
@@ -19,6 +20,8 @@ from postroom.errors import (
     RefusedForNow,
     TopologyMissing,
 )
+from postroom.message import new_id_text
+from postroom.testing.conformance.broker_stage import drain
 from tests.brokers.stream import SHORT, Client, client, kinds, message, outcome, slowed, topic
 from tests.brokers.timing import NEVER, advance_loop_clock
 from tests.nats import Ground
@@ -412,3 +415,33 @@ async def test_nothing_is_made_unless_asked(client: Client, jetstream: Ground, t
         answer = await other.request("$JS.API.STREAM.NAMES", b'{"subject": ""}', timeout=5)
     names = json.loads(answer.data)["streams"] or []
     assert not [name for name in names if name.startswith(jetstream.stream)]
+
+
+@pytest.mark.parametrize("partitions", [None, 2])
+@pytest.mark.parametrize("difference", ["topic", "postroom-outbox", "ce-source"])
+async def test_an_id_used_elsewhere_is_stored_once_and_in_order(
+    client, jetstream, topic, difference, partitions
+):
+    await (broker := client(partitions=partitions)).open()
+    topics, shared = [topic, f"{topic}.other"], new_id_text()
+    await broker.apply_topology({"billing": topics})
+    first = message(shared, topic=topic, key="k")
+    second = (
+        message(shared, topic=topics[1], key="k")
+        if difference == "topic"
+        else first.with_headers({difference: "other"})
+    )
+
+    for _ in range(2):
+        assert not any(await outcome(broker, first, second, message("next", topic=topic, key="k")))
+
+    assert await jetstream.count() == 3
+    async with broker.subscribe(topics, group="billing", prefetch=5) as box:
+        assert await drain(box, 3) == [shared, shared, "next"]
+
+
+async def test_a_resent_cloudevent_is_stored_once(broker, jetstream, topic):
+    event = event_of(message("a", topic=topic, headers={"postroom-outbox": "acme"}), "/shop")
+
+    assert await outcome(broker, event, event) == [None, None]
+    assert await jetstream.count() == 1

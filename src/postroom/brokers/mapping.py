@@ -1,11 +1,25 @@
 """Helpers for converting between messages and the formats of brokers."""
 
+import re
 from datetime import datetime
 
 from postroom._clock import nearest_moment
+from postroom.chain import OUTBOX
 from postroom.errors import RefusedForGood
+from postroom.message import Message
 
 INT64 = range(-(2**63), 2**63)
+_RANDOM_UUID = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?[47][0-9a-f]{3}-?[0-9a-f]{4}-?[0-9a-f]{12}")
+
+
+def sender_of(message: Message) -> tuple[str, str]:
+    """Return the outbox name and the CloudEvents source, within which an id is unique."""
+    return message.headers.get(OUTBOX, ""), message.headers.get("ce-source", "")
+
+
+def has_random_id(message: Message) -> bool:
+    """Return whether the id is a UUID of version 4 or 7, which no other sender picks by chance."""
+    return _RANDOM_UUID.fullmatch(message.id.lower()) is not None
 
 
 def too_large(size: int, limit: int) -> RefusedForGood:

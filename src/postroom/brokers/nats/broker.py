@@ -22,6 +22,7 @@ from postroom.brokers.mapping import invalid_unicode, too_large
 from postroom.brokers.nats import admin, diagnostics, layout, topology
 from postroom.brokers.nats.client import Client, PublishingClient
 from postroom.brokers.nats.connection import Options
+from postroom.brokers.nats.duplicates import Duplicates
 from postroom.brokers.nats.jetstream import JetStream, any_covers
 from postroom.brokers.nats.mapping import EncodedMessage, encode
 from postroom.brokers.nats.partition import ActivityMonitor, Members, Partition
@@ -33,7 +34,13 @@ from postroom.brokers.partitioned import PartitionedSubscription
 from postroom.brokers.partitions import LAYOUT_MAX_AGE, Move, check_partitions
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
-from postroom.errors import BrokerError, BrokerUnavailable, RefusedForGood, RefusedForNow
+from postroom.errors import (
+    BrokerError,
+    BrokerUnavailable,
+    OutcomeUnknown,
+    RefusedForGood,
+    RefusedForNow,
+)
 from postroom.lane import lane_of
 from postroom.message import Message
 
@@ -120,6 +127,7 @@ class NatsBroker:
             creds=creds,
         )
         self._declare = declare
+        self._duplicates = Duplicates(stream)
         self._forks = ForkDetector()
         self._limit = max_message_bytes
         self._window = max_in_flight
@@ -229,7 +237,17 @@ class NatsBroker:
             (self._encode(each, limit, laned=each.topic in laned), key)
             for each, key in zip(messages, keys, strict=True)
         ]
-        results = await publisher.publish(outgoing, until=until)
+
+        async def on_duplicate(position: int, sequence: int) -> EncodedMessage | BrokerError | None:
+            message = messages[position]
+            try:
+                if await self._duplicates.is_resend(await client.api(), message, sequence):
+                    return None
+            except BrokerError as error:
+                return OutcomeUnknown(f"the stream has its id, but cannot be read: {error.reason}")
+            return self._encode(message, limit, laned=message.topic in laned, scoped=True)
+
+        results = await publisher.publish(outgoing, until=until, on_duplicate=on_duplicate)
         if any(isinstance(each, Unrouted) for each in results):
             return await self._classify(results, client, until)
         return results
@@ -385,7 +403,7 @@ class NatsBroker:
                 del self._subscriptions[subscription]
 
     def _encode(
-        self, message: Message, limit: int, *, laned: bool
+        self, message: Message, limit: int, *, laned: bool, scoped: bool = False
     ) -> EncodedMessage | RefusedForGood:
         size = len(message.payload)
         if self._limit is not None and size > self._limit:
@@ -395,7 +413,7 @@ class NatsBroker:
             subject = (
                 self._names.lane(lane_of(message.key, message.id), message.topic) if laned else ""
             )
-            return encode(message, stream=self._stream, limit=limit, subject=subject)
+            return encode(message, stream=self._stream, limit=limit, subject=subject, scoped=scoped)
         except UnicodeEncodeError:
             return invalid_unicode()
         except RefusedForGood as error:

@@ -1,12 +1,21 @@
 """Convert between Postroom messages and NATS messages."""
 
+import json
 import re
 from datetime import datetime
 from functools import lru_cache
+from hashlib import sha256
 from typing import NamedTuple
 
 from postroom._clock import to_micros
-from postroom.brokers.mapping import INT64, decode_text, invalid_unicode, parse_int64, parse_moment
+from postroom.brokers.mapping import (
+    INT64,
+    decode_text,
+    invalid_unicode,
+    parse_int64,
+    parse_moment,
+    sender_of,
+)
 from postroom.brokers.nats import headers
 from postroom.brokers.nats.headers import Lines, block, line, quoted, unquoted, user_line
 from postroom.cloudevents import SPECVERSION
@@ -56,15 +65,17 @@ class EncodedMessage(NamedTuple):  # built per message, in a third of a dataclas
         return b"%b%b%b" % (self.before, reply, self.after)
 
 
-def encode(message: Message, *, stream: bytes, limit: int, subject: str = "") -> EncodedMessage:
+def encode(
+    message: Message, *, stream: bytes, limit: int, subject: str = "", scoped: bool = False
+) -> EncodedMessage:
     """Encode a message for `stream`. Raises RefusedForGood, which names the invalid field.
 
     `limit` applies to headers and payload together, in bytes. `subject` replaces the topic as the
-    subject, and the topic becomes a header.
+    subject, and the topic becomes a header. `scoped` adds `id_scope` to `Nats-Msg-Id`.
     """
     try:
         before = _command_start(message.topic)
-        lines = b"".join(_lines(message, stream))
+        lines = b"".join(_lines(message, stream, scoped=scoped))
     except UnicodeEncodeError as error:
         raise invalid_unicode() from error
     if subject:
@@ -109,10 +120,16 @@ def is_subject(topic: str) -> bool:
     )
 
 
-def _lines(message: Message, stream: bytes) -> list[bytes]:
+def id_scope(message: Message) -> bytes:
+    """Return a hash of the topic and the sender, which tells apart messages with the same id."""
+    scope = json.dumps([message.topic, *sender_of(message)])
+    return sha256(scope.encode()).hexdigest()[:32].encode()
+
+
+def _lines(message: Message, stream: bytes, *, scoped: bool) -> list[bytes]:
     found = [_common_lines(stream, message.type, message.content_type)]
     if message.id:
-        found.append(_id_lines(message))
+        found.append(_id_lines(message, scoped=scoped))
     if message.key is not None:
         found.append(b"postroom-key: %b\r\n" % quoted(message.key))
     if message.version is not None:
@@ -130,10 +147,12 @@ def _lines(message: Message, stream: bytes) -> list[bytes]:
     return found
 
 
-def _id_lines(message: Message) -> bytes:
+def _id_lines(message: Message, *, scoped: bool) -> bytes:
     name = native = quoted(message.id)
     if (replay := message.headers.get(REPLAY)) is not None:
         native += b"~replay-" + quoted(replay)  # or the server would drop it as a duplicate
+    if scoped:
+        native += b"~" + id_scope(message)
     header = b"Nats-Msg-Id: %b\r\n" % native
     return header if native == message.id.encode() else header + line(ID, name)
 

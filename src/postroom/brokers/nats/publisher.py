@@ -2,8 +2,9 @@
 
 import asyncio
 import json
+import re
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from postroom.brokers.nats.connection import NO_RESPONDERS, Closed, Connection
 from postroom.brokers.nats.mapping import EncodedMessage
@@ -28,6 +29,12 @@ _PENDING = object()
 
 Outgoing = tuple[EncodedMessage | BrokerError, str | None]
 """An encoded message or its refusal, and its key."""
+OnDuplicate = Callable[[int, int], Awaitable[EncodedMessage | BrokerError | None]]
+"""Takes a dropped message's position and the stream sequence of the message that has its id.
+
+Returns its result, or a message to write instead.
+"""
+_DUPLICATE = re.compile(rb'"duplicate":\s*true')
 _WRONG_STREAM = 10060
 _WRONG_LAST_SEQUENCE = frozenset({10071, 10164})
 _ZERO = ord("0")
@@ -113,20 +120,30 @@ class _Call:
     __slots__ = (
         *(
             "_after",
+            "checks",
             "done",
             "first",
             "in_flight",
             "latest",
             "messages",
             "missing",
+            "on_duplicate",
             "results",
             "todo",
         ),
     )
 
     def __init__(
-        self, first: int, outgoing: Sequence[Outgoing], done: "asyncio.Future[None]", latest: float
+        self,
+        first: int,
+        outgoing: Sequence[Outgoing],
+        done: "asyncio.Future[None]",
+        latest: float,
+        on_duplicate: OnDuplicate,
     ) -> None:
+        self.on_duplicate = on_duplicate
+        self.checks: dict[int, asyncio.Task[None]] = {}
+        """The checks of duplicates, by position."""
         self.first = first
         self.done = done
         self.latest = latest
@@ -210,7 +227,7 @@ class Publisher:
         connection.listener = self
 
     async def publish(
-        self, outgoing: Sequence[Outgoing], *, until: float
+        self, outgoing: Sequence[Outgoing], *, until: float, on_duplicate: OnDuplicate
     ) -> list[BrokerError | None]:
         """Write the messages and wait for their PubAcks until the event loop time `until`.
 
@@ -218,7 +235,7 @@ class Publisher:
         """
         began = self._loop.time()
         latest = began + (until - began) * _BEGIN_UNTIL
-        call = _Call(self._numbered, outgoing, self._loop.create_future(), latest)
+        call = _Call(self._numbered, outgoing, self._loop.create_future(), latest, on_duplicate)
         self._numbered += len(outgoing)
         self._calls.append(call)
         timed_out = False
@@ -233,6 +250,8 @@ class Publisher:
                 self.connection.abort("the server did not answer in time", timed_out=True)
         finally:
             self._calls.remove(call)
+            for check in call.checks.values():
+                check.cancel()
             self._in_flight -= len(call.in_flight)
             if call.in_flight:
                 self._schedule_write()
@@ -247,10 +266,18 @@ class Publisher:
             if 0 <= position < len(call.messages) and position in call.in_flight:
                 message = call.messages[position]
                 subject = message.subject if message is not None else ""
-                self._in_flight -= 1
-                late = self._loop.time() > call.latest
-                call.answered(position, self._parser.read(arrived, subject), late=late)
-                self._schedule_write()
+                result = self._parser.read(arrived, subject)
+                if (
+                    result is None
+                    and _DUPLICATE.search(arrived.data)
+                    and position not in call.checks
+                ):
+                    previous = next(reversed(call.checks.values()), None)
+                    call.checks[position] = self._loop.create_task(
+                        self._check(call, position, json.loads(arrived.data)["seq"], previous)
+                    )
+                else:
+                    self._record(call, position, result)
                 return
 
     def denied(self, subject: str) -> None:
@@ -273,6 +300,29 @@ class Publisher:
         for call in self._calls:
             if not call.done.done():
                 call.done.set_result(None)
+
+    async def _check(
+        self, call: _Call, position: int, sequence: int, previous: "asyncio.Task[None] | None"
+    ) -> None:
+        """Resolve a duplicate. It stays in flight meanwhile, so the rest of its key waits."""
+        # One at a time: each check reads a whole message, and replacements must keep their order.
+        if previous is not None:
+            await previous
+        result = await call.on_duplicate(position, sequence)
+        if position in call.in_flight:
+            self._record(call, position, result)
+
+    def _record(
+        self, call: _Call, position: int, result: EncodedMessage | BrokerError | None
+    ) -> None:
+        self._in_flight -= 1
+        if isinstance(result, EncodedMessage):
+            call.in_flight.remove(position)
+            call.messages[position] = result
+            call.todo.append(position)
+        else:
+            call.answered(position, result, late=self._loop.time() > call.latest)
+        self._schedule_write()
 
     def _schedule_write(self) -> None:
         """Schedule a single write for all replies that arrived together."""
