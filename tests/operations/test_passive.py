@@ -1,5 +1,9 @@
 """Passive queries change nothing in a database or broker, and `apply` works on every broker."""
 
+import asyncio
+import json
+import subprocess
+import sys
 from contextlib import asynccontextmanager, suppress
 from datetime import timedelta
 from uuid import uuid4
@@ -290,3 +294,31 @@ async def test_the_outcome_follows_a_replayed_dead_letter_to_the_inbox(system):
     assert await operations.outcome(token) == Outcome(waiting=1, finished=1)
     steps = (await operations.timeline(handled)).steps
     assert f"replayed by {ACTOR}" in [one.text for one in steps]
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("server", RABBITMQ)
+async def test_a_rabbitmq_replay_without_the_lock_warns_in_its_result(server, tmp_path):
+    with rabbitmq.ground(server.url) as ground:
+        async with opened(tmp_path, f"{ground.url}?declare=true", "bill") as (postroom, _):
+            await reject(postroom.broker, "bill", 2)
+        with rabbit.restricted(ground, read=".*", write="amq.default") as url:
+            async with opened(tmp_path, url, "bill") as (postroom, _):
+                change = Operations(postroom).replay_dead(Selection(consumer=GROUP), limit=1)
+                result = await change.apply(actor=ACTOR)
+            (tmp_path / "postroom.toml").write_text(
+                f'store = "sqlite:///shop.db"\nbroker = "{url}"'
+            )
+            arguments = ["dead", "replay", "--from", GROUP, "--yes", "--json"]
+            command = await asyncio.to_thread(
+                subprocess.run,
+                [sys.executable, "-m", "postroom", *arguments],
+                cwd=tmp_path,
+                capture_output=True,
+                text=True,
+                check=False,
+            )
+
+    assert "replay_unlocked" in [warning.code for warning in result.warnings]
+    assert "warning: replaying without a lock" in command.stderr
+    assert json.loads(command.stdout)["count"] == 1

@@ -95,7 +95,7 @@ async def plan_replay(
         steps=[partial(source.replay, search.selection) for source in search.sources],
         guard=partial(_source_risk, search, postroom.settings.retention.inbox),
         warnings=[*search.warnings, *_out_of_order(unparked)],
-        step_warnings=search.unaudited,
+        step_warnings=search.step_warnings,
         self_batching=True,
         incomplete=search.incomplete,
         forecast=lambda count: forecast(postroom, (), _replayed(search), count),
@@ -114,7 +114,7 @@ async def _plan_scanned_replay(
         steps=[partial(_change, "replay", refs) if run is None else run.step],
         guard=partial(_ref_risk, scope, refs, postroom.settings.retention.inbox),
         warnings=[*search.warnings, *order_warnings(refs, others)],
-        step_warnings=search.unaudited,
+        step_warnings=search.step_warnings,
         self_batching=True,
         incomplete=search.incomplete,
         forecast=lambda count: forecast(postroom, scope.consumers, _replayed(search, refs), count),
@@ -132,7 +132,7 @@ async def plan_discard(postroom: Postroom, scope: Scope) -> Plan:
     return Plan(
         steps=steps,
         warnings=search.warnings,
-        step_warnings=search.unaudited,
+        step_warnings=search.step_warnings,
         self_batching=scope.needs_scan,
         incomplete=search.incomplete,
     )

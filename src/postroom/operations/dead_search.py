@@ -102,7 +102,7 @@ class Search:
     selection: Selection
     sources: Sequence[DeadLetterSource]
     warnings: Sequence[Notice] = ()
-    unaudited: Sequence[Notice] = ()
+    step_warnings: Sequence[Notice] = ()
     unsearched: Sequence[str] = ()
     """The drivers whose dead letters cannot be listed."""
 
@@ -199,11 +199,15 @@ async def _search_all(
     if selection.route is not None or (groups is not None and not groups):
         return Search(selection, rows)
     await _introduce_known(postroom)
-    unaudited: list[Notice] = []
-    found, warnings, denied = await _groups(postroom, postroom.brokers, unaudited, with_dead=True)
+    step_warnings: list[Notice] = []
+    found, warnings, denied = await _groups(
+        postroom, postroom.brokers, step_warnings, with_dead=True
+    )
     letters = [one for one in found if groups is None or one.consumer in groups]
     letters = _readable(letters, warnings) if passive else letters
-    return Search(selection, [*rows, *letters], warnings, unaudited, _unsearched(postroom, denied))
+    return Search(
+        selection, [*rows, *letters], warnings, step_warnings, _unsearched(postroom, denied)
+    )
 
 
 async def _search_consumer(
@@ -213,8 +217,8 @@ async def _search_consumer(
     selection, broker = with_spellings(scope.selection), scope.broker
     introduce(postroom, [consumer])
     brokers = postroom.brokers if broker is None else {broker: postroom.brokers[broker]}
-    unaudited: list[Notice] = []
-    groups, warnings, denied = await _groups(postroom, brokers, unaudited)
+    step_warnings: list[Notice] = []
+    groups, warnings, denied = await _groups(postroom, brokers, step_warnings)
     own = [one for one in groups if consumer in {one.group, one.consumer}]
     if store is None and (broker is None or not own):
         # An unreachable broker may have this group.
@@ -233,7 +237,7 @@ async def _search_consumer(
         )
     rows = [StoreSource(store or postroom.store)] if broker is None else []
     own = _readable(own, warnings) if scope.passive else own
-    return Search(selection, [*rows, *own], warnings, unaudited, _unsearched(postroom, denied))
+    return Search(selection, [*rows, *own], warnings, step_warnings, _unsearched(postroom, denied))
 
 
 async def broker_sources(
@@ -268,7 +272,7 @@ def _readable(sources: Sequence[BrokerSource], warnings: list[Notice]) -> list[B
 async def _groups(
     postroom: Postroom,
     brokers: Mapping[str, Broker],
-    unaudited: list[Notice],
+    step_warnings: list[Notice],
     *,
     with_dead: bool = False,
 ) -> tuple[list[BrokerSource], list[Notice], list[str]]:
@@ -292,7 +296,7 @@ async def _groups(
             for one in queues:
                 dead[one.group] += one.dead
             sources += [
-                BrokerSource(broker, name, group, unaudited, postroom.name, listed=count)
+                BrokerSource(broker, name, group, step_warnings, postroom.name, listed=count)
                 for group, count in sorted(dead.items())
                 if group and (count or not with_dead)
             ]

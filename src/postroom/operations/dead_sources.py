@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from sys import intern
-from typing import Literal, Protocol
+from typing import Literal, Protocol, runtime_checkable
 
 from postroom.broker import DeadLetter, DeadLetterLookup, Keeper
 from postroom.desk import Desk
@@ -173,6 +173,11 @@ def message_of_row(entry: Entry) -> DeadMessage:
     )
 
 
+@runtime_checkable
+class _ReportsOrderRisk(Protocol):
+    def replay_order_risk(self, group: str) -> str | None: ...
+
+
 @dataclass(slots=True, eq=False)
 class BrokerSource:
     """The dead letters of one consumer group in one broker."""
@@ -181,8 +186,8 @@ class BrokerSource:
     name: str
     """The broker's name in the settings."""
     group: str
-    unaudited: list[Notice] = field(default_factory=list)
-    """Gets a warning for each change that the audit log could not record."""
+    step_warnings: list[Notice] = field(default_factory=list)
+    """Gets a warning for each change that the audit log could not record, or that risked order."""
     outbox: str | None = None
     """The name of the outbox, whose groups are called `NAME@OUTBOX`."""
     listed: int = 0
@@ -263,13 +268,22 @@ class BrokerSource:
 
     async def _audit(self, desk: Desk, action: str, selection: Selection, count: int) -> None:
         """Record a change. It cannot be undone, so a failure to record it is only a warning."""
+        if action == "replay" and count:
+            self._warn_of_order()
         given = {name: value for name, value in asdict(selection).items() if value is not None}
         detail = json.dumps({"broker": self.name, **given}, default=str, ensure_ascii=False)
         try:
             await desk.record(action, detail=detail, count=count)
         except StoreError as error:
             message = f"the {action} of {counted(count, 'dead letter')} was not audited: {error}"
-            self.unaudited.append(Notice(code="not_audited", message=message))
+            self.step_warnings.append(Notice(code="not_audited", message=message))
+
+    def _warn_of_order(self) -> None:
+        broker = self.broker
+        if isinstance(broker, _ReportsOrderRisk) and (risk := broker.replay_order_risk(self.group)):
+            notice = Notice(code="replay_unlocked", message=risk)
+            if notice not in self.step_warnings:
+                self.step_warnings.append(notice)
 
     async def _matching(self, selection: Selection, limit: int) -> list[DeadLetter]:
         if self._letters is None and self.ids is not None:

@@ -46,6 +46,8 @@ class Admin:
         self._copy = copy
         self._publishing = publishing
         self._locks = Locks()
+        self.order_risks: dict[str, str] = {}
+        """A warning for each group whose last replay had no lock."""
 
     async def has_delayed(self) -> bool:
         """Return whether a message of any group is in the delay queues.
@@ -90,12 +92,15 @@ class Admin:
         done = 0
         names = await self._layouts.current(group) or self._names
         async with self._browse(group) as browser:
-            if not browser.locked:
-                _log.warning(
+            if browser.locked:
+                self.order_risks.pop(group, None)
+            elif group not in self.order_risks:
+                self.order_risks[group] = (
                     "replaying without a lock, so a concurrent `dead` command could reorder "
-                    "messages: grant this user the configure permission on %s",
-                    names.dead_lock(group),
+                    "messages: grant this user the configure permission on "
+                    + names.dead_lock(group)
                 )
+                _log.warning("%s", self.order_risks[group])
             for held in await _select(browser, positions):
                 if done >= limit:
                     break

@@ -312,6 +312,10 @@ class RabbitmqBroker:
         """Append dead letters to their group's queue with attempts reset; return how many."""
         return await self._admin.replay(group, positions, limit)
 
+    def replay_order_risk(self, group: str) -> str | None:
+        """Return why the group's last replay may have reordered messages, if it may have."""
+        return self._admin.order_risks.get(group)
+
     async def discard_dead(
         self, group: str, positions: Sequence[int] | None = None, *, limit: int = 1000
     ) -> int:
