@@ -15,7 +15,8 @@ from tests.matrix.site import pairs
 from tests.programs.saga_shop import MODULES, copied_shop
 from tests.waiting import until
 
-pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(600)]
+# `lab`: orders arrive at a fixed rate and time out after ten seconds, so it needs every core.
+pytestmark = [pytest.mark.soak, pytest.mark.lab, pytest.mark.crash, pytest.mark.timeout(600)]
 
 SEED = int(os.environ.get("POSTROOM_STORM_SEED", "1"))
 KILLS = 15
