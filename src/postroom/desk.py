@@ -8,7 +8,7 @@ from postroom.errors import SettingsError, StoreError
 from postroom.events import DeskActed, Observer
 from postroom.message import Entry
 from postroom.observers import Observers
-from postroom.store import AuditRecord, AuditWriter, InboxStatus, Query, Stats, Store
+from postroom.store import AuditRecord, AuditWriter, InboxStatus, Query, Retaining, Stats, Store
 
 
 class Desk:
@@ -85,9 +85,14 @@ class Desk:
         """Delete sent messages and inbox rows that are older than this; return how many of each.
 
         Inbox retention pauses while a consumer is idle. A message that is redelivered after a long
-        outage is therefore still detected as a duplicate, even if pruning runs first.
+        outage is therefore still detected as a duplicate, even if pruning runs first. A consumer
+        that has recorded a longer retention than `inbox` keeps its rows for that long.
         """
-        old = {one.consumer: one.old_before for one in await self.inboxes(window=inbox)}
+        old = {status.consumer: status.old_before for status in await self.inboxes(window=inbox)}
+        longer = await longer_retentions(self._store, filter(old.get, old), than=inbox)
+        for window in set(longer.values()):
+            cutoffs = {row.consumer: row.old_before for row in await self.inboxes(window=window)}
+            old |= {name: cutoffs.get(name) for name in longer if longer[name] == window}
         return await self.prune(
             sent_before=datetime.now(UTC) - sent,
             inbox_before={consumer: before for consumer, before in old.items() if before},
@@ -119,3 +124,13 @@ class Desk:
         if count and not dry_run:
             self._observers.emit(DeskActed(action=action, count=count))
         return count
+
+
+async def longer_retentions(
+    store: Store, consumers: Iterable[str], *, than: timedelta
+) -> dict[str, timedelta]:
+    """Return the recorded inbox retentions of these consumers that exceed `than`."""
+    if not isinstance(store, Retaining):
+        return {}
+    recorded = {consumer: await store.retention_of(consumer) for consumer in consumers}
+    return {consumer: period for consumer, period in recorded.items() if period and period > than}

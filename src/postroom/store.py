@@ -30,6 +30,7 @@ __all__ = [
     "Query",
     "QuickStats",
     "RelayStatus",
+    "Retaining",
     "Searchable",
     "StartLookup",
     "Stats",
@@ -521,7 +522,8 @@ class Store(Writer, Protocol):
         """Delete sent rows and inbox rows older than these; return how many of each.
 
         `inbox_before` is either one cutoff for all consumers, or a cutoff for each consumer that it
-        names. Deletes in short transactions of at most `limit` rows, until nothing older is left.
+        names. A consumer's start counts and key versions follow its own cutoff. Deletes in short
+        transactions of at most `limit` rows, until nothing older is left.
         """
         ...
 
@@ -613,6 +615,19 @@ class StartLookup(Protocol):
 
     async def started(self, consumer: str, message_id: str) -> bool:
         """Return whether a `start` of this message is committed."""
+        ...
+
+
+@runtime_checkable
+class Retaining(Protocol):
+    """Optional: a store that records each consumer's inbox retention, for whoever prunes."""
+
+    def retain(self, consumer: str, retention: timedelta) -> Statement:
+        """Return the statement that replaces the consumer's retention; its count is undefined."""
+        ...
+
+    async def retention_of(self, consumer: str) -> timedelta | None:
+        """Return the consumer's recorded retention, which no prune deletes."""
         ...
 
 

@@ -133,6 +133,7 @@ async def consume(staff: Staff) -> None:
             store.unmark(another),
             store.advance("shipping", seen, 1),
             store.advance("shipping", seen, 2, gapless_from=1),
+            store.retain("shipping", SECOND),
             store.passed("shipping", seen, 2),
             store.keep([Kept("shipping", message(seen + "2", seen), early)]),
             store.hurry("shipping", seen),
@@ -200,6 +201,7 @@ async def attend(staff: Staff) -> None:
 
     desk = await staff.store()
     await desk.stats()
+    await desk.retention_of("shipping")
     assert await desk.replay(Query(ids=[entries[0].message.id]), limit=1, **ADA) == 1
     assert await desk.release(Query(ids=[entries[1].message.id]), limit=1, **ADA) == 1
     assert await desk.replay(Query(ids=[entries[2].message.id]), limit=1, **ADA) == 1

@@ -111,12 +111,15 @@ PLANS = {
     ],
     "prune-starts": [
         "PRIMARY KEY (consumer=? AND message_key=?)",
-        "COVERING INDEX postroom_start_started (started_at<?)",
+        "COVERING INDEX postroom_start_started (started_at>? AND started_at<?)",
     ],
     "prune-versions": [
         "PRIMARY KEY (consumer=? AND key_hash=?)",
-        "INDEX postroom_version_changed (changed_at<?)",
+        "INDEX postroom_version_changed (changed_at>? AND changed_at<?)",
     ],
+    "first-prune-starts": ["INDEX postroom_start_started (started_at>? AND started_at<?)"],
+    "first-prune-versions": ["INDEX postroom_version_changed (changed_at>? AND changed_at<?)"],
+    "retention": ["postroom_version USING PRIMARY KEY (consumer=? AND key_hash=?)"],
     "key-range": ["INDEX postroom_outbox_sent_key (<expr><?)"],
     "handled-by": [
         "COVERING INDEX postroom_inbox_handled",
@@ -228,7 +231,7 @@ def test_no_query_of_the_relay_is_left_out() -> None:
         *("record", "record-more", "records", "start", "advance", "here", "restore-sequence"),
         *("newest", "newest-sorted", "has-key-index"),
         *("has-failures", "may-prune-failures", "record-failure", "alembic"),
-        *("replay-mark", "error-after-replay"),
+        *("replay-mark", "error-after-replay", "retain", "of-consumer"),
         # Searches and lists: test_search.py checks that they do not read the sent rows.
         *("newest-dead", "last-seq-before", "count-sent-since", "audit-version", "by-state"),
         *("activity-sent", "activity-handled", "activity-failed", "divided-by", "start-of-error"),

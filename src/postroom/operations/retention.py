@@ -1,13 +1,13 @@
 """Prune old sent messages and inbox ids."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 from postroom._arguments import check_arguments
 from postroom._clock import LONGEST, span
 from postroom.app import Postroom
-from postroom.desk import Desk
+from postroom.desk import Desk, longer_retentions
 from postroom.errors import InvalidOperation
 from postroom.external import Replicating
 from postroom.operations.changes import desk_for, enforce_guard
@@ -67,14 +67,39 @@ class Prune:
             warnings += await _idle_consumers(desk, kept.inbox)
         else:
             now = datetime.now(UTC)
+            inbox_before, notices = await self._inbox_cutoffs(desk, now)
+            warnings += notices
             sent, inbox = await desk.prune(
                 sent_before=None if self._sent is None else now - self._sent,
-                inbox_before=None if self._inbox is None else now - self._inbox,
+                inbox_before=inbox_before,
                 dry_run=dry_run,
             )
         if not dry_run:
             warnings += await self._unconfirmed(began)
         return PruneResult(sent=sent, inbox=inbox, warnings=tuple(warnings))
+
+    async def _inbox_cutoffs(
+        self, desk: Desk, now: datetime
+    ) -> tuple[datetime | Mapping[str, datetime] | None, list[Notice]]:
+        """Apply the given age, which overrides only the retention of these settings."""
+        if self._inbox is None:
+            return None, []
+        before = now - self._inbox
+        if self._allow_duplicates:
+            return before, []
+        own = max(self._inbox, self._postroom.settings.retention.inbox)
+        consumers = [status.consumer for status in await desk.inboxes(window=own)]
+        if not (longer := await longer_retentions(self._postroom.store, consumers, than=own)):
+            return before, []
+        return {name: before for name in consumers if name not in longer}, [
+            Notice(
+                code="longer_retention",
+                message=f"{name} has a retention of {span(period)}, so its ids are kept; to delete "
+                "them, prune with its settings",
+                level="note",
+            )
+            for name, period in longer.items()
+        ]
 
     async def _unconfirmed(self, began: datetime) -> list[Notice]:
         """Say so if old messages of external routes were kept."""

@@ -27,6 +27,8 @@ class Action:
         return self.label or self.name
 
 
+NO_CONSUMER = ""
+"""A name that no consumer can have. Its key versions are the consumers' retentions, by name."""
 _LOWEST_VERSION = -(2**63)
 RELEASE = Action(name="release", states=(State.DEAD,), blocking=True)
 
@@ -105,11 +107,10 @@ class Cutoffs:
             parts["inbox"] = self.inbox_before
         return ", ".join(f"{name} before {at.isoformat()}" for name, at in parts.items() if at)
 
-    @property
-    def earliest_inbox(self) -> datetime | None:
-        """The cutoff for start counts and key versions: the earliest of the inbox cutoffs."""
+    def of_consumer(self, consumer: str) -> datetime | None:
+        """Return the cutoff for a consumer's inbox rows, start counts and key versions."""
         if isinstance(self.inbox_before, Mapping):
-            return min(self.inbox_before.values(), default=None)
+            return self.inbox_before.get(consumer)
         return self.inbox_before
 
     def inboxes(self, consumers: Iterable[str]) -> list[tuple[str, datetime]]:

@@ -9,6 +9,7 @@ from postroom.errors import InvalidMessage
 from postroom.lane import lane_of
 from postroom.message import Entry, Message, State
 from postroom.store import Addressed, Kept, inbox_route
+from postroom.stores.actions import NO_CONSUMER
 from postroom.stores.memory.tables import Mark, Starts, Tables, Version, applied
 
 
@@ -121,6 +122,12 @@ class Changes:
                 number=version, gapless=gapless_from is not None, at=self.clock.now()
             )
         return int(rises)
+
+    def retain(self, consumer: str, micros: int) -> int:
+        """Record the consumer's inbox retention."""
+        record = Version(number=micros, gapless=True, at=self.clock.now())
+        self.versions[NO_CONSUMER, consumer] = record
+        return 1
 
     def passed(self, consumer: str, key: str, version: int) -> int:
         """Return 1 if the key has reached this version, else 0."""

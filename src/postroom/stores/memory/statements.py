@@ -2,8 +2,9 @@
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 
+from postroom._clock import span_micros
 from postroom.statement import Statement
 from postroom.store import NO_KEYS, Addressed, Kept
 from postroom.stores.memory.changes import Changes
@@ -67,6 +68,11 @@ class MemoryWriter:
         return _statement(
             "advance", lambda changes: changes.advance(consumer, key, version, gapless_from)
         )
+
+    def retain(self, consumer: str, retention: timedelta) -> Statement:
+        """Return the statement that records the consumer's inbox retention."""
+        micros = span_micros(retention)
+        return _statement("retain", lambda changes: changes.retain(consumer, micros))
 
     def passed(self, consumer: str, key: str, version: int) -> Statement:
         """Return the statement that affects 1 row if the key has reached this version."""

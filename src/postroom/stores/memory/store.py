@@ -22,7 +22,14 @@ from postroom.store import (
     Swept,
     consumer_of,
 )
-from postroom.stores.actions import RELEASE, Cutoffs, audit_detail, discard_of, replay_of
+from postroom.stores.actions import (
+    NO_CONSUMER,
+    RELEASE,
+    Cutoffs,
+    audit_detail,
+    discard_of,
+    replay_of,
+)
 from postroom.stores.balancing import LaneId
 from postroom.stores.intervals import Intervals
 from postroom.stores.memory import inboxes, leases
@@ -303,6 +310,12 @@ class MemoryStore(MemoryWriter):
         with self._mutex:
             return inboxes.inboxes(self._tables.inbox, window, self._relay_statuses())
 
+    async def retention_of(self, consumer: str) -> timedelta | None:
+        """Return the consumer's recorded inbox retention."""
+        with self._mutex:
+            record = self._tables.versions.get((NO_CONSUMER, consumer))
+        return None if record is None else timedelta(microseconds=record.number)
+
     async def prune(
         self,
         *,
@@ -326,7 +339,7 @@ class MemoryStore(MemoryWriter):
                     self._tables.remove(row)
                 for mark in marks:
                     del self._tables.inbox[mark]
-                self._tables.forget_before(cutoffs.earliest_inbox)
+                self._tables.forget_before(cutoffs.of_consumer)
                 self._tables.prune_failures(sent_before)
             self._acted("prune", actor, cutoffs.detail, len(sent) + len(marks), dry_run=dry_run)
         return len(sent), len(marks)

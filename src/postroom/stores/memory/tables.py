@@ -158,12 +158,13 @@ class Tables:
             ):
                 self.versions[mark] = replace(last, number=number)
 
-    def forget_before(self, moment: datetime | None) -> None:
-        """Delete start counts and versions older than this, except gapless versions."""
-        for mark in [mark for mark, one in self.starts.items() if is_before(one.at, moment)]:
-            del self.starts[mark]
-        for mark, one in list(self.versions.items()):
-            if not one.gapless and is_before(one.at, moment):
+    def forget_before(self, cutoff_of: Callable[[str], datetime | None]) -> None:
+        """Delete start counts and versions before their consumer's cutoff, except gapless ones."""
+        for mark, starts in list(self.starts.items()):
+            if is_before(starts.at, cutoff_of(mark[0])):
+                del self.starts[mark]
+        for mark, version in list(self.versions.items()):
+            if not version.gapless and is_before(version.at, cutoff_of(mark[0])):
                 del self.versions[mark]
 
     def add_failure(self, failure: Failure, *, kept: int) -> None:

@@ -187,6 +187,9 @@ update postroom_version set version = :version, gapless = 1, changed_at = {now}
 where {one-key}
     and :version = case when version is null then :first when version < :version then version + 1 end;
 
+-- name: retain
+update postroom_version set version = :version, gapless = 1 where {one-key};
+
 -- name: passed
 select 1 from postroom_version with ({seek-version}, readcommittedlock)
 where {one-key} and version >= :version;
@@ -639,7 +642,8 @@ where seen.handled_at < :before;
 
 -- name: find-prune-starts
 select top (:limit) started_at, consumer, message_key from postroom_start with (index(by_time))
-where started_at < :before order by started_at;
+where started_at >= :after and started_at < :before and {of-consumer}
+order by started_at;
 
 -- name: prune-starts
 delete begun from {old-hashes}
@@ -649,7 +653,8 @@ where begun.started_at < :before;
 
 -- name: find-prune-versions
 select top (:limit) changed_at, consumer, key_hash from postroom_version with (index(by_time))
-where gapless = 0 and changed_at < :before order by changed_at;
+where gapless = 0 and changed_at >= :after and changed_at < :before and {of-consumer}
+order by changed_at;
 
 -- name: prune-versions
 delete known from {old-hashes}

@@ -146,6 +146,9 @@ set version = :version, gapless = 1, changed_at = {now}
 where {one-key}
     and :version = case when version is null then :first when version < :version then version + 1 end;
 
+-- name: retain
+update postroom_version force index (primary) set version = :version, gapless = 1 where {one-key};
+
 -- name: passed
 -- The lock makes it read the latest version instead of the caller's snapshot.
 select 1 from postroom_version force index (primary)
@@ -559,7 +562,8 @@ where seen.handled_at < :before;
 
 -- name: find-prune-starts
 select started_at, consumer, message_key from postroom_start force index (by_time)
-where started_at < :before order by started_at limit :limit;
+where started_at >= :after and started_at < :before and {of-consumer}
+order by started_at limit :limit;
 
 -- name: prune-starts
 delete begun from {old-hashes} straight_join postroom_start as begun force index (primary)
@@ -568,7 +572,8 @@ where begun.started_at < :before;
 
 -- name: find-prune-versions
 select changed_at, consumer, key_hash from postroom_version force index (by_time)
-where gapless = 0 and changed_at < :before order by changed_at limit :limit;
+where gapless = 0 and changed_at >= :after and changed_at < :before and {of-consumer}
+order by changed_at limit :limit;
 
 -- name: prune-versions
 delete known from {old-hashes} straight_join postroom_version as known force index (primary)

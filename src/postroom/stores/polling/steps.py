@@ -136,6 +136,7 @@ _STEPS: Mapping[str, Callable[[Caller, Values], Awaitable[int]]] = {
     "start": partial(_update, "new-start", "start"),
     "advance": partial(_update, "new-version", "advance"),
     "advance-by-one": partial(_update, "new-version", "advance-by-one"),
+    "retain": partial(_update, "new-version", "retain"),
     "passed": partial(_count, "passed"),
     "hurry": _hurry,
     "here": partial(_count, "here"),

@@ -181,6 +181,11 @@ on conflict (consumer, key_hash) do update set
     version = excluded.version, gapless = true, changed_at = excluded.changed_at
 where last.version = case when last.version < excluded.version then excluded.version - 1 end;
 
+-- name: retain
+insert into postroom_version (consumer, key_hash, key, version, gapless, changed_at)
+values (:consumer, :key_hash, :key, :version, true, {now})
+on conflict (consumer, key_hash) do update set version = excluded.version;
+
 -- name: passed
 update postroom_version set version = version
 where consumer = cast(:consumer as text) and key_hash = cast(:key_hash as bytea)
@@ -958,16 +963,26 @@ gone as (
 select (select count(*) from gone), (select max(handled_at) from old);
 
 -- name: prune-starts
-delete from postroom_start where ctid = any (array(
-    select ctid from postroom_start
-    where started_at < :before order by started_at limit :limit
-));
+with old as materialized (
+    select ctid, started_at from postroom_start
+    where started_at >= :after and started_at < :before and {of-consumer}
+    order by started_at limit :limit
+),
+gone as (
+    delete from postroom_start where ctid = any (array(select ctid from old)) returning 1
+)
+select (select count(*) from gone), (select max(started_at) from old);
 
 -- name: prune-versions
-delete from postroom_version where ctid = any (array(
-    select ctid from postroom_version
-    where not gapless and changed_at < :before order by changed_at limit :limit
-));
+with old as materialized (
+    select ctid, changed_at from postroom_version
+    where not gapless and changed_at >= :after and changed_at < :before and {of-consumer}
+    order by changed_at limit :limit
+),
+gone as (
+    delete from postroom_version where ctid = any (array(select ctid from old)) returning 1
+)
+select (select count(*) from gone), (select max(changed_at) from old);
 
 -- name: record
 insert into postroom_audit (at, actor, action, detail, count)

@@ -139,5 +139,5 @@ class Dialect(Protocol):
     async def delete_old(
         self, tx: Transaction, query: str, *, after: int, **values: object
     ) -> tuple[int, int]:
-        """Run `prune-sent` or `prune-inbox`; return the count, and `after` for the next batch."""
+        """Run a `prune-` query; return the count, and `after` for the next batch."""
         ...

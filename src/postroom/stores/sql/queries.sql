@@ -206,6 +206,12 @@ select moment from back where steps = 0;
 -- name: count-inbox-before
 select count(*) from postroom_inbox where consumer = :consumer and handled_at < :before;
 
+-- name: retention
+select version from postroom_version where consumer = :consumer and key_hash = :key_hash;
+
+-- name: of-consumer
+(:all_consumers = 1 or consumer = :consumer);
+
 -- name: failures
 select route, failed_at, outcome, error, attempt from postroom_failure
 where message_key = :message_key order by number + 0;

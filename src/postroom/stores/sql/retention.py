@@ -2,14 +2,24 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
+from typing import NamedTuple
 
-from postroom.stores.actions import Cutoffs
-from postroom.stores.rows import micros
+from postroom.stores.actions import NO_CONSUMER, Cutoffs
+from postroom.stores.rows import micros, seen_key
 from postroom.stores.sql.admin import record
 from postroom.stores.sql.dialect import Dialect, Transaction
 
 _START = -(2**63)
+
+
+class _Deletion(NamedTuple):
+    """The old start counts or key versions of one consumer, or of all for `NO_CONSUMER`."""
+
+    query: str
+    consumer: str
+    before: datetime
+    after: int = _START
 
 
 @dataclass(slots=True)
@@ -26,9 +36,16 @@ class Progress:
     inbox_after: int = _START
     inboxes: Sequence[tuple[str, datetime]] | None = None
     """The consumers left to prune, with their cutoffs; None before the first step."""
+    deletions: Sequence[_Deletion] = ()
     record: int | None = None
     """The number of the prune's audit record."""
     done: bool = False
+
+
+async def recorded(tx: Transaction, consumer: str) -> timedelta | None:
+    """Return the consumer's recorded inbox retention."""
+    length = await tx.value("retention", **seen_key(NO_CONSUMER, consumer))
+    return None if length is None else timedelta(microseconds=length)
 
 
 async def count(tx: Transaction, cutoffs: Cutoffs) -> tuple[int, int]:
@@ -63,6 +80,11 @@ async def step(
         )
     if progress.inboxes is None:
         progress.inboxes = await _inboxes(tx, cutoffs)
+        progress.deletions = [
+            _Deletion(query, consumer, before)
+            for consumer, before in cutoffs.inboxes([NO_CONSUMER])
+            for query in ("prune-starts", "prune-versions")
+        ]
     while progress.inboxes and (room := limit - sent - inbox):
         consumer, before = progress.inboxes[0]
         deleted, progress.inbox_after = await dialect.delete_old(
@@ -76,25 +98,38 @@ async def step(
         inbox += deleted
         if deleted < room:
             progress.inboxes, progress.inbox_after = progress.inboxes[1:], _START
-    batches = [sent + inbox, *await _prune_uncounted(tx, cutoffs, limit)]
+    progress.deletions = await _delete(tx, dialect, progress.deletions, limit)
+    failures = 0
+    if cutoffs.sent_before is not None and await tx.value("may-prune-failures"):
+        before = cutoffs.sent_before
+        failures = await tx.change("prune-failures", before=micros(before), limit=limit)
     if sent + inbox and progress.record is None:
         progress.record = await record(tx, "prune", cutoffs.actor, cutoffs.detail, sent + inbox)
     elif sent + inbox:
         await tx.change("record-more", number=progress.record, count=sent + inbox)
     progress.sent += sent
     progress.inbox += inbox
-    progress.done = max(batches) < limit
+    progress.done = max(sent + inbox, failures) < limit and not progress.deletions
     return progress
 
 
-async def _prune_uncounted(tx: Transaction, cutoffs: Cutoffs, limit: int) -> list[int]:
-    """Delete one batch each of start counts, key versions and failures; return their sizes."""
-    befores: dict[str, datetime] = {}
-    if (earliest := cutoffs.earliest_inbox) is not None:
-        befores |= {"prune-starts": earliest, "prune-versions": earliest}
-    if cutoffs.sent_before is not None and await tx.value("may-prune-failures"):
-        befores["prune-failures"] = cutoffs.sent_before
-    return [await tx.change(query, before=micros(at), limit=limit) for query, at in befores.items()]
+async def _delete(
+    tx: Transaction, dialect: Dialect, deletions: Sequence[_Deletion], limit: int
+) -> Sequence[_Deletion]:
+    """Delete at most `limit` rows; return the deletions that are not finished."""
+    for index, deletion in enumerate(deletions):
+        deleted, after = await dialect.delete_old(
+            tx,
+            deletion.query,
+            after=deletion.after,
+            consumer=deletion.consumer,
+            all_consumers=int(deletion.consumer == NO_CONSUMER),
+            before=micros(deletion.before),
+            limit=limit,
+        )
+        if (limit := limit - deleted) <= 0:
+            return [deletion._replace(after=after), *deletions[index + 1 :]]
+    return ()
 
 
 async def _inboxes(tx: Transaction, cutoffs: Cutoffs) -> Sequence[tuple[str, datetime]]:

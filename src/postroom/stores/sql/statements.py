@@ -1,13 +1,14 @@
 """Build the statements that an SQL store runs in a caller's transaction."""
 
 from collections.abc import Collection, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import cast
 
 from postroom._clock import span_micros, to_micros
 from postroom.outcome import Dead, Retry
 from postroom.statement import Scalar, Statement
 from postroom.store import NO_KEYS, Addressed, Kept, inbox_route
+from postroom.stores.actions import NO_CONSUMER
 from postroom.stores.rows import message_mark, new_row, seen_key, storable
 
 Values = Mapping[str, Scalar]
@@ -69,6 +70,11 @@ class SqlWriter:
         if gapless_from is None:
             return self._statement("advance", [row])
         return self._statement("advance-by-one", [{**row, "first": gapless_from}])
+
+    def retain(self, consumer: str, retention: timedelta) -> Statement:
+        """Return the statement that records the consumer's inbox retention."""
+        row = {**seen_key(NO_CONSUMER, consumer), "version": span_micros(retention)}
+        return self._statement("retain", [row])
 
     def passed(self, consumer: str, key: str, version: int) -> Statement:
         """Return the statement that affects 1 row if the key has reached this version."""

@@ -140,6 +140,10 @@ class SqlStore(SqlWriter):
         """Return the consumers that have inbox rows, by name; fast for any table size."""
         return await self._dialect.read(lambda tx: admin.inboxes(tx, window), admin=True)
 
+    async def retention_of(self, consumer: str) -> timedelta | None:
+        """Return the consumer's recorded inbox retention."""
+        return await self._dialect.read(lambda tx: retention.recorded(tx, consumer))
+
     async def audit(self, *, limit: int) -> Sequence[AuditRecord]:
         """Return the audit log, newest first."""
         return await self._dialect.read(lambda tx: admin.audit(tx, limit))

@@ -154,8 +154,12 @@ class SqliteDialect:
     async def delete_old(
         self, tx: Transaction, query: str, *, after: int, **values: object
     ) -> tuple[int, int]:
-        """Delete one batch. Deleted rows leave the index at once, so `after` need not advance."""
-        return await tx.change(query, **values), after
+        """Delete one batch; `after` advances only where other consumers' rows share the index."""
+        if f"first-{query}" in tx.sql:
+            if (first := await tx.value(f"first-{query}", after=after, **values)) is None:
+                return 0, after
+            after = first
+        return await tx.change(query, after=after, **values), after
 
 
 def run(session: Session, procedure: Procedure[T]) -> T:

@@ -86,6 +86,11 @@ on conflict (consumer, key_hash) do update set
     version = excluded.version, gapless = 1, changed_at = excluded.changed_at
 where last.version = case when last.version < excluded.version then excluded.version - 1 end;
 
+-- name: retain
+insert into postroom_version (consumer, key_hash, key, version, gapless, changed_at)
+values (:consumer, :key_hash, :key, :version, 1, :now)
+on conflict (consumer, key_hash) do update set version = excluded.version;
+
 -- name: passed
 update postroom_version set version = version
 where consumer = :consumer and key_hash = :key_hash and version >= :version;
@@ -413,14 +418,26 @@ delete from postroom_inbox where (consumer, message_key) in (
 -- name: prune-starts
 delete from postroom_start where (consumer, message_key) in (
     select consumer, message_key from postroom_start
-    where started_at < :before order by started_at limit :limit
+    where started_at >= :after and started_at < :before and {of-consumer}
+    order by started_at limit :limit
 );
+
+-- name: first-prune-starts
+select started_at from postroom_start
+where started_at >= :after and started_at < :before and {of-consumer}
+order by started_at limit 1;
 
 -- name: prune-versions
 delete from postroom_version where (consumer, key_hash) in (
     select consumer, key_hash from postroom_version
-    where gapless = 0 and changed_at < :before order by changed_at limit :limit
+    where gapless = 0 and changed_at >= :after and changed_at < :before and {of-consumer}
+    order by changed_at limit :limit
 );
+
+-- name: first-prune-versions
+select changed_at from postroom_version
+where gapless = 0 and changed_at >= :after and changed_at < :before and {of-consumer}
+order by changed_at limit 1;
 
 -- name: record
 insert into postroom_audit (at, actor, action, detail, count)

@@ -3,7 +3,10 @@
 from collections.abc import Mapping
 from datetime import datetime
 
-from postroom.store import inbox_route
+import pytest
+
+from postroom.desk import Desk
+from postroom.store import Retaining, inbox_route
 from postroom.testing.conformance.stage import SECOND, Stage, StoreHooks, message
 from postroom.testing.conformance.store_admin import one_of_each
 
@@ -83,6 +86,43 @@ class PruningTests(StoreHooks):
         assert 100 * SECOND <= down.last_at - down.old_before <= 102 * SECOND
         (fresh,) = [one for one in await stage.store.inboxes(window=2 * window) if one.old_before]
         assert fresh.consumer == "busy"
+
+    async def test_versions_and_starts_follow_their_consumers_cutoff(self, stage: Stage) -> None:
+        store = stage.store
+        if not isinstance(stage.store, Retaining):
+            pytest.skip("the store lacks the optional protocol Retaining")
+
+        async def write(consumer: str) -> int:
+            count = 0
+            async with stage.hooks.transaction(store) as run:
+                for key in "abcdefghijkl":
+                    count += await run(store.advance(consumer, key, 1))
+                    count += await run(store.start(consumer, key, 1, most=1))
+                    stage.clock.advance(1)
+            return count
+
+        consumers = ("idle", "long", "short")
+        for consumer in consumers:
+            await write(consumer)
+        now = stage.clock.now()
+
+        await prune(stage, None, {"short": now, "long": now - 23 * SECOND})
+
+        assert [await write(consumer) for consumer in consumers] == [0, 2, 24]
+
+    async def test_the_longer_of_two_retentions_applies(self, stage: Stage) -> None:
+        if not isinstance(store := stage.store, Retaining):
+            pytest.skip("the store lacks the optional protocol Retaining")
+        for consumer, seconds in (("long", 200), ("short", 200), ("short", 1)):
+            await stage.run(store.retain(consumer, seconds * SECOND))
+        await prune(stage, None, stage.clock.now() + SECOND)
+        await work(stage, 105, "long", "short", "unrecorded")
+
+        await Desk(stage.store).prune_old(sent=SECOND, inbox=100 * SECOND)
+
+        assert (await stage.store.stats()).inbox == {"long": 105, "short": 100, "unrecorded": 100}
+        assert await store.retention_of("short") == SECOND
+        assert await store.retention_of("unrecorded") is None
 
     async def test_a_consumer_lives_while_somebody_works_off_its_inbox(self, stage: Stage) -> None:
         for consumer in ("billing", "shipping"):
