@@ -341,6 +341,8 @@ class Postroom:
             await self.open_store(consumer.store)
         self._failures.add_consumer(consumer.name, consumer.store)
         consumer = replace(consumer, idle_poll=consumer.idle_poll or self.settings.relay.idle_poll)
+        if consumer.retention is None:
+            consumer = replace(consumer, retention=self.settings.retention.inbox)
         consumer = consumer.within(self.routes, self.observers, self.settings.limits)
         if isinstance(broker := self.brokers.get(consumer.broker or ""), TopicsIntroduced):
             broker.know_topics(consumer.topics, group=consumer.group)

@@ -19,6 +19,7 @@ from postroom.consumer.executor import HandlerTransaction, Work, executor_for, r
 from postroom.consumer.failures import inbox_error, own_reason, pause_reason, warning
 from postroom.consumer.locks import LockWaits
 from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.retention import record_retention
 from postroom.errors import SettingsError, StoreUnavailable, printable
 from postroom.inbox import Inbox
 from postroom.message import Message
@@ -182,6 +183,7 @@ class ConsumerDatabase:
                 await self._probe_pool()
                 if not self.has_worked:
                     await self._require_commits()
+                    await record_retention(self._options, self.write)
                     self.has_worked = True
         except SettingsError:
             raise

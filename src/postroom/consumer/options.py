@@ -83,6 +83,9 @@ class ConsumerOptions:
     """The backoff for an unreachable broker or database."""
     keep_handled: bool = False
     """Keep stored messages after they are handled, until pruned, so that they can be replayed."""
+    retention: timedelta | None = None
+    """How long every prune of its database keeps its inbox ids at least; by default
+    `retention.inbox` of the `Postroom` that runs it."""
     lease: timedelta = timedelta(seconds=15)
     """The time without a heartbeat after which other processes take over the stored messages."""
     poll: timedelta = timedelta(seconds=1)
@@ -127,6 +130,8 @@ class ConsumerOptions:
         check_span("poll", self.poll, least=timedelta(milliseconds=1))
         if self.idle_poll is not None:
             check_span("idle_poll", self.idle_poll, least=timedelta(milliseconds=1))
+        if self.retention is not None:
+            check_span("retention", self.retention)
         if self.timeout is not None:
             check_span("timeout", self.timeout, least=SHORTEST_TIMEOUT)
 
