@@ -21,7 +21,7 @@ from postroom.statement import Statement
 from tests.connections.mysql import lose_deadlock, mysql_place, on_servers, result
 from tests.consumer.conftest import OrderPlaced, _message, numbers
 from tests.consumer.postgresql import PostgresqlBilling
-from tests.mysql import connect_arguments
+from tests.mysql import connect_arguments, query
 from tests.servers import mysql_servers, needed
 from tests.waiting import until
 
@@ -287,3 +287,19 @@ async def test_a_statement_that_a_shutdown_interrupts_at_the_start_is_an_outage(
         database = ConsumerDatabase(options)
         assert "1317" in await database.probe()
         database.executor.close()
+
+
+async def test_a_handlers_first_query_sees_what_was_committed_since_its_mark(billing):
+    """Otherwise a handler that has waited for a lock reads the state from before the wait."""
+    counts = []
+
+    async def read_after_a_commit(_order, _context, sql):
+        query(billing.place.url, "insert into postroom_audit values (null, 0, 'other', '', '', 0)")
+        counts.append(await sql("select 1 from postroom_audit where actor = 'other'"))
+
+    on_handling(billing, read_after_a_commit)
+    await billing.publish(_message(OrderPlaced("ann", 1)))
+
+    await billing.consume(billing.consumer(mode="direct"), until=billing.done(1))
+
+    assert counts == [1]

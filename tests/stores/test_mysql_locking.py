@@ -260,10 +260,27 @@ async def test_a_message_committed_after_the_snapshot_is_cancelled(stage):
         assert await run(stage.store.cancel(["timer"])) == 1
 
 
+async def sees_a_later_commit(stage, run):
+    await stage.put(message("committed later"))
+    return await run(plain("select 1 from postroom_outbox where id = 'committed later'")) == 1
+
+
+@pytest.mark.parametrize("ids", ["a", "abc"])
+async def test_the_statements_before_a_handler_start_no_snapshot(stage, ids):
+    store = stage.store
+    async with caller(stage) as run:
+        assert await run(store.mark_many("shipping", ids, keys={n: n for n in ids})) == len(ids)
+        await run(store.advance("shipping", "k", 1, gapless_from=1))
+        await run(store.passed("shipping", "k", 1))
+        await run(stage.insert(message("reply")))
+
+        assert await sees_a_later_commit(stage, run)
+
+
 async def test_a_version_committed_after_the_snapshot_counts(stage):
     store = stage.store
     async with caller(stage) as run:
-        assert await run(store.mark("shipping", "starts the snapshot", key="k")) == 1
+        assert await run(store.hurry("shipping", "starts the snapshot")) == 0
         await stage.run(store.advance("shipping", "k", 5))
 
         assert await run(store.advance("shipping", "k", 4)) == 0

@@ -1,6 +1,7 @@
 """Implement the store contract on MySQL and MariaDB."""
 
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from datetime import timedelta
 
 from postroom._clock import Clock
@@ -27,6 +28,13 @@ _SAFE_PACKET = 1_000_000
 
 class _MysqlCaller(Caller):
     rows_per_insert = 100
+
+    @asynccontextmanager
+    async def without_snapshot(self) -> AsyncIterator[None]:
+        # A rollback to a savepoint from before InnoDB's first use also discards its snapshot.
+        await self.executor.change("savepoint postroom_snapshot", {})
+        yield
+        await self.executor.change("rollback to savepoint postroom_snapshot", {})
 
     def bind(self, values: Values) -> Row:
         bound: dict[str, Scalar] = {"now": self.now}

@@ -2,10 +2,12 @@
 
 The caller may use REPEATABLE READ, where a statement that locks a range or a missing row also locks
 the gaps into which other transactions insert. So rows are found by a query that takes no lock, and
-then changed by their primary key.
+then changed by their primary key. But such a query starts the transaction's snapshot, which must
+not happen before the caller has taken its own locks.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar, cast
@@ -30,6 +32,10 @@ class Caller:
     def bind(self, values: Values) -> Row:
         """Return the values, and `now`, in the form that the queries expect."""
         raise NotImplementedError
+
+    def without_snapshot(self) -> AbstractAsyncContextManager[None]:
+        """Return a block for a transaction's first queries, which leaves it without a snapshot."""
+        return nullcontext()
 
     async def change(self, sql: str, values: Values) -> int:
         """Run a statement; return how many rows it affected."""
@@ -62,6 +68,8 @@ async def insert(rows: Sequence[Values], caller: Caller) -> int:
 
 async def each_row(name: str, rows: Sequence[Values], caller: Caller) -> int:
     """Run the named statement's steps for each row; return the total of affected rows."""
+    if name == "mark":
+        rows = await _not_behind(rows, caller)
     step = _STEPS[name]
     return sum([await step(caller, row) for row in rows])
 
@@ -78,9 +86,17 @@ def _chunks(rows: Sequence[Values], most: int) -> Iterator[Sequence[Values]]:
         yield rows[start:]
 
 
+async def _not_behind(rows: Sequence[Values], caller: Caller) -> Sequence[Values]:
+    """Leave out the messages whose key has a stored message that must go first."""
+    if not (by_key := {row["key"]: row for row in rows if row.get("key") is not None}):
+        return rows
+    query = caller.sql["stored-first"]
+    async with caller.without_snapshot():
+        blocked = {key for key, row in by_key.items() if await caller.rows(query, row)}
+    return [row for row in rows if row.get("key") not in blocked]
+
+
 async def _mark(caller: Caller, row: Values) -> int:
-    if row.get("key") is not None and await caller.rows(caller.sql["stored-first"], row):
-        return 0
     return await caller.insert(caller.sql["mark"], row)
 
 
