@@ -113,7 +113,6 @@ async def test_an_open_transaction_blocks_no_write_of_the_store(stage, count):
         await run(store.advance("shipping", "open", 1))
         await run(store.keep([Kept("shipping", message("stored", key="k"))]))
         await run(store.hurry("shipping", "k"))
-        assert await run(store.cancel(["0"])) == 0
 
         assert await relay_and_operate(stage, rows) == expected(count)
 
@@ -166,7 +165,7 @@ async def test_a_batch_with_a_replaced_row_settles_only_the_others(stage, keep):
 
 async def test_open_transactions_do_not_block_each_other(stage):
     store = stage.store
-    await stage.put(message("timer", deliver_at=stage.clock.now() + SECOND))
+    await stage.put(message("timer", deliver_at=stage.clock.now() + SECOND), message("unrelated"))
 
     async def work(run, name):
         return [
@@ -192,7 +191,7 @@ async def test_at_read_committed_no_statement_of_a_caller_locks_a_gap(stage):
     level = "set session transaction isolation level read committed"
 
     async with transaction(stage.hooks.url, init_command=level) as run:
-        assert await run(stage.store.cancel(["absent", "zzz"])) == 0
+        assert await run(stage.store.cancel(["0", "absent", "zzz"])) == 0
         await run(plain("savepoint nested"))
         await run(stage.insert(message("undone")))
         await run(plain("rollback to savepoint nested"))
@@ -273,6 +272,18 @@ async def test_the_statements_before_a_handler_start_no_snapshot(stage, ids):
         await run(store.advance("shipping", "k", 1, gapless_from=1))
         await run(store.passed("shipping", "k", 1))
         await run(stage.insert(message("reply")))
+
+        assert await sees_a_later_commit(stage, run)
+
+
+async def test_moving_and_cancelling_start_no_snapshot(stage):
+    store, later = stage.store, stage.clock.now() + SECOND
+    await stage.put(message("other"), message("timer", deliver_at=later))
+
+    async with caller(stage) as run:
+        await run(store.mark("shipping", "a"))
+        assert await run(store.move(["timer"], later + SECOND)) == 1
+        assert await run(store.cancel(["timer"])) == 1
 
         assert await sees_a_later_commit(stage, run)
 

@@ -67,16 +67,10 @@ consumer = unhex(:consumer) and message_key = unhex(:message_key);
 -- name: one-key
 consumer = unhex(:consumer) and key_hash = unhex(:key_hash);
 
--- name: routes-of
-select route, state = 'scheduled' from postroom_outbox force index (primary) where id = unhex(:id);
-
 -- name: lock-scheduled-routes
+-- Locks gaps at REPEATABLE READ, but a query without a lock would start the caller's snapshot.
 select route, expires_at from postroom_outbox force index (primary)
 where id = unhex(:id) and state = 'scheduled' for update;
-
--- name: lock-scheduled
-select route, expires_at from postroom_outbox force index (primary)
-where {one-row} and state = 'scheduled' for update;
 
 -- name: cancel
 delete from postroom_outbox where {one-row};

@@ -115,9 +115,10 @@ async def _update(create: str, update: str, caller: Caller, row: Values) -> int:
 
 
 async def _reschedule(query: str, caller: Caller, row: Values) -> int:
-    """Cancel or move a message; rows that the caller sees in another state are not locked."""
+    """Cancel or move a message; with `routes-of`, rows in another state are not locked."""
     locked: list[Sequence[Any]] = []
-    if not (visible := await caller.rows(caller.sql["routes-of"], row)):
+    visible = await caller.rows(caller.sql["routes-of"], row) if "routes-of" in caller.sql else ()
+    if not visible:
         # It may have been committed after the caller's snapshot.
         locked += await caller.rows(caller.sql["lock-scheduled-routes"], row)
     for route, scheduled in visible:
