@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import timedelta
 from urllib.parse import urlsplit
 
@@ -184,6 +185,34 @@ async def test_a_failed_handshake_is_no_reason_to_log_in_without_tls(server, mon
     await store.close()
 
     assert tries == [True, True]
+
+
+def after_login(monkeypatch, sql):
+    """Run SQL on each of the store's connections, as the server does with `init_connect`."""
+    monkeypatch.setattr(
+        "postroom.stores.mysql.server.log_in", lambda **options: log_in(**options, init_command=sql)
+    )
+
+
+@pytest.mark.parametrize("server", BOTH)
+@pytest.mark.parametrize(
+    "sql", ["set names utf8mb3", "set names latin1", "set character_set_results = ascii"]
+)
+async def test_text_survives_the_sessions_character_set(server, sql, empty_tables, monkeypatch):
+    text, url = "é\N{GRINNING FACE}", empty_tables(server)
+    after_login(monkeypatch, sql)
+    put = replace(message(text, key=text), headers={"note": text})
+
+    async with stage_on(url) as stage:
+        async with transaction(url, init_command=sql) as run:
+            await run(stage.insert(put))
+        lanes = await stage.lease()
+        (entry,) = await stage.read(lanes)
+        await stage.store.record("replay", actor=text, detail="", count=1)
+
+        assert entry.message == put
+        assert await stage.settle(lanes, sent(entry)) == {entry.seq}
+    assert query(url, "select actor from postroom_audit") == [(text,)]
 
 
 @contextmanager

@@ -61,11 +61,13 @@ class MysqlConnection:
 
     async def initialize(self) -> bool:
         """Configure the session; return whether the server is read-only."""
+        # `init_connect` or a proxy may have replaced the character set of the handshake.
+        await self.execute("set names utf8mb4 collate utf8mb4_general_ci", None)
         result = await self.execute(
             f"set session sql_mode = '{_SQL_MODE}', sql_notes = 0, sql_safe_updates = 0, "
             "sql_auto_is_null = 0, sql_select_limit = 18446744073709551615, sql_big_selects = 1, "
             f"autocommit = 1, completion_type = 0, {self._limits(self._timeouts.statement)}, "
-            f"wait_timeout = {_POOL_IDLE}; "
+            f"unique_checks = 1, wait_timeout = {_POOL_IDLE}; commit; "
             "set session transaction isolation level read committed; select @@read_only",
             None,
         )
