@@ -162,8 +162,9 @@ async def test_tls_is_used_if_the_server_offers_it(server):
 
     assert bool(await cipher(server.url)) == offered
     assert not await cipher(plain)
-    with pytest.raises(StoreError, match="not accepted" if offered else "does not offer TLS"):
-        await cipher(f"{server.url}?ssl=true")
+    for options in ("ssl=true", "ssl-mode=REQUIRED&ssl_verify_cert=true&ssl_verify_identity=true"):
+        with pytest.raises(StoreError, match="not accepted" if offered else "does not offer TLS"):
+            await cipher(f"{server.url}?{options}")
 
 
 @pytest.mark.parametrize("server", SERVERS[:1])  # MySQL, which offers TLS by default

@@ -63,10 +63,12 @@ def parse(url: str) -> Url:
 
 
 def _options(query: str) -> dict[str, str]:
-    options = {}
+    options: dict[str, str] = {}
     for given, value in parse_qsl(query):
         name = given.lower()
         if name in _OPTIONS:
+            if name != "connect_timeout" and options.get(name, value.lower()) != value.lower():
+                raise ValueError(f"the URL has different values of {given}: keep one")
             options[name] = value.lower()
         elif name == "odbc_connect":
             raise ValueError(f"the store does not use ODBC: write the URL as {_EXAMPLE}")
@@ -90,4 +92,4 @@ def _encryption(options: dict[str, str]) -> str:
     mode = options.get("encryption", "request" if encrypt in _NO else "require")
     if mode not in _ENCRYPTION:
         raise ValueError(f"encryption must be one of {', '.join(_ENCRYPTION)}")
-    return mode
+    return "require" if encrypt in _YES else mode

@@ -1,6 +1,7 @@
 """Parse a MySQL URL, including the TLS options of the common clients."""
 
 import ssl
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -19,15 +20,20 @@ _IGNORED = {
 """Options of the application's URL that do not concern the store's connections."""
 _ALIASES = {
     "sslmode": "ssl_mode",
+    "sslaccept": "ssl_mode",
     "usessl": "ssl",
     "allowpublickeyretrieval": "allow_public_key_retrieval",
 }
-_SSL_ACCEPT = {"strict": "verify_identity", "accept_invalid_certs": "required"}
-"""Prisma's option `sslaccept`, which hosted services put in their URLs."""
+_NO_CHECK = {"ssl": "true", "ssl_verify_cert": "false"}
+_SHORTHANDS = {
+    "sslaccept": {"strict": {"ssl_mode": "verify_identity"}, "accept_invalid_certs": _NO_CHECK},
+}
+"""Values of other clients' options, and the options that they stand for."""
+_UNSAFE = ("allow_public_key_retrieval", "enable_cleartext_plugin")
 _OPTIONS = (
     *("ssl_mode", "ssl_ca", "ssl_capath", "ssl_cert", "ssl_key", "ssl", "ssl_disabled"),
     *("ssl_verify_cert", "ssl_verify_identity", "ssl_check_hostname"),
-    *("unix_socket", "connect_timeout", "allow_public_key_retrieval", "enable_cleartext_plugin"),
+    *("unix_socket", "connect_timeout", *_UNSAFE),
 )
 
 
@@ -42,10 +48,11 @@ class Url:
     ssl_mode: str
     connect_timeout: float | None
     options: dict[str, str]
+    enabled: frozenset[str]
 
     def flag(self, name: str) -> bool:
         """Return a boolean option; False if it is absent."""
-        return bool(_flag(self.options, name))
+        return name in self.enabled
 
     def tls(self) -> ssl.SSLContext | None:
         """Return the TLS context, reading its files; None if TLS is disabled."""
@@ -77,10 +84,11 @@ def parse(url: str) -> Url:
             "name a user and a database, with the user and password before the host, as in "
             "mysql://user@host/database"
         )
-    options = _options(parts.query)
-    ssl_mode = _ssl_mode(options)
-    _flag(options, "allow_public_key_retrieval")
-    if _flag(options, "enable_cleartext_plugin") and ssl_mode == "preferred":
+    given = _options(parts.query)
+    options = {name: values[-1] for name, values in given.items()}
+    ssl_mode = _ssl_mode(given)
+    enabled = frozenset(name for name in _UNSAFE if _flags(given, name) == {True})
+    if "enable_cleartext_plugin" in enabled and ssl_mode == "preferred":
         raise ValueError(
             "enable_cleartext_plugin sends the password as it is: set ssl_mode=verify_identity, or "
             "ssl_mode=disabled if the connection is protected otherwise"
@@ -93,6 +101,7 @@ def parse(url: str) -> Url:
         ssl_mode=ssl_mode,
         connect_timeout=connect_timeout(options.get("connect_timeout")),
         options=options,
+        enabled=enabled,
     )
 
 
@@ -105,44 +114,53 @@ def _host(text: str) -> tuple[str, int]:
     return parts.hostname or "localhost", port or _PORT
 
 
-def _options(query: str) -> dict[str, str]:
-    options = {}
+def _options(query: str) -> dict[str, list[str]]:
+    """Return all values of each option, under its own name."""
+    options: dict[str, list[str]] = {}
     for given, value in parse_qsl(query):
-        name = given.lower().replace("-", "_")
-        name = _ALIASES.get(name, name)
+        spelling = given.lower().replace("-", "_")
+        name = _ALIASES.get(spelling, spelling)
         if name in _OPTIONS:
-            options[name] = value
-        elif name == "sslaccept":
-            options["ssl_mode"] = _SSL_ACCEPT.get(value, value)
+            meaning = _SHORTHANDS.get(spelling, {}).get(value.lower(), {name: value})
+            for option, text in meaning.items():
+                options.setdefault(option, []).append(text)
         elif name not in _IGNORED:
             known = (*_OPTIONS, "prefix", "connections", "poll_interval")
             raise unknown_option(given, name, known)
     return options
 
 
-def _ssl_mode(options: dict[str, str]) -> str:
-    """Return the given mode, or the one that the other options imply."""
-    verify, identity = _flag(options, "ssl_verify_cert"), _flag(options, "ssl_verify_identity")
-    if identity is None:
-        identity = _flag(options, "ssl_check_hostname")
-    wanted, authority = _flag(options, "ssl"), "ssl_ca" in options or "ssl_capath" in options
-    if "ssl_mode" in options:
-        mode = options["ssl_mode"].lower().replace("-", "_")
-        if mode not in _MODES:
-            raise ValueError(f"ssl_mode must be one of {', '.join(_MODES)}")
-        return mode
-    if _flag(options, "ssl_disabled") or wanted is False:
+def _ssl_mode(options: Mapping[str, Sequence[str]]) -> str:
+    """Return the strictest mode that any option asks for."""
+    modes = [_mode(text) for text in options.get("ssl_mode", ())]
+    wanted, verify = _flags(options, "ssl"), _flags(options, "ssl_verify_cert")
+    identity = _flags(options, "ssl_verify_identity") | _flags(options, "ssl_check_hostname")
+    authority = "ssl_ca" in options or "ssl_capath" in options
+    demands = {"required": wanted, "verify_ca": verify, "verify_identity": identity}
+    demanded = [mode for mode, flags in demands.items() if True in flags]
+    disabled = modes or False in wanted or True in _flags(options, "ssl_disabled")
+    if set(modes) - {"disabled"}:
+        implied = "verify_ca" if authority and False not in verify else "preferred"
+    elif disabled and not demanded:
         return "disabled"
-    if verify is False:
-        return "required"
-    if wanted or authority or verify or identity:
-        return "verify_ca" if identity is False else "verify_identity"
-    return "required" if "ssl_cert" in options else "preferred"
+    elif False in verify:
+        implied = "required"
+    elif demanded or authority:
+        implied = "verify_ca" if False in identity else "verify_identity"
+    else:
+        implied = "required" if "ssl_cert" in options else "preferred"
+    return max([implied, *modes, *demanded], key=_MODES.index)
 
 
-def _flag(options: dict[str, str], name: str) -> bool | None:
-    if name not in options:
-        return None
-    if (value := _FLAGS.get(options[name].lower())) is None:
-        raise ValueError(f"{name} must be true or false")
-    return value
+def _mode(text: str) -> str:
+    mode = text.lower().replace("-", "_")
+    if mode not in _MODES:
+        raise ValueError(f"ssl_mode must be one of {', '.join(_MODES)}")
+    return mode
+
+
+def _flags(options: Mapping[str, Sequence[str]], name: str) -> set[bool]:
+    try:
+        return {_FLAGS[text.lower()] for text in options.get(name, ())}
+    except KeyError:
+        raise ValueError(f"{name} must be true or false") from None

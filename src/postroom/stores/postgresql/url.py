@@ -4,7 +4,7 @@ asyncpg sends every option that it does not know to the server as a setting, whi
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from configparser import ConfigParser
 from configparser import Error as ConfigError
 from contextlib import suppress
@@ -59,7 +59,7 @@ class ParsedUrl:
     hosts: tuple[tuple[str, int | None], ...]
     connect_timeout: float | None
     warnings: tuple[str, ...] = ()
-    """Security options from outside the URL that are not enforced."""
+    """Security options that are not enforced."""
 
     @property
     def dsn(self) -> str:
@@ -74,6 +74,11 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
         raise ValueError("expected a URL such as postgresql://host:5432/database")
     pairs = parse_qsl(match["query"] or "")
     options = {name: value for name, value in pairs if name not in _IGNORED}
+    for name, value in pairs:
+        if name in _UNSUPPORTED and value.lower() not in _UNSUPPORTED[name][0]:
+            options[name] = value  # a later, harmless value must not hide it
+        elif name == "ssl_min_protocol_version":
+            options[name] = max(options[name], value)
     warnings = tuple(_pop_unsupported(options, environ))
     if options.get("target_session_attrs", "any") not in _SESSION_ATTRS:
         raise ValueError(f"target_session_attrs must be one of {', '.join(_SESSION_ATTRS)}")
@@ -82,7 +87,10 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
         options[name] = ",".join(value for key, value in pairs if key == name)
     if fallback := options.pop("fallback_application_name", None):
         options.setdefault("application_name", fallback)
-    _normalize_tls(options, environ)
+    _normalize_tls(options, pairs, environ)
+    mode = options.get("sslmode", environ.get("PGSSLMODE"))
+    if "sslrootcert" in options and mode in {"allow", "prefer"}:
+        warnings += (f"sslrootcert has no effect with sslmode={mode}: set sslmode=verify-full",)
     hosts = _pop_hosts(options, match["hosts"] or "", environ)
     timeout = _pop_timeout(options)
     base = f"postgresql://{match['user'] or ''}{match['path'] or ''}"
@@ -120,18 +128,25 @@ def variable_of(option: str) -> str:
     return f"PG{option.replace('_', '').upper()}"
 
 
-def _normalize_tls(options: dict[str, str], environ: Mapping[str, str]) -> None:
+def _normalize_tls(
+    options: dict[str, str], pairs: Sequence[tuple[str, str]], environ: Mapping[str, str]
+) -> None:
     """Replace all ways to ask for TLS with one `sslmode`, the strictest of them."""
-    modes = [] if options.pop("requiressl", "0") == "0" else ["require"]
-    for name in ("ssl", "sslmode"):
-        if word := options.pop(name, "").lower().replace("_", "-"):
+    for name in ("requiressl", "ssl", "sslmode"):
+        options.pop(name, None)
+    modes = ["require" for name, value in pairs if name == "requiressl" and value != "0"]
+    for name, value in pairs:
+        if name in {"ssl", "sslmode"}:
+            word = value.lower().replace("_", "-")
             modes.append(_SSL_ALIASES.get(word, word))
             if modes[-1] not in _SSL_MODES:
                 raise ValueError(f"{name} must be one of {', '.join(_SSL_MODES)}")
     named = modes or "service" in options or environ.get("PGSSLMODE")
     if not named and environ.get("PGREQUIRESSL") == "1":
         modes.append("require")
-    inherited = "" if modes == ["disable"] else environ.get("PGSSLROOTCERT")
+    if not named and "sslrootcert" in options and "PGSERVICE" not in environ:
+        modes.append("verify-ca")  # in its default mode, asyncpg would ignore the file
+    inherited = "" if set(modes) == {"disable"} else environ.get("PGSSLROOTCERT")
     if options.get("sslrootcert", inherited) == "system":
         # Anyone can get a certificate from a public CA, so the host name has to be checked.
         options["sslrootcert"] = "system"

@@ -1,0 +1,66 @@
+"""When the security options of a database URL disagree, the weaker one never applies."""
+
+from itertools import permutations
+
+import pytest
+
+from postroom.stores.mssql import url as mssql
+from postroom.stores.mysql import url as mysql
+from postroom.stores.postgresql.url import parse_url
+
+
+def urls(scheme, options):
+    return [f"{scheme}://app@db/shop?{'&'.join(order)}" for order in permutations(options.split())]
+
+
+@pytest.mark.parametrize(
+    ("options", "mode"),
+    [
+        ("ssl-mode=REQUIRED ssl_verify_cert=true ssl_verify_identity=true", "verify_identity"),
+        ("ssl-mode=REQUIRED ssl_verify_cert=true", "verify_ca"),
+        ("ssl-mode=REQUIRED ssl_ca=ca.pem", "verify_ca"),
+        ("ssl-mode=REQUIRED sslaccept=strict", "verify_identity"),
+        ("ssl_mode=preferred ssl=true", "required"),
+        ("ssl_mode=disabled sslMode=VERIFY_CA", "verify_ca"),
+        ("ssl_verify_cert=false ssl_verify_identity=true", "verify_identity"),
+        ("ssl_verify_identity=false ssl_check_hostname=true", "verify_identity"),
+        ("ssl_disabled=true ssl_verify_cert=true", "verify_identity"),
+        ("ssl=true useSSL=false", "verify_identity"),
+    ],
+)
+def test_mysql_takes_the_strictest(options, mode):
+    assert {mysql.parse(url).ssl_mode for url in urls("mysql", options)} == {mode}
+
+
+def test_mysql_fetches_no_public_key_if_one_option_forbids_it():
+    for url in urls("mysql", "allow_public_key_retrieval=false allowPublicKeyRetrieval=true"):
+        assert not mysql.parse(url).flag("allow_public_key_retrieval")
+
+
+@pytest.mark.parametrize(
+    ("options", "mode"),
+    [
+        ("sslmode=verify-full sslmode=require", "verify-full"),
+        ("requiressl=1 requiressl=0", "require"),
+        ("sslrootcert=ca.pem", "verify-ca"),
+    ],
+)
+def test_postgresql_takes_the_strictest(options, mode):
+    for url in urls("postgresql", options):
+        assert parse_url(url, {}).options.get("sslmode") == mode
+
+
+def test_postgresql_reports_what_it_does_not_enforce():
+    for url in urls("postgresql", "channel_binding=require channel_binding=prefer"):
+        with pytest.raises(ValueError, match="cannot enforce"):
+            parse_url(url, {})
+    for url in urls("postgresql", "sslmode=prefer sslrootcert=ca.pem"):
+        assert "no effect" in parse_url(url, {}).warnings[0]
+
+
+def test_sql_server_encrypts_or_refuses():
+    for url in urls("mssql", "encryption=off Encrypt=yes TrustServerCertificate=yes"):
+        assert mssql.parse(url).encryption == "require"
+    for url in urls("mssql", "Encrypt=strict encrypt=no"):
+        with pytest.raises(ValueError, match="keep one"):
+            mssql.parse(url)
