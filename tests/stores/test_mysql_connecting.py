@@ -1,24 +1,29 @@
 """Lost connections, credentials, TLS and failover on MySQL and MariaDB."""
 
 import asyncio
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from datetime import timedelta
 from urllib.parse import urlsplit
 
 import asyncmy
+import pymysql
 import pytest
 
+from postroom import Inbox
+from postroom.connections import mysql_transactions
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.lab.servers import mysql
 from postroom.lab.servers.proxy import Proxy
+from postroom.outcome import Retry
+from postroom.store import Kept
 from postroom.stores.mysql import MysqlStore, Timeouts
 from postroom.stores.mysql.connection import MysqlConnection, log_in
 from postroom.testing.conformance.stage import message, sent
 from tests.certificates import certificates
-from tests.mysql import connect_arguments, query
+from tests.mysql import connect_arguments, database, query
 from tests.servers import missing
-from tests.stores.mysql import BOTH, SERVERS, stage_on, transaction
+from tests.stores.mysql import BOTH, SERVERS, script, stage_on, transaction
 from tests.stores.test_mysql_locking import expected, prepare, relay_and_operate
 
 FLAVOURS = [
@@ -214,6 +219,57 @@ async def test_text_survives_the_sessions_character_set(server, sql, empty_table
         assert entry.message == put
         assert await stage.settle(lanes, sent(entry)) == {entry.seq}
     assert query(url, "select actor from postroom_audit") == [(text,)]
+
+
+@pytest.mark.parametrize("server", BOTH)
+async def test_the_version_in_a_proxys_greeting_is_ignored(server, empty_tables, monkeypatch):
+    async def through_proxy(**options):
+        driver = await log_in(**options)
+        driver.server_version = "8.0.11"
+        return driver
+
+    monkeypatch.setattr("postroom.stores.mysql.server.log_in", through_proxy)
+
+    async with stage_on(empty_tables(server)) as stage:
+        assert len(await stage.lease()) == 64
+
+
+@pytest.mark.parametrize("server", BOTH)
+async def test_sessions_may_start_in_another_sql_dialect(server, empty_tables, monkeypatch):
+    url = empty_tables(server)
+    sql = f"set sql_mode = '{'ORACLE' if url.startswith('mariadb') else 'ANSI'}'"
+    after_login(monkeypatch, sql)
+    begin = mysql_transactions(lambda: pymysql.connect(**connect_arguments(url), init_command=sql))
+
+    with closing(begin):
+        assert Inbox(MysqlStore(url), "mail").apply(begin, "a", lambda _: None)
+    script(url, "delete from postroom_inbox")
+    with database(server.url) as empty:
+        script(empty, f"{sql}; {MysqlStore(empty).schema()}")
+        async with stage_on(empty) as stage:
+            assert await stage.store.diagnose() == []
+    async with stage_on(url) as stage, transaction(url, init_command=sql) as run:
+        store, later = stage.store, stage.clock.now() + timedelta(days=1)
+        assert await relay_and_operate(stage, await prepare(stage, 3)) == expected(3)
+        early = Retry(delay=timedelta(days=1), error="", blocks=False)
+        for statement in (
+            mark := store.mark("billing", "a", key="k"),
+            store.unmark(mark),
+            stage.insert(replace(message("timer", deliver_at=later), payload=b"")),
+            store.move(["timer"], later),
+            store.cancel(["timer"]),
+            store.start("billing", "a", 1, most=1),
+            store.advance("billing", "k", 1),
+            store.advance("billing", "k", 2, gapless_from=1),
+            store.passed("billing", "k", 2),
+            store.keep([Kept("billing", message("b", key="k"), early)]),
+            store.hurry("billing", "k"),
+            store.retain("billing", timedelta(days=1)),
+            await store.located(),
+        ):
+            assert await run(statement) == 1, statement.name
+        # ORACLE includes SIMULTANEOUS_ASSIGNMENT, which must not change the count.
+        assert await run(store.start("billing", "a", 1, most=1)) == 0
 
 
 @contextmanager

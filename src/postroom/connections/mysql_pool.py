@@ -167,7 +167,8 @@ async def _begin(connection: Any) -> Any:
         # With autocommit, each write after a swallowed deadlock would commit on its own.
         if connection.get_autocommit():
             await _result(connection.autocommit(False))  # noqa: FBT003 - its name varies
-        await mysql.steps(unwrapped(connection)).execute("BEGIN", {})
+        # With sql_mode=ORACLE, BEGIN opens a block.
+        await mysql.steps(unwrapped(connection)).execute("START TRANSACTION", {})
     except BaseException:
         _close(connection)
         raise

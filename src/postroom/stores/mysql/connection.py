@@ -56,15 +56,23 @@ class MysqlConnection:
         self._lock = {"prefix": prefix}
         self._timeouts = timeouts
         self._altering = False
-        self.version: str = driver.get_server_info().removeprefix("5.5.5-")
+        self.version = ""
+        self.mariadb = False
+
+    async def identify(self) -> None:
+        """Ask for the server's version: the greeting may be that of a proxy."""
+        # `init_connect` or a proxy may have replaced the character set of the handshake.
+        await self.execute("set names utf8mb4 collate utf8mb4_general_ci", None)
+        ((version,),) = (await self.execute("select version() limit 1", None)).rows
+        self.version = version.removeprefix("5.5.5-")
         self.mariadb = "mariadb" in self.version.lower()
 
     async def initialize(self) -> bool:
         """Configure the session; return whether the server is read-only."""
-        # `init_connect` or a proxy may have replaced the character set of the handshake.
-        await self.execute("set names utf8mb4 collate utf8mb4_general_ci", None)
+        # By itself, because the mode decides how the rest of a batch is parsed.
+        await self.execute(f"set session sql_mode = '{_SQL_MODE}'", None)
         result = await self.execute(
-            f"set session sql_mode = '{_SQL_MODE}', sql_notes = 0, sql_safe_updates = 0, "
+            "set session sql_notes = 0, sql_safe_updates = 0, "
             "sql_auto_is_null = 0, sql_select_limit = 18446744073709551615, sql_big_selects = 1, "
             f"autocommit = 1, completion_type = 0, {self._limits(self._timeouts.statement)}, "
             f"unique_checks = 1, wait_timeout = {_POOL_IDLE}; commit; "

@@ -117,6 +117,7 @@ class MysqlServer:
             driver = await self._log_in(host)
             try:
                 connection = MysqlConnection(driver, self._sql, self._prefix, self._timeouts)
+                await connection.identify()
                 self._require_version(connection)
                 return connection, await connection.initialize()
             except BaseException:
@@ -175,8 +176,8 @@ class MysqlServer:
             return self._url.tls()
         except OSError as error:
             raise StoreError(
-                f"{self.location}: cannot load the TLS files: {error}: check ssl_ca, ssl_cert and "
-                "ssl_key"
+                f"{self.location}: cannot load the TLS files: {error}: check ssl_ca, ssl_cert, "
+                "ssl_key and ssl_cipher"
             ) from error
 
     def _raise_if_certificate_refused(self, error: Exception) -> None:

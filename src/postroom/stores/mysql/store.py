@@ -114,7 +114,8 @@ class MysqlStore(PollingStore):
 
     def schema(self) -> str:
         """Return the SQL of all migrations, to be run manually."""
-        return migrations.script(self._migrations, self._sql["migrated"], begin="begin", now="null")
+        begin = "start transaction"  # with sql_mode=ORACLE, BEGIN opens a block
+        return migrations.script(self._migrations, self._sql["migrated"], begin=begin, now="null")
 
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from the migrations, and which are not transactional."""

@@ -9,6 +9,13 @@ from postroom.stores.polling.url_options import connect_timeout, unknown_option
 
 _PORT = 3306
 _MODES = ("disabled", "preferred", "required", "verify_ca", "verify_identity")
+_MODE_ALIASES = {
+    **dict.fromkeys(("disable", "none"), "disabled"),
+    **dict.fromkeys(("prefer", "allow"), "preferred"),
+    **dict.fromkeys(("require", "trust"), "required"),
+    "verifyca": "verify_ca",
+    **dict.fromkeys(("verify_full", "verifyfull"), "verify_identity"),
+}
 _FLAGS = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0"), False),
@@ -16,23 +23,40 @@ _FLAGS = {
 _IGNORED = {
     *("charset", "collation", "use_unicode", "binary_prefix", "reconnect", "autoreconnect"),
     *("servertimezone", "characterencoding", "useunicode", "connection_limit"),
+    *("init_command", "sql_mode", "time_zone", "timezone", "autocommit", "client_flag"),
+    *("read_timeout", "write_timeout", "readtimeout", "writetimeout", "socket_timeout"),
+    *("sockettimeout", "pool_timeout", "pool_size", "pool_name", "max_allowed_packet"),
+    *("local_infile", "allow_local_infile", "compress", "program_name", "use_pure", "buffered"),
+    *("parsetime", "loc", "interpolateparams", "multistatements", "multi_statements", "encoding"),
 }
 """Options of the application's URL that do not concern the store's connections."""
 _ALIASES = {
     "sslmode": "ssl_mode",
     "sslaccept": "ssl_mode",
+    "tls": "ssl",
+    "requiressl": "ssl",
+    "sslca": "ssl_ca",
+    "sslrootcert": "ssl_ca",
+    "verifyservercertificate": "ssl_verify_cert",
+    "ssl_verify_server_cert": "ssl_verify_identity",
+    "socket": "unix_socket",
     "usessl": "ssl",
     "allowpublickeyretrieval": "allow_public_key_retrieval",
 }
 _NO_CHECK = {"ssl": "true", "ssl_verify_cert": "false"}
-_SHORTHANDS = {
-    "sslaccept": {"strict": {"ssl_mode": "verify_identity"}, "accept_invalid_certs": _NO_CHECK},
+_FULL_CHECK = {"ssl_mode": "verify_identity"}
+_SHORTHANDS: Mapping[str, Mapping[str, Mapping[str, str]]] = {
+    "tls": {"true": _FULL_CHECK, "skip-verify": _NO_CHECK, "preferred": {"ssl_mode": "preferred"}},
+    "ssl": {'{"rejectunauthorized":true}': _FULL_CHECK, '{"rejectunauthorized":false}': _NO_CHECK},
+    "requiressl": {"false": {}},
+    "sslrootcert": {"system": _FULL_CHECK},
+    "sslaccept": {"strict": _FULL_CHECK, "accept_invalid_certs": _NO_CHECK},
 }
 """Values of other clients' options, and the options that they stand for."""
 _UNSAFE = ("allow_public_key_retrieval", "enable_cleartext_plugin")
 _OPTIONS = (
     *("ssl_mode", "ssl_ca", "ssl_capath", "ssl_cert", "ssl_key", "ssl", "ssl_disabled"),
-    *("ssl_verify_cert", "ssl_verify_identity", "ssl_check_hostname"),
+    *("ssl_verify_cert", "ssl_verify_identity", "ssl_check_hostname", "ssl_cipher"),
     *("unix_socket", "connect_timeout", *_UNSAFE),
 )
 
@@ -69,6 +93,8 @@ class Url:
             context.load_default_certs()
         if "ssl_cert" in options:
             context.load_cert_chain(options["ssl_cert"], options.get("ssl_key"))
+        if "ssl_cipher" in options:
+            context.set_ciphers(options["ssl_cipher"])
         return context
 
 
@@ -148,12 +174,13 @@ def _ssl_mode(options: Mapping[str, Sequence[str]]) -> str:
     elif demanded or authority:
         implied = "verify_ca" if False in identity else "verify_identity"
     else:
-        implied = "required" if "ssl_cert" in options else "preferred"
+        implied = "required" if options.keys() & {"ssl_cert", "ssl_cipher"} else "preferred"
     return max([implied, *modes, *demanded], key=_MODES.index)
 
 
 def _mode(text: str) -> str:
     mode = text.lower().replace("-", "_")
+    mode = _MODE_ALIASES.get(mode, mode)
     if mode not in _MODES:
         raise ValueError(f"ssl_mode must be one of {', '.join(_MODES)}")
     return mode
