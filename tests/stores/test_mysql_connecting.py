@@ -354,3 +354,33 @@ async def test_the_store_follows_the_writable_host(flavour):
             query(second.url, "set global read_only = 0")
             await stage.lease("three")
             assert len((await stage.store.stats()).relays) == 2
+
+
+@pytest.mark.parametrize("flavour", FLAVOURS)
+async def test_every_kind_of_read_only_host_is_skipped(flavour):
+    with own_server(flavour) as reader, own_server(flavour) as writer:
+        for server in (reader, writer):
+            script(server.url, MysqlStore(server.url).schema())
+        both = reader.url.replace("/postroom", f",127.0.0.1:{writer.port}/postroom")
+
+        async def check():
+            async with stage_on(both) as stage:
+                assert len(await stage.lease()) == 64
+            async with stage_on(reader.url) as stage:
+                with pytest.raises(StoreUnavailable, match="read-only"):
+                    await stage.lease()
+
+        if flavour == "mysql":
+            query(reader.url, "alter database postroom read only = 1")
+            await check()
+            query(reader.url, "alter database postroom read only = 0")
+        settings = reader.settings
+        for name, value in [
+            ("innodb-read-only", "ON"),
+            ("transaction-read-only", "ON"),
+            ("innodb-force-recovery", "4" if flavour == "mysql" else "5"),
+        ]:
+            reader.stop()
+            reader.settings = {**settings, name: value}
+            reader.start()
+            await check()

@@ -10,7 +10,7 @@ import pytest
 
 from postroom.drivers import open_store
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
-from postroom.lab.servers.postgresql import PostgresqlServer, installed, own
+from postroom.lab.servers.postgresql import PostgresqlServer, any_server, installed, own
 from postroom.stores.postgresql.url import parse_url
 from tests.certificates import certificates
 from tests.servers import missing
@@ -130,11 +130,36 @@ async def test_the_password_callback_is_called_for_each_connection(secured, asyn
 
 
 @pytest.mark.both_loops
-async def test_a_silent_host_is_skipped(ground):
+@pytest.mark.parametrize(
+    "role", ["&target_session_attrs=read-write", pytest.param("", marks=pytest.mark.soak)]
+)
+async def test_a_silent_host_is_skipped(ground, role):
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = ground.url.replace("@", f"@127.0.0.1:{silent.getsockname()[1]},")
 
-        await connect(f"{url}?target_session_attrs=read-write&connect_timeout=2")
+        await connect(f"{url}?connect_timeout=2{role}")
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("standby", [True, False])
+async def test_a_read_only_host_is_used_only_if_no_other_can_write(standby):
+    if not installed():
+        missing("PostgreSQL")
+    settings = {} if standby else {"default_transaction_read_only": "on"}
+    writer, reader = any_server(), any_server(settings=settings)
+    url = writer.url.replace("@", f"@127.0.0.1:{reader.port},")
+    try:
+        writer.start()
+        reader.follow(writer) if standby else reader.start()
+
+        async with closing_driver(open_store(url)) as store:
+            await store.open()
+            assert await store.migrate()
+        writer.stop()
+        await connect(url)
+    finally:
+        reader.remove()
+        writer.remove()
 
 
 async def test_no_primary_is_an_outage(ground):

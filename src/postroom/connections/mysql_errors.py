@@ -17,7 +17,8 @@ _CONFLICTS = {
     3572: "a row is locked by another transaction",
 }
 _READ_ONLY = dict.fromkeys(
-    (1290, 1792, 1836), "the database is read-only: a replica, or a primary that was demoted"
+    (1015, 1036, 1290, 1792, 1836, 1874, 1881, 3989),
+    "the database is read-only: a replica, or a primary that was demoted",
 )
 _FULL = dict.fromkeys((1021, 1114, 3675), "the disk of the database is full: free some space")
 _LOST = {

@@ -18,6 +18,10 @@ from postroom.stores.polling.server import Mode, Result, Timeouts
 from postroom.stores.polling.transaction import repeated
 
 _READ_ONLY = 1290
+_REFUSE_WRITES = (
+    *("read_only", "innodb_read_only", "innodb_force_recovery"),
+    *("transaction_read_only", "tx_read_only"),
+)
 _IN_LIST = re.compile(r"\bin :(\w+)")
 _MIGRATION_LOCK = "concat('postroom:', sha2(concat(database(), '.', :prefix), 256))"
 _SQL_MODE = "STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION"
@@ -59,6 +63,11 @@ class MysqlConnection:
         self.version = ""
         self.mariadb = False
 
+    @property
+    def version_numbers(self) -> tuple[int, ...]:
+        """The server's major, minor and patch version."""
+        return tuple(map(int, re.findall(r"\d+", self.version)[:3]))
+
     async def identify(self) -> None:
         """Ask for the server's version: the greeting may be that of a proxy."""
         # `init_connect` or a proxy may have replaced the character set of the handshake.
@@ -67,19 +76,29 @@ class MysqlConnection:
         self.version = version.removeprefix("5.5.5-")
         self.mariadb = "mariadb" in self.version.lower()
 
-    async def initialize(self) -> bool:
-        """Configure the session; return whether the server is read-only."""
+    async def initialize(self) -> None:
+        """Configure the session."""
         # By itself, because the mode decides how the rest of a batch is parsed.
         await self.execute(f"set session sql_mode = '{_SQL_MODE}'", None)
-        result = await self.execute(
+        await self.execute(
             "set session sql_notes = 0, sql_safe_updates = 0, "
             "sql_auto_is_null = 0, sql_select_limit = 18446744073709551615, sql_big_selects = 1, "
             f"autocommit = 1, completion_type = 0, {self._limits(self._timeouts.statement)}, "
             f"unique_checks = 1, wait_timeout = {_POOL_IDLE}; commit; "
-            "set session transaction isolation level read committed; select @@read_only",
+            "set session transaction isolation level read committed",
             None,
         )
-        return _is_on(result.rows[0][0])
+
+    async def is_read_only(self) -> bool:
+        """Return whether the server, the session or the database refuses writes."""
+        # Not a SELECT, which fails on a variable that this version lacks.
+        names = {"names": list(_REFUSE_WRITES)}
+        result = await self.execute("show variables where variable_name in :names", names)
+        if any(_is_on(value) for _, value in result.rows):
+            return True
+        if self.mariadb or self.version_numbers < (8, 0, 22):
+            return False
+        return bool((await self.execute(self._sql["read-only-database"], {})).rows)
 
     async def begin(self, mode: Mode, timeout: timedelta) -> None:
         """Begin a transaction, which the server ends if this process freezes in it."""
@@ -179,5 +198,5 @@ def _whole_seconds(timeout: timedelta) -> int:
 
 
 def _is_on(value: object) -> bool:
-    """Interpret `read_only`, which newer versions of MariaDB report as text."""
-    return value not in {0, "OFF"}
+    """Interpret a variable, which may be reported as a number or as text."""
+    return value not in {0, "0", "OFF"}

@@ -580,6 +580,10 @@ where table_schema = database() and engine <> 'InnoDB' and table_name in (
     'postroom_outbox', 'postroom_inbox', 'postroom_lane', 'postroom_relay', 'postroom_version'
 );
 
+-- name: read-only-database
+select 1 from information_schema.schemata_extensions
+where schema_name = database() and locate('READ ONLY=1', options) > 0;
+
 -- name: catalog-tables
 select t.table_name, t.engine, e.transactions
 from information_schema.tables as t left join information_schema.engines as e on e.engine = t.engine

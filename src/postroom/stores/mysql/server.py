@@ -1,7 +1,6 @@
 """Open connections, with TLS and failover between hosts, and classify errors by number."""
 
 import asyncio
-import re
 import ssl
 from collections.abc import Mapping
 from typing import Any
@@ -119,7 +118,8 @@ class MysqlServer:
                 connection = MysqlConnection(driver, self._sql, self._prefix, self._timeouts)
                 await connection.identify()
                 self._require_version(connection)
-                return connection, await connection.initialize()
+                await connection.initialize()
+                return connection, len(self._hosts) > 1 and await connection.is_read_only()
             except BaseException:
                 driver.close()
                 raise
@@ -190,7 +190,7 @@ class MysqlServer:
 
     def _require_version(self, connection: MysqlConnection) -> None:
         name, oldest = _OLDEST[connection.mariadb]
-        if tuple(map(int, re.findall(r"\d+", connection.version)[:3])) < oldest:
+        if connection.version_numbers < oldest:
             raise StoreError(
                 f"{self.location} runs {name} {connection.version}, and Postroom needs "
                 f"{'.'.join(map(str, oldest))} or newer: upgrade the server"

@@ -4,7 +4,7 @@ import asyncio
 import logging
 import os
 import ssl
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -17,6 +17,8 @@ from postroom.stores.postgresql.url import ParsedUrl, parse_url, variable_of
 
 _log = logging.getLogger(__name__)
 
+_Host = tuple[str, int | None]
+_IF_WRITABLE = "select where current_setting('transaction_read_only') = 'off'"
 _DEFAULT_PORT = 5432
 _TLS_FILES = ("sslrootcert", "sslcert", "sslkey", "sslcrl")
 _SAME_ON_ALL_HOSTS = (
@@ -65,19 +67,58 @@ class Connector:
         silent one. So the list is rotated until each host has been first.
         """
         count = len(self._url.hosts)
+        if count > 1 and not self._url.names_role:
+            return await self._prefer_writable(arguments)
         first = self._first
         for _ in range(count - 1):
             try:
-                return await self._attempt(first, arguments)
+                return await self._attempt(self._rotated(first), arguments)
             except _SAME_ON_ALL_HOSTS:
                 raise
             except (TimeoutError, asyncpg.PostgresError):
                 first = self._first = (first + 1) % count
-        return await self._attempt(first, arguments)
+        return await self._attempt(self._rotated(first), arguments)
 
-    async def _attempt(self, first: int, arguments: Mapping[str, Any]) -> Any:
+    async def _prefer_writable(self, arguments: Mapping[str, Any]) -> Any:
+        """Connect to a writable host, or else to a read-only one, which can serve queries."""
+        read_only: list[Any] = []
+        failures: list[Exception] = []
+        try:
+            for host in self._rotated(self._first):
+                try:
+                    connection, writable = await self._inspect(host, arguments)
+                except (OSError, asyncpg.PostgresError) as error:
+                    if isinstance(error, _SAME_ON_ALL_HOSTS) and not read_only:
+                        raise
+                    failures.append(error)
+                    continue
+                if writable:
+                    self._first = self._url.hosts.index(host)
+                    return connection
+                read_only.append(connection)
+            if not read_only:
+                raise failures[-1]
+            return read_only.pop(0)
+        finally:
+            for connection in read_only:
+                connection.terminate()
+
+    async def _inspect(self, host: _Host, arguments: Mapping[str, Any]) -> tuple[Any, bool]:
+        """Return a connection to the host, and whether it can write."""
+        async with asyncio.timeout(self._timeout):
+            connection = await self._attempt([host], arguments)
+            try:
+                # `execute` prepares no statement, which a pooler may not support.
+                return connection, await connection.execute(_IF_WRITABLE) == "SELECT 1"
+            except BaseException:
+                connection.terminate()
+                raise
+
+    def _rotated(self, first: int) -> Sequence[_Host]:
+        return self._url.hosts[first:] + self._url.hosts[:first]
+
+    async def _attempt(self, hosts: Sequence[_Host], arguments: Mapping[str, Any]) -> Any:
         options = self._url.options
-        hosts = self._url.hosts[first:] + self._url.hosts[:first]
         ports = [port for _, port in hosts]
         system = options.get("sslrootcert") == "system"
         login = await self._login()

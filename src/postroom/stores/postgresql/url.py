@@ -58,6 +58,8 @@ class ParsedUrl:
     options: Mapping[str, str] = field(repr=False)
     hosts: tuple[tuple[str, int | None], ...]
     connect_timeout: float | None
+    names_role: bool = False
+    """Whether `target_session_attrs` is set, here or elsewhere."""
     warnings: tuple[str, ...] = ()
     """Security options that are not enforced."""
 
@@ -94,8 +96,15 @@ def parse_url(url: str, environ: Mapping[str, str]) -> ParsedUrl:
     hosts = _pop_hosts(options, match["hosts"] or "", environ)
     timeout = _pop_timeout(options)
     base = f"postgresql://{match['user'] or ''}{match['path'] or ''}"
+    service = _service(options.get("service") or environ.get("PGSERVICE"), environ)
+    names_role = "target_session_attrs" in {*options, *service} or "PGTARGETSESSIONATTRS" in environ
     return ParsedUrl(
-        base=base, options=options, hosts=hosts, connect_timeout=timeout, warnings=warnings
+        base=base,
+        options=options,
+        hosts=hosts,
+        connect_timeout=timeout,
+        names_role=names_role,
+        warnings=warnings,
     )
 
 
