@@ -22,6 +22,13 @@ A publication cannot filter by route or state, because those columns have user-d
 """
 STALL = timedelta(minutes=10)
 """How long a connector may leave a message unconfirmed; by default it confirms once a minute."""
+RESTORED = (
+    "the connector resumed at a position beyond the server's write-ahead log, as after a "
+    "restore from a backup, so it skips messages"
+)
+"""The `ReplicationStatus.problem` that waiting does not resolve."""
+LOG_RECORD_HEADER = 24
+"""No log record has fewer bytes, and some clients name a position one byte after the last."""
 _TOPIC = re.compile(r"(?!\.\.?$)[A-Za-z0-9._-]{1,249}")
 
 
@@ -75,7 +82,7 @@ class Replicating(Protocol):
         ...
 
     async def replication_status(self) -> ReplicationStatus:
-        """Inspect the server, the publication and the slot; changes nothing."""
+        """Inspect the server, the publication and the slot; changes none of them."""
         ...
 
     async def has_publication(self) -> bool:

@@ -1,15 +1,20 @@
 """What the store concludes from a replication slot, with pg_recvlogical as the connector."""
 
+import asyncio
 import signal
 import subprocess
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
 import psycopg
+import psycopg2
 import pytest
+from psycopg2.extras import LogicalReplicationConnection
 
 from postroom import Message, Route, Routes, SyncOutbox
+from postroom.errors import OperationError
 from postroom.lab.servers import postgresql
-from postroom.operations.debezium import setup_sql
+from postroom.operations.debezium import connector, setup_sql, wait_until_published
 from postroom.stores.postgresql import PostgresqlStore
 from tests.servers import Server, needed
 from tests.waiting import until
@@ -56,6 +61,11 @@ class Slot:
 
     async def _has_reader(self):
         return (await self.store.replication_status()).reader
+
+    async def heartbeat(self):
+        config = connector(await self.store.replication_source(), None)["config"]
+        for _ in range(2):
+            self.connection.execute(config["heartbeat.action.query"])
 
     async def problem(self):
         return (await self.store.replication_status()).problem
@@ -160,3 +170,52 @@ async def test_only_confirmed_rows_are_pruned_and_a_stalled_reader_is_reported(s
     assert [await slot.prune(), await slot.prune()] == [1, 0]
     assert "has not confirmed a message" in await slot.problem()
     assert (await slot.store.replication_status()).lag_bytes > 0
+
+
+@pytest.mark.parametrize(
+    ("check", "confirms"), [("problem", False), ("prune", True), ("heartbeat", False)]
+)
+async def test_a_position_beyond_the_log_is_reported_until_it_is_repaired(slot, check, confirms):
+    run = slot.connection.execute
+    setup = setup_sql(await slot.store.replication_source())
+    run(setup)
+    slot.create()
+    offset = (await slot.store.replication_status()).position + 1_000_000
+    slot.put()
+
+    def holds(condition):
+        logical = "pg_replication_slots where slot_type = 'logical'"
+        return run(f"select {condition} from {logical}").fetchone()[0]  # noqa: S608
+
+    # After a restore, a connector resumes at the offset that it has from before.
+    client = psycopg2.connect(slot.server.url, connection_factory=LogicalReplicationConnection)
+    with closing(client), client.cursor() as cursor:
+        options = {"proto_version": "1", "publication_names": slot.name}
+        cursor.start_replication(slot.name, start_lsn=0 if confirms else offset, options=options)
+        if confirms:
+            cursor.send_feedback(flush_lsn=offset, force=True)
+            await until(lambda: holds("confirmed_flush_lsn > pg_current_wal_insert_lsn()"))
+        await getattr(slot, check)()
+    await until(lambda: holds("not active"))
+    run("select pg_logical_emit_message(true, 'test', repeat('x', 2000000))")
+    await slot.read(confirm=True)
+
+    async def advanced():
+        assert await slot.prune() == 0
+        return holds("age(catalog_xmin) < (select min(age(xmin)) from postroom_outbox)")
+
+    await until(advanced)
+    assert await slot.prune() == 0
+    assert "beyond" in await slot.problem()
+    with pytest.raises(OperationError, match="beyond"):
+        await asyncio.wait_for(wait_until_published(slot.store), 30)
+
+    slot.reader.kill()
+    slot.reader.wait()
+    await until(lambda: holds("not active"))
+    run("select pg_drop_replication_slot(slot_name) from pg_replication_slots")
+    run(f"drop publication {slot.name}; {setup}")
+    slot.create()
+    await slot.read(confirm=True)
+    await slot.heartbeat()
+    assert await slot.problem() is None

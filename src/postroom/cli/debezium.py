@@ -12,6 +12,7 @@ from postroom.cli.filters import parse_duration
 from postroom.cli.output import echo, eprint, print_json
 from postroom.cli.runtime import examples, opened, run
 from postroom.doctor import external_broker
+from postroom.errors import OperationError
 from postroom.external import Replicating
 from postroom.operations.debezium import (
     connector,
@@ -99,6 +100,8 @@ async def _wait(store: Replicating, limit: timedelta) -> None:
     try:
         async with asyncio.timeout(limit.total_seconds()):
             await wait_until_published(store)
+    except OperationError as error:
+        raise CommandFailed(Exit.PROBLEM, error.problem, fix=error.fix) from error
     except TimeoutError:
         status = await store.replication_status()
         why = status.problem or f"it is {status.lag_bytes} bytes of write-ahead log behind"

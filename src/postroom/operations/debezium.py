@@ -5,8 +5,8 @@ import re
 from typing import Any
 
 from postroom.app import Postroom
-from postroom.errors import SettingsError
-from postroom.external import Replicating, ReplicationSource
+from postroom.errors import OperationError, SettingsError
+from postroom.external import LOG_RECORD_HEADER, RESTORED, Replicating, ReplicationSource
 
 PASSWORD = "${env:DEBEZIUM_PASSWORD}"  # noqa: S105 - a reference that Kafka Connect resolves
 _POLL_INTERVAL = 0.25
@@ -64,7 +64,7 @@ def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
         ),
         # Without traffic the slot would not advance, and the server would keep its whole log.
         "heartbeat.interval.ms": "10000",
-        "heartbeat.action.query": "select pg_logical_emit_message(true, 'postroom', '')",
+        "heartbeat.action.query": _heartbeat(source.name),
         "message.prefix.exclude.list": ".*",
         "extended.headers.enabled": "false",
         "errors.tolerance": "none",
@@ -78,6 +78,22 @@ def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
         **_transforms(outbox),
     }
     return {"name": source.name, "config": config}
+
+
+def _heartbeat(slot: str) -> str:
+    """Return a query that writes to the log, and flags a connector that resumed beyond its end.
+
+    The flag is a slot that retains no log: any connector may create it, and any role can see it.
+    """
+    return (
+        "select pg_logical_emit_message(true, 'postroom', ''), "  # noqa: S608
+        f"(select pg_create_physical_replication_slot('{slot}_skip') "
+        "from pg_replication_slots join pg_stat_activity on pid = active_pid "
+        f"where slot_name = '{slot}' "
+        "and cast(substring(query from '^START_REPLICATION .* LOGICAL ([0-9A-F/]+)') as pg_lsn) "
+        f"- pg_current_wal_insert_lsn() > {LOG_RECORD_HEADER} "
+        f"and not exists (select from pg_replication_slots where slot_name = '{slot}_skip'))"
+    )
 
 
 def _transforms(outbox: str | None) -> dict[str, str]:
@@ -140,18 +156,20 @@ def removal_sql(source: ReplicationSource, published: int) -> str:
     drop publication if exists {source.name};
     update {table} set error = null where seq <= {published} and {marked};
     perform pg_drop_replication_slot(slot_name) from pg_replication_slots
-        where slot_name = '{source.name}';
+        where slot_name in ('{source.name}', '{source.name}_skip');
 end $postroom$;"""  # noqa: S608
 
 
 async def wait_until_published(store: Replicating) -> None:
     """Return once the connector has confirmed everything that was committed before this call.
 
-    Waits for a connector that is starting.
+    Waits for a connector that is starting. Raises OperationError if it has skipped messages.
     """
     reader, target = None, 0
     while True:
         status = await store.replication_status()
+        if status.problem == RESTORED:
+            raise OperationError(status.problem, fix=status.fix)
         if status.problem is not None or status.confirmed is None:
             reader = None
         elif status.reader != reader:

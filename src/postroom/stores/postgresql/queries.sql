@@ -1149,6 +1149,16 @@ select source.name,
         from pg_publication join pg_publication_tables as published using (pubname)
         where pubname = source.name and schemaname = source.schema and tablename = source.relation
     ) as publishes,
+    (select oid from pg_publication where pubname = source.name) as publication,
+    pg_is_in_recovery() as standby,
+    has_table_privilege('postroom_audit', 'select') as reads_audit,
+    exists (select from pg_replication_slots where slot_name = source.name || '_skip') as flagged,
+    (
+        select cast(
+            cast(substring(query from '^START_REPLICATION .* LOGICAL (\w+/\w+)') as pg_lsn) - '0/0'
+            as bigint
+        ) from pg_stat_activity where pid = slot.active_pid
+    ) as requested,
     slot.slot_name is not null as has_slot,
     slot.wal_status = 'lost' as lost,
     slot.active_pid as reader,

@@ -4,7 +4,13 @@ import os
 from typing import Any
 
 from postroom._clock import span, span_micros
-from postroom.external import STALL, ReplicationSource, ReplicationStatus
+from postroom.external import (
+    LOG_RECORD_HEADER,
+    RESTORED,
+    STALL,
+    ReplicationSource,
+    ReplicationStatus,
+)
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.postgresql.url import parse_url
 from postroom.stores.sql.admin import record
@@ -14,11 +20,17 @@ _ROW_FILTERS = 150000
 _PORT = 5432
 _OBSERVED = "observe"
 """The audit action that records where the slot stood when a prune first saw its reader."""
+_SKIPPED = "skip"
+"""The audit action that records a position beyond the log, which shows only until the log grows."""
 _SQL = "run the output of `postroom debezium --sql`"
 _RESEND = "it then publishes all retained messages of external routes"
 _NEW_SLOT = (
     "The slot would skip the messages put meanwhile, so stop the connector first, and drop the "
     f"slot with pg_drop_replication_slot before you restart it; {_RESEND}"
+)
+_RESET = (
+    "stop the connector, delete its offsets in Kafka Connect, drop the publication {0} and the "
+    f"slots whose names start with that, {_SQL}, and resume the connector; {_RESEND}"
 )
 
 
@@ -44,7 +56,8 @@ async def source(tx: Transaction, dsn: str) -> ReplicationSource:
 async def status(tx: Transaction) -> ReplicationStatus:
     """Return the slot's position, and the first reason why nothing is published."""
     (row,) = await tx.rows("replication-status")
-    problem, fix = _server_problem(row) or _slot_problem(row) or (None, "")
+    skipped = await _skipped(tx, row)
+    problem, fix = _server_problem(row) or skipped or _slot_problem(row) or (None, "")
     if problem is None and await tx.value(
         "replication-stalled", stall=span_micros(STALL), horizon=row["horizon"]
     ):
@@ -54,9 +67,41 @@ async def status(tx: Transaction) -> ReplicationStatus:
         problem=problem,
         fix=fix,
         position=row["position"],
-        confirmed=row["confirmed"],
+        confirmed=None if skipped else row["confirmed"],
         reader=row["reader"],
     )
+
+
+async def record_skip(tx: Transaction, actor: str = "postroom") -> None:
+    """Record, once for each publication, that the connector is beyond the log."""
+    (row,) = await tx.rows("replication-status")
+    if _beyond_log(row) and not await _skip_recorded(tx, row):
+        await record(tx, _SKIPPED, actor, _skip_detail(row), 0)
+
+
+async def _skipped(tx: Transaction, row: Any) -> tuple[str, str] | None:
+    if row["flagged"] or _beyond_log(row) or await _skip_recorded(tx, row):
+        return RESTORED, _RESET.format(row["name"])
+    return None
+
+
+def _beyond_log(row: Any) -> bool:
+    # A slot that a standby copies from its primary may be ahead of the replay.
+    if row["confirmed"] is None or (row["standby"] and row["reader"] is None):
+        return False
+    # Debezium asks to start at its offset, but may confirm it only once the log has passed it.
+    offset = max(row["confirmed"], row["requested"] or 0)
+    return bool(0 < row["position"] < offset - LOG_RECORD_HEADER)
+
+
+async def _skip_recorded(tx: Transaction, row: Any) -> bool:
+    detail = await tx.value("last-detail", action=_SKIPPED) if row["reads_audit"] else None
+    return detail == _skip_detail(row)
+
+
+def _skip_detail(row: Any) -> str:
+    # A new slot looks like the old one, so the id of a new publication shows the repair.
+    return f"slot {row['name']} was beyond the log, with publication {row['publication']}"
 
 
 def _server_problem(row: Any) -> tuple[str, str] | None:
@@ -108,6 +153,10 @@ async def confirmed_horizon(tx: Transaction, *, actor: str, dry_run: bool) -> in
     if not await tx.value("has-publication"):
         return None  # most prunes need no access to the replication views
     (row,) = await tx.rows("replication-status")
+    if await _skipped(tx, row):
+        if not dry_run:
+            await record_skip(tx, actor)
+        return None
     if _server_problem(row) or _slot_problem(row):
         return None
     reader = f"slot {row['name']}, read by process {row['reader']}, at position "

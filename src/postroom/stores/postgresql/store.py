@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Collection, Mapping, MutableMapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -14,7 +15,7 @@ from postroom._clock import Clock, SystemClock, from_micros, to_micros
 from postroom.connections.sqlstates import sqlstate
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.external import ReplicationSource, ReplicationStatus
+from postroom.external import RESTORED, ReplicationSource, ReplicationStatus
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled
@@ -208,8 +209,12 @@ class PostgresqlStore(SqlStore):
         return await self._database.read(lambda tx: replication.source(tx, self.dsn))
 
     async def replication_status(self) -> ReplicationStatus:
-        """Inspect the server, the publication and the slot; changes nothing."""
-        return await self._database.read(replication.status, slow=True)
+        """Inspect the server, the publication and the slot; audit a slot that is beyond the log."""
+        status = await self._database.read(replication.status, slow=True)
+        if status.problem == RESTORED:
+            with suppress(StoreError):  # the role may only be allowed to read
+                await self._database.write(replication.record_skip)
+        return status
 
     async def has_publication(self) -> bool:
         """Return whether the connector's publication exists."""
