@@ -222,3 +222,17 @@ def test_errors_are_classified_and_redacted():
 def test_migration_tools_refuse_sql_server():
     with pytest.raises(SettingsError, match=r"not mssql.*postroom init"):
         tables_for("mssql")
+
+
+def test_a_database_that_cannot_be_opened_is_not_called_a_wrong_password():
+    text = "[28000] Login failed. (18456) (SQLDriverConnect); [28000] Cannot open database. (4060)"
+
+    assert mssql_errors.number(pyodbc.InterfaceError("28000", text)) == 4060
+    assert "cannot be opened" in outage(pymssql.OperationalError((18456, b"Login failed")))
+
+
+@pytest.mark.parametrize("number", [615, 927, 952, 988, 4221, 10930, 10936, 40143, 40540])
+def test_a_busy_or_recovering_database_is_an_outage(number):
+    for error in (pymssql.OperationalError((number, b"later")), odbc_error("42000", number)):
+        assert outage(error)
+        assert is_transient(error)

@@ -226,11 +226,20 @@ def test_session_and_transaction_statements_are_valid(checker):
     assert results["STATE"] == [["int", "int"]]
 
 
+def test_tables_whose_locked_rows_are_skipped_have_no_page_locks():
+    tables = set(re.findall(r"(postroom_\w+) as \w+ with \(.*readpast", "\n".join(SQL.values())))
+
+    assert tables
+    for table in tables:
+        assert f"all on {table} set (allow_page_locks = off)" in MssqlStore(URL).schema()
+
+
 def test_the_migration_is_valid_with_the_longest_prefix(checker):
-    (migration,) = load_migrations("postroom.stores.mssql", "p" * 100)
+    migration, *later = load_migrations("postroom.stores.mssql", "p" * 100)
     fresh = Checker(checker._parse)
 
-    fresh.check(migration.blocking_sql)
+    for step in (migration, *later):
+        fresh.check(step.blocking_sql)
 
     assert len(fresh.tables) == len(checker.tables)
     assert len(drops(MssqlStore(URL))) == migration.sql.count("create table") + 1

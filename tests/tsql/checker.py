@@ -183,6 +183,9 @@ class _Batch:
     def _alter_table(self, node):
         self._table(_name(node["SchemaObjectName"]))
 
+    def _alter_index(self, node):
+        self._table(_name(node["OnName"]))
+
     def _drop(self, node):
         known = self.checker.tables if "Table" in node["is"] else self.checker.sequences
         for name in map(_name, node["Objects"]):
@@ -269,6 +272,10 @@ class _Batch:
         sources = self._from(node, []) or self._sources(node["Target"], [], {})
         name = _name(node["Target"]["SchemaObject"])
         require(name in sources, f"the target {name} is not in FROM")
+        for table in _nodes(node, skip=_is_subquery):
+            if table.get("TableHints") and name == (table["Alias"] or {}).get("Value"):
+                columns = any(hint.get("ColumnValues") for hint in table["TableHints"])
+                require(not columns, "FORCESEEK on a target takes no parameters")
         for one in node.get("SetClauses", ()):
             target = self._kind(one["Column"], [{name: sources[name]}])
             _same(target, self._kind(one["NewValue"], [sources]))
@@ -279,6 +286,7 @@ class _Batch:
         "CreateTableStatement": _create_table,
         "CreateIndexStatement": _create_index,
         "AlterTableSetStatement": _alter_table,
+        "AlterIndexStatement": _alter_index,
         "DropTableStatement": _drop,
         "DropSequenceStatement": _drop,
         "DeclareVariableStatement": _declare,

@@ -9,16 +9,20 @@ NO_SAVEPOINT = (3903, 6401)
 _PACKAGES = {"pymssql", "pyodbc"}
 _ODBC_NUMBER = re.compile(r"\((\d+)\) \(SQL\w+\)(?:$|; \[)")
 """pyodbc has no attribute for the number: it appends it, and the ODBC function, to the message."""
+_CANNOT_OPEN, _LOGIN_FAILED = 4060, 18456
 _NOT_REACHED, _TIMED_OUT, _DEAD = 20009, 20003, 20047
 """FreeTDS numbers, which also stand for the same failures of an ODBC driver."""
 _ODBC_STATES = {"08001": _NOT_REACHED, "HYT00": _TIMED_OUT, "HYT01": _TIMED_OUT}
+_ABORTED = (3947, 3948, 3960, 3966, 41301, 41302, 41305, 41325, 41839)
 _CONFLICTS = {
     1205: "deadlock: the transaction was rolled back",
     1222: "lock timeout: look for a transaction that stays open",
-    3960: "serialization failure: the transaction was rolled back",
+    **dict.fromkeys(_ABORTED, "serialization failure: the transaction was rolled back"),
     3961: "a table was altered during the transaction",
 }
-_READ_ONLY = {3906: "the database is read-only: a replica, or a primary that was demoted"}
+_READ_ONLY = dict.fromkeys(
+    (652, 978, 3906, 3908), "the database is read-only: a replica, or a primary that was demoted"
+)
 _FULL = dict.fromkeys(
     (1101, 1105, 9002, 40544), "the disk or the log of the database is full: free some space"
 )
@@ -28,22 +32,28 @@ _LOST = {
     6005: "the database is shutting down",
     _TIMED_OUT: "the database did not respond in time",
 }
+_UNAVAILABLE = (
+    *(615, 921, 922, 926, 927, 941, 942, 952, 976, 982, 983, 988, 3953, 4221, 18401),
+    *(40143, 40197, 40540, 40613),
+)
+_OVERLOADED = (
+    *(701, 1204, 3950, 8645, 8651, 10928, 10929, 10930, 10936, 17809),
+    *(40501, 40642, 40675, 40825, 45168, 49918, 49919, 49920),
+)
 _TRANSIENT = {
     **_LOST,
     **_FULL,
     **dict.fromkeys((20002, _NOT_REACHED), "the database could not be reached"),
-    **dict.fromkeys((921, 922, 976, 983, 18401, 40197, 40613), "the database is unavailable"),
-    **dict.fromkeys(
-        (701, 1204, 10928, 10929, 17809, 40501, 49918, 49919, 49920),
-        "the database is out of resources",
-    ),
+    **dict.fromkeys(_UNAVAILABLE, "the database is unavailable"),
+    **dict.fromkeys(_OVERLOADED, "the database is out of resources"),
 }
 _OUTAGES = {
     **_CONFLICTS,
     **_READ_ONLY,
     **_TRANSIENT,
-    4060: "the database cannot be opened: create it, or correct the URL",
-    18456: "the database refused the credentials",
+    _CANNOT_OPEN: "the database cannot be opened: check its name, its state and the user's access",
+    # pymssql keeps only the most severe error of a login, and so drops a 4060 before this one.
+    _LOGIN_FAILED: "the login failed: the database cannot be opened, or refused the credentials",
 }
 _MISSING = {207, 208}
 _WITHOUT_VALUES = {*_OUTAGES, *_MISSING, 229, 515, 547, *NO_SAVEPOINT}
@@ -71,6 +81,8 @@ def number(error: BaseException) -> int | None:
 
 
 def _odbc_number(state: str, text: str) -> int | None:
+    if "(SQLDriverConnect)" in text and f"({_CANNOT_OPEN})" in text:
+        return _CANNOT_OPEN
     if state in _ODBC_STATES or state.startswith("08"):
         return _ODBC_STATES.get(state, _DEAD)
     found = _ODBC_NUMBER.findall(text)
@@ -94,7 +106,7 @@ def conflicting(number: int | None) -> bool:
 
 def rolled_back(number: int | None) -> bool:
     """Return whether the server has rolled back the whole transaction, savepoints included."""
-    return number in (1205, 3960)
+    return number in (1205, *_ABORTED)
 
 
 def read_only(number: int | None) -> bool:

@@ -38,6 +38,7 @@ entry.settled_at, entry.[key], entry.type, entry.topic, entry.content_type, entr
 entry.headers, entry.payload;
 
 -- name: skip-locked
+-- ROWLOCK cannot be combined with READCOMMITTEDLOCK, so a migration turns page locks off.
 updlock, readpast, readcommittedlock;
 
 -- name: seek-seq
@@ -247,7 +248,8 @@ join postroom_lane as lane with ({seek-lane}, {skip-locked})
 -- name: pass-lane
 update lane set owner = :owner, epoch = lane.epoch + 1
 from openjson(:found) with (number int '$[0]') as chosen
-join postroom_lane as lane with ({seek-lane}) on lane.route = :route and lane.number = chosen.number;
+join postroom_lane as lane with (forceseek, rowlock)
+    on lane.route = :route and lane.number = chosen.number;
 
 -- name: give-lane
 update postroom_lane set owner = null, epoch = epoch + 1
