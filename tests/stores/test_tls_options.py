@@ -4,6 +4,7 @@ from itertools import permutations
 
 import pytest
 
+from postroom.integrations.django.mysql_url import mysql_url
 from postroom.stores.mssql import url as mssql
 from postroom.stores.mysql import url as mysql
 from postroom.stores.postgresql.url import parse_url
@@ -64,3 +65,15 @@ def test_sql_server_encrypts_or_refuses():
     for url in urls("mssql", "Encrypt=strict encrypt=no"):
         with pytest.raises(ValueError, match="keep one"):
             mssql.parse(url)
+
+
+def test_djangos_mysql_options_keep_their_verification(tmp_path):
+    (tmp_path / "my.cnf").write_text("[client]\nssl-verify-server-cert\n")
+    database = {"NAME": "shop", "USER": "app", "PASSWORD": "", "HOST": "db", "PORT": ""}
+
+    for options in (
+        {"ssl_verify_cert": True, "ssl": {"cipher": "HIGH"}},
+        {"read_default_file": tmp_path / "my.cnf"},
+    ):
+        url = mysql_url({**database, "OPTIONS": options}, {})
+        assert mysql.parse(url).ssl_mode.startswith("verify")

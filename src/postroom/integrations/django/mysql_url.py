@@ -12,10 +12,11 @@ _SHARED = frozenset(
     {
         *("user", "password", "database", "host", "port", "unix_socket", "connect_timeout"),
         *("ssl_mode", "ssl_ca", "ssl_capath", "ssl_cert", "ssl_key", "ssl_disabled"),
-        *("ssl_verify_cert", "ssl_verify_identity", "ssl_check_hostname"),
+        *("ssl_verify_cert", "ssl_verify_identity", "ssl_check_hostname", "ssl_verify_server_cert"),
     }
 )
 """The clients' options that also concern the store's own connections."""
+_CHECKS = ("ssl_mode", "ssl_verify_cert", "ssl_verify_identity", "ssl_check_hostname")
 _ALIASES = {"passwd": "password", "db": "database", "socket": "unix_socket", "name": "database"}
 
 
@@ -25,7 +26,13 @@ def mysql_url(database: Mapping[str, Any], overrides: Mapping[str, object]) -> s
     # The same precedence as in Django's backend and its clients.
     options = _shared(dict(_option_file(given)))
     options |= _shared({key: database[key] for key in ("NAME", "USER", "PASSWORD", "HOST", "PORT")})
-    options |= _shared(given) | _tls(given.get("ssl"))
+    options |= _shared(given)
+    tls = _tls(given.get("ssl"))
+    # Where both name a check, the URL gets both values, and the store applies the stricter.
+    repeated = [
+        (k, str(options[k])) for k in _CHECKS if k in options and k in tls and k not in overrides
+    ]
+    options |= tls
     if "host" in overrides:
         options.pop("unix_socket", None)
     text = {k: str(v) for k, v in {**options, **overrides}.items() if v not in (None, "")}
@@ -39,7 +46,7 @@ def mysql_url(database: Mapping[str, Any], overrides: Mapping[str, object]) -> s
     user = quote(text.pop("user", "") or getpass.getuser(), safe="")
     password, name = (quote(text.pop(key, ""), safe="") for key in ("password", "database"))
     login = f"{user}:{password}" if password else user
-    query = f"?{urlencode(text, quote_via=quote)}" if text else ""
+    query = f"?{urlencode([*text.items(), *repeated], quote_via=quote)}" if text else ""
     return f"mysql://{login}@{server}/{name}{query}"
 
 
@@ -79,6 +86,8 @@ def _option_file(options: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
         key, equals, value = map(str.strip, line.partition("="))
         if line.startswith("["):
             group = line[1:].partition("]")[0]
+        elif line.replace("_", "-") == "ssl-verify-server-cert" and group in groups:
+            yield line, "true"
         elif equals and group in groups:
             quoted = value[:1] in {"'", '"'}
             yield key, value[1:].rpartition(value[0])[0] if quoted else value.split("#")[0].strip()
