@@ -381,7 +381,12 @@ class Dispatcher:
         try:
             await self._settle(batch, settled)
         except Exception:
-            self._unsettled.append(_Unsettled(batch, settled))
+            # The settle may have committed. A parked row keeps its seq when it is replayed, so a
+            # second settle could undo that replay. If it did not commit, the row is tried again.
+            rest = [
+                row for row in settled if not (isinstance(row.outcome, Dead) and row.outcome.blocks)
+            ]
+            self._unsettled.append(_Unsettled(batch, rest))
             raise
         return counted(settled)
 
