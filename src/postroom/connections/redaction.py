@@ -60,6 +60,9 @@ def _numbered_text(error: BaseException) -> str | None:
 
 
 def _values(error: BaseException) -> Iterator[str]:
+    # SQLAlchemy's error of a commit has no statement, but it has the driver's text.
+    if isinstance(original := getattr(error, "orig", None), BaseException):
+        error = original
     if sqlstate(error) is None:
         return
     # SQLAlchemy 2.0 copies the text of asyncpg's error, but the fields stay on the cause.
