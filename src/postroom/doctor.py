@@ -38,6 +38,7 @@ from postroom.errors import (
     BrokerUnavailable,
     ListingUnavailable,
     PostroomError,
+    SettingsError,
     StoreError,
     StoreUnavailable,
 )
@@ -501,7 +502,8 @@ async def database_mismatch(consumer: Consumer) -> Finding | None:
         fix = _FIX_DISK if disk_full(error) else _FIX_OUTAGE
         return Finding(about=about, problem=error.reason, fix=fix)
     except PostroomError as error:
-        return Finding(about=about, problem=error.reason, fix=MISMATCH_FIX)
+        fix = "correct the consumer's `begin`" if isinstance(error, SettingsError) else MISMATCH_FIX
+        return Finding(about=about, problem=error.reason, fix=fix)
     return Finding(about=about, problem=MISMATCH, fix=MISMATCH_FIX)
 
 

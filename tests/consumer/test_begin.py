@@ -2,23 +2,31 @@
 
 import asyncio
 import sqlite3
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import AsyncExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import replace
 
 import pymysql
 import pytest
+import sqlalchemy as sa
 
 from postroom import Inbox, Postroom, Settings, events
-from postroom.connections import run, sqlite3_transactions
+from postroom.connections import (
+    aiosqlite_transactions,
+    django_transactions,
+    mysql_transactions,
+    run,
+    sqlite3_transactions,
+)
 from postroom.errors import SettingsError
 from postroom.operations import Operations
 from postroom.store import Kept
 from postroom.stores.sqlite import SqliteStore
 from tests.consumer.conftest import OrderPlaced
-from tests.consumer.postgresql import SERVERS, postgresql_billing
+from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing
 from tests.consumer.test_mysql import mysql_billing
 from tests.consumer.test_stored import QUICK
 from tests.mysql import connect_arguments
+from tests.postgresql import ground
 from tests.servers import mysql_servers, needed
 
 
@@ -129,7 +137,7 @@ async def test_a_commit_error_that_begin_suppresses_loses_nothing(simple, mode, 
 
     @contextmanager
     def begin():
-        with suppress(Exception), transaction() as connection:
+        with suppress(sqlite3.Error), transaction() as connection:
             yield connection
             if failing:
                 raise failing.pop()
@@ -156,3 +164,46 @@ def test_inbox_apply_raises_an_error_that_begin_suppresses(simple):
 
     with pytest.raises(ZeroDivisionError):
         Inbox(simple.store, "billing").apply(begin, "1", lambda _: 1 / 0)
+
+
+@pytest.mark.parametrize("server", SERVERS)
+@pytest.mark.parametrize("hidden", [False, True])
+async def test_a_deferred_constraint_fails_the_message_without_showing_values(server, hidden):
+    async with postgresql_billing("connection psycopg", server) as billing:
+        billing.query("alter table effect add unique (customer) deferrable initially deferred")
+        billing.query("insert into effect (customer) values ('secret')")
+        engine = billing.begin.__self__
+
+        @contextmanager
+        def hiding():
+            with engine.connect() as connection:
+                connection.begin()
+                yield connection
+                try:
+                    connection.commit()
+                except sa.exc.IntegrityError:
+                    connection.rollback()
+
+        billing.begin = hiding if hidden else engine.begin
+        await billing.publish(OrderPlaced("secret", 1))
+        kinds = (events.HandlerFailed, events.ConsumerPaused, events.Committed)
+        await billing.consume(billing.consumer(), until=lambda: billing.count(kinds))
+
+    assert billing.count(events.Acknowledged) == 0
+    error = next(event.error for event in billing.events if isinstance(event, kinds))
+    assert ("suppressed the error" if hidden else "unique constraint") in error
+    assert "secret" not in error
+
+
+@pytest.mark.parametrize("server", SERVERS)
+async def test_the_usual_begins_need_no_second_transaction(server, tmp_path):
+    from postroom.consumer.suppression import may_hide_commit_errors  # noqa: PLC0415
+
+    path = tmp_path / "unused.db"
+    begins = [sqlite3_transactions(path), aiosqlite_transactions(path), django_transactions()]
+    begins.append(mysql_transactions(pymysql.connect))
+    with ground(server.url) as place:
+        async with AsyncExitStack() as stack:
+            begins += [await make(place, stack) for make in KINDS.values()]
+
+            assert [begin for begin in begins if may_hide_commit_errors(begin())] == []

@@ -41,6 +41,7 @@ PLANS = {
     "stored-among": [BY_SEQ],
     "delete-mark": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "unmark": ["PRIMARY KEY (consumer=? AND message_key=?)"],
+    "started": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "delete-start": ["PRIMARY KEY (consumer=? AND message_key=?)"],
     "owned": ["postroom_lane USING PRIMARY KEY (route=? AND number=?)"],
     "ready-seqs": ["COVERING INDEX postroom_outbox_ready (route=? AND lane=? AND seq>?)"],

@@ -62,7 +62,7 @@ def test_what_is_not_says_whether_waiting_helps(
 def test_a_handler_for_a_name_takes_whatever_comes(handlers: Handlers) -> None:
     odd = Message(type="raw", payload=b"\xff", content_type="x", headers={"postroom-revision": "?"})
 
-    assert handlers.of(odd)[1] is odd
+    assert handlers.of(odd)[1] == odd
 
 
 def _alone(order: OrderPlaced) -> None:

@@ -23,7 +23,8 @@ T = TypeVar("T")
 
 _FIX = (
     "pass a `begin` that commits when its block ends and rolls back on an error, such as "
-    "engine.begin, sessionmaker.begin or mysql_transactions(connect)"
+    "engine.begin, sessionmaker.begin or mysql_transactions(connect); in Django, leave AUTOCOMMIT "
+    "on"
 )
 OTHER_DATABASE = Problem(problem=MISMATCH, fix=MISMATCH_FIX)
 NO_COMMIT = Problem(problem="its `begin` does not commit, so every effect would be lost", fix=_FIX)
@@ -34,7 +35,7 @@ NO_ROLLBACK = Problem(
 NOT_VISIBLE = Problem(
     problem="its store does not see what its `begin` writes: `begin` does not commit (a savepoint "
     "is not enough), or uses a different database or schema",
-    fix=f"{_FIX}, and {MISMATCH_FIX}",
+    fix=f"{MISMATCH_FIX}, and {_FIX}",
 )
 _REPLICA_LAG = 0.5
 """Seconds until a second lookup, for a proxy that sends reads to a replica."""

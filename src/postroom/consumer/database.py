@@ -193,7 +193,7 @@ class ConsumerDatabase:
             if isinstance(error, TimeoutError):
                 return _TIMED_OUT
             if caused_by_server(error):
-                return own_reason(error)
+                return f"cannot write to Postroom's tables: {own_reason(error)}"
             if self.has_worked:
                 return inbox_error(self._options.name, error).reason
             raise inbox_error(self._options.name, error) from error
@@ -212,6 +212,9 @@ class ConsumerDatabase:
         name, needs_store = self._options.name, self._options.mode != "broker"
         problem = await self._commits.problem(wait_for_store=not self._stepping)
         if problem is None:
+            if self.executor.suppresses_errors:
+                slow = "its `begin` may suppress errors, so each commit needs a second transaction"
+                self._observers.emit(warning(name, slow, "raise the errors that `begin` catches"))
             return
         # Tests call `step` inside a transaction that they roll back.
         in_test = self._stepping and problem in (NOT_VISIBLE, OTHER_DATABASE)

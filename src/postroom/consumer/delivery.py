@@ -99,7 +99,7 @@ class DeliveryProcessor:
             return await self._requeue(delivery, reason)
         result = await self._process(delivery)
         if isinstance(result, Locked):
-            return await self._requeue(delivery, f"a message {LOCKED}")
+            return await self._requeue(delivery, f"a message waits, because {LOCKED}")
         return result
 
     async def _process(self, delivery: Delivery) -> Result | Locked:

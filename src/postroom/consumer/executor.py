@@ -50,6 +50,7 @@ from postroom.consumer.scope import (
     connections_in_use,
     running_task_or_thread,
 )
+from postroom.consumer.suppression import may_hide_commit_errors
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
@@ -107,7 +108,7 @@ class HandlerExecutor(Protocol):
     """Runs the transactions of one consumer."""
 
     suppresses_errors: bool
-    """Whether `begin` has suppressed an error, as it then may for a failed commit."""
+    """Whether `begin` may suppress the error of a failed commit."""
 
     async def run(
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
@@ -157,6 +158,15 @@ class _Executor:
     """The part that the sync and async executors share."""
 
     suppresses_errors = False
+    _options: ConsumerOptions
+    _inspected = False
+
+    def _block(self) -> Any:
+        block = self._options.begin()
+        if not self._inspected:
+            self.suppresses_errors |= may_hide_commit_errors(block)
+            self._inspected = True
+        return block
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
         raise NotImplementedError
@@ -263,7 +273,7 @@ class _TaskExecutor(_Executor):
             return None, error
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
-        block = self._options.begin()
+        block = self._block()
         if not hasattr(block, "__aenter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
@@ -414,7 +424,7 @@ class _ThreadExecutor(_Executor):
         self._pool.close()
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
-        block: Any = self._options.begin()
+        block = self._block()
         if not hasattr(block, "__enter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "

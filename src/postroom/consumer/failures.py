@@ -14,6 +14,7 @@ from postroom.connections.redaction import error_text
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import (
     HandlerNeverEnded,
+    NoTransaction,
     PostroomError,
     PutRefused,
     SchemaMismatch,
@@ -92,7 +93,8 @@ Action = Literal["retry", "dead", "ignore", "pause"]
 
 BEGIN_HINT = (
     "`begin` must be a function that opens one in the database of `store`; pass it without "
-    "calling it, for example engine.begin or sqlite3_transactions(path)"
+    "calling it, for example engine.begin, sessionmaker(engine).begin or "
+    "sqlite3_transactions(path)"
 )
 """Describes a valid `begin`, for error messages."""
 _UNKNOWN_TYPE_DELAY = timedelta(seconds=30)
@@ -202,6 +204,8 @@ def _from_handler(error: BaseException) -> TracebackType | None:
 def inbox_error(consumer: str, error: BaseException) -> PostroomError:
     """Return the error for a consumer that is permanently unable to write to its inbox."""
     reason = own_reason(error)
+    if isinstance(error, NoTransaction) and error.opening is not None:
+        reason = "the connection that `begin` yields has no open transaction"
     if isinstance(error, TypeError | PutRefused):
         return SettingsError(
             f"consumer {consumer!r} cannot begin a transaction: {reason}; {BEGIN_HINT}"
@@ -209,7 +213,8 @@ def inbox_error(consumer: str, error: BaseException) -> PostroomError:
     return SchemaMismatch(
         f"consumer {consumer} cannot write to its inbox: {reason}; `begin` and `store` must use "
         "the same database, with the tables that `postroom init` or `await store.migrate()` "
-        "creates, and no handler may leave another role or search_path on a connection"
+        "creates and the grants on them, and no handler may leave another role or search_path on a "
+        "connection"
     )
 
 

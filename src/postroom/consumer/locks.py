@@ -18,7 +18,7 @@ _MIN_DELAY, _MAX_DELAY = 1.0, 10.0
 _STALLED = 5.0
 """Seconds after which a running statement makes the process not ready."""
 _FIX = "look for a frozen process or a transaction that stays open"
-LOCKED = f"waits for another transaction that has locked its inbox row: {_FIX}"
+LOCKED = f"another transaction has locked its inbox row: {_FIX}"
 
 
 class LockTimeoutError(HandlerTimeout):
@@ -27,7 +27,7 @@ class LockTimeoutError(HandlerTimeout):
 
 class _LockTimeout(Timeout):
     def error(self) -> HandlerTimeout:
-        return LockTimeoutError(f"a message {LOCKED}")
+        return LockTimeoutError(f"a message waits, because {LOCKED}")
 
 
 class LockWaits:
@@ -53,7 +53,9 @@ class LockWaits:
         now = time.monotonic()
         since = self._since[message.id] = self._since.get(message.id, now)
         delay = min(max(now - since, _MIN_DELAY), _MAX_DELAY)
-        self._report(f"message {message.id} {LOCKED}", delay + _MAX_DELAY, stalled=False)
+        self._report(
+            f"message {message.id} waits, because {LOCKED}", delay + _MAX_DELAY, stalled=False
+        )
         return timedelta(seconds=delay)
 
     async def watch(self) -> None:

@@ -268,6 +268,8 @@ def fields_of(event: events.Event) -> dict[str, Field]:
         # The logging module writes an exception, with its traceback.
         if each.name != "exception" and not (value is None and each.default is None):
             found |= _plain(each.name, value)
+    if isinstance(event, events.GapSkipped):
+        found["version"] = event.message.version
     return found
 
 

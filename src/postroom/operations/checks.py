@@ -85,6 +85,8 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
             )
         case BrokerUnavailable():
             return f"messages wait in the outbox meanwhile; set {broker} if another is meant"
+        case SettingsError() if "`begin`" in error.reason:
+            return "correct the consumer's `begin`; `postroom doctor MODULE:CONSUMER` checks it"
         case SettingsError():
             return "`postroom init` in an empty folder writes a file with every setting"
         case _:
