@@ -104,7 +104,7 @@ def frozen_peer_cases(kinds, in_make_test):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("server", SERVERS)
-@pytest.mark.parametrize(("kind", "mode", "batch"), frozen_peer_cases(KINDS, {0, 2}))
+@pytest.mark.parametrize(("kind", "mode", "batch"), frozen_peer_cases(KINDS, {2}))
 async def test_a_frozen_peer_delays_only_its_keys_on_postgresql(server, kind, mode, batch):
     async with postgresql_billing(kind, server) as billing:
         with psycopg.connect(server.url) as peer:

@@ -60,7 +60,7 @@ def test_frozen_in_the_middle_of_a_transaction(site: Site) -> None:
         site.publish("b", key="ann")
         with site.life() as other:
             other.go()
-            assert other.says("Acknowledged", times=2)
+            assert other.says("Committed", times=2)  # they may be stored and acknowledged first
             codes = [other.end()]
         frozen.signal(signal.SIGCONT)
         codes.append(frozen.end())
