@@ -37,8 +37,8 @@ from postroom.diagnostics import Diagnosable, Problem, SubscriptionChecker
 from postroom.errors import (
     BrokerUnavailable,
     ListingUnavailable,
+    NoTransaction,
     PostroomError,
-    SettingsError,
     StoreError,
     StoreUnavailable,
 )
@@ -502,7 +502,8 @@ async def database_mismatch(consumer: Consumer) -> Finding | None:
         fix = _FIX_DISK if disk_full(error) else _FIX_OUTAGE
         return Finding(about=about, problem=error.reason, fix=fix)
     except PostroomError as error:
-        fix = "correct the consumer's `begin`" if isinstance(error, SettingsError) else MISMATCH_FIX
+        not_begun = isinstance(error.__cause__, NoTransaction)
+        fix = "correct the consumer's `begin`" if not_begun else MISMATCH_FIX
         return Finding(about=about, problem=error.reason, fix=fix)
     return Finding(about=about, problem=MISMATCH, fix=MISMATCH_FIX)
 
