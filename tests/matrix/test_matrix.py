@@ -60,7 +60,8 @@ def test_frozen_in_the_middle_of_a_transaction(site: Site) -> None:
         site.publish("b", key="ann")
         with site.life() as other:
             other.go()
-            assert other.says("Committed", times=2)  # they may be stored and acknowledged first
+            assert other.says("Acknowledged", times=2)
+            assert other.until(site.settled)  # they may have been stored first
             codes = [other.end()]
         frozen.signal(signal.SIGCONT)
         codes.append(frozen.end())
