@@ -32,7 +32,7 @@ from postroom.consumer.checks import (
 )
 from postroom.consumer.commit_check import CommitCheck
 from postroom.consumer.executor import executor_for
-from postroom.consumer.failures import own_reason
+from postroom.consumer.failures import reason_without_sql
 from postroom.diagnostics import Diagnosable, Problem, SubscriptionChecker
 from postroom.errors import (
     BrokerUnavailable,
@@ -518,7 +518,7 @@ async def missing_commit(consumer: Consumer) -> Finding | None:
             problem = await CommitCheck(consumer, executor).problem(wait_for_store=True)
         except Exception as error:  # noqa: BLE001 - any error of the user's `begin`
             fix = _FIX_OUTAGE if outage(error) else "check the grants of the role of `begin`"
-            return Finding(about=about, problem=outage(error) or own_reason(error), fix=fix)
+            return Finding(about=about, problem=outage(error) or reason_without_sql(error), fix=fix)
     if problem is None:
         return None
     return Finding(about=about, problem=problem.problem, fix=problem.fix)

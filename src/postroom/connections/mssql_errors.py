@@ -124,6 +124,11 @@ def missing(number: int | None) -> bool:
     return number in _MISSING
 
 
+def bad_data(number: int | None) -> bool:
+    """Return whether a value is too large or malformed, or a constraint or trigger rejected it."""
+    return number in {511, 547, 1946, 2628, 8115, 8152, 50000}
+
+
 def connection_lost(number: int | None) -> bool:
     """Return whether the connection has ended."""
     return number in _LOST

@@ -115,6 +115,11 @@ def interrupted(number: int | None) -> bool:
     return number in {1317, 1969, 3024}
 
 
+def bad_data(number: int | None) -> bool:
+    """Return whether a value is too large or malformed, or a constraint or trigger rejected it."""
+    return number in {1118, 1153, 1292, 1300, 1301, 1366, 1644, 3819, 4025}
+
+
 def connection_lost(number: int | None) -> bool:
     """Return whether the connection has ended."""
     return number in _LOST

@@ -54,8 +54,6 @@ _LOST = "the connection to the database was lost"
 _NOT_REACHED = "the database could not be reached"
 _CLOSED = "the connection pool is closed"
 _NO_CONNECTION = "timed out waiting for a free connection of the pool"
-_MYSQL_DATA = {1118, 1153, 1292, 1300, 1301, 1366, 1644, 3819, 4025}
-_MSSQL_DATA = {511, 547, 1946, 2628, 8115, 8152, 50000}
 _STATEMENT = "_postroom_statement"
 _RECONNECT = "8s2b"
 """SQLAlchemy's error code for using an invalidated connection before a rollback."""
@@ -157,8 +155,8 @@ def caused_by_data(error: BaseException) -> bool:
     return (
         (code_of(error) or "").startswith(("22", "23", "54", "P0"))
         or _sqlite_code(error) in (sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_CONSTRAINT)
-        or mysql_number(error) in _MYSQL_DATA
-        or _mssql_number(error) in _MSSQL_DATA
+        or mysql_errors.bad_data(mysql_number(error))
+        or mssql_errors.bad_data(_mssql_number(error))
         or isinstance(original, ValueError | OverflowError)
         or _is(original, "DataError")
         or _is(original, "IntegrityError")
@@ -170,7 +168,7 @@ def failed_statement(error: BaseException) -> str | None:
     return next(filter(None, (vars(cause).get(_STATEMENT) for cause in _causes(error))), None)
 
 
-def explain_commit(error: Exception) -> None:
+def tag_commit_error(error: Exception) -> None:
     """Name `commit` as the failed statement, unless a flush or a hook before it failed."""
     coded = code_of(error) or _sqlite_code(error) or mysql_number(error) or _mssql_number(error)
     if (coded or outage(error)) and not getattr(error, "statement", None):
@@ -244,8 +242,7 @@ def _reason(error: BaseException) -> str | None:
     if isinstance(error, StoreUnavailable):
         return error.reason
     if isinstance(error, sqlite3.Error):
-        code = getattr(error, "sqlite_errorcode", None)
-        return None if code is None else _SQLITE.get(code & 0xFF)
+        return _SQLITE.get(_sqlite_code(error))
     if (state := sqlstate(error)) is not None:
         return outage_reason(state)
     if mysql_errors.is_mysql(error):

@@ -26,9 +26,9 @@ from postroom.consumer.deduplication import (
 from postroom.consumer.failures import (
     AmbiguousError,
     OutageClassifier,
-    own_reason,
     pause_reason,
     reason_of,
+    reason_without_sql,
 )
 from postroom.consumer.locks import LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
@@ -289,7 +289,7 @@ class AttemptRunner:
         if its id does not. Unless `is_head` is true, an earlier message of its key may be stored in
         the inbox, in which case this one is stored behind it.
         """
-        if (reason := await self._database.unverified()) is not None:
+        if (reason := await self._database.verify_begin()) is not None:
             return Unavailable(reason)
         span = tracer().process(message, attempt, self._consumer, self._driver)
         ended = "interrupted"
@@ -405,16 +405,16 @@ class AttemptRunner:
     async def _apply_batch(self, calls: Sequence[Call], is_head: bool, suspect: bool) -> int | None:
         messages = [call.message for call in calls]
         span, spans = tracer().process_batch(messages, self._consumer, self._driver)
-        used = False
+        is_retry = False
 
         def work() -> Awaitable[bool]:
-            nonlocal used
-            for index, call in enumerate(calls if used else ()):
+            nonlocal is_retry
+            for index, call in enumerate(calls if is_retry else ()):
                 try:  # the handlers of the last try may have changed their events
                     _, call.event = self._handlers.of(call.message, self._max_bytes)
                 except Exception as error:
                     raise BatchFailedError(index) from error
-            used = True
+            is_retry = True
             return self._deduplicator.apply_batch(
                 calls, is_head=is_head, suspect=suspect, span=span, spans=spans
             )
@@ -456,38 +456,41 @@ class AttemptRunner:
 
     async def _classify(self, message: Message, error: BaseException) -> AttemptOutcome:
         """Attribute the error to the message or to an outage, by `OutageClassifier`'s rules."""
-        suspected, counts = outage(error), self._failures.names(error)
+        suspected, counts_at_once = outage(error), self._failures.names(error)
         is_own = self._database.note_failure(error)
         if isinstance(error, NotBegunError):
-            error, counts = error.__cause__ or error, False
+            error, counts_at_once = error.__cause__ or error, False
             if suspected is not None or not caused_by_data(error):
-                return await self._not_begun(message, error, is_own)
-            suspected = own_reason(error)
+                return await self._classify_before_handler(message, error, is_own)
+            suspected = reason_without_sql(error)
         elif is_own:
             # Rejected data counts at once, unless a trigger or a limit rejects the probe's too.
-            suspected, counts = suspected or own_reason(error), caused_by_data(error)
+            suspected, counts_at_once = (
+                suspected or reason_without_sql(error),
+                caused_by_data(error),
+            )
         if suspected is not None:
-            if not counts and self._outages.is_first(message.id):
+            if not counts_at_once and self._outages.is_first(message.id):
                 return Unavailable(printable(suspected))
             if (reason := await self._check(self._database.probe())) is not None:
                 self._outages.forget(message.id)
                 return Unavailable(reason)
-            if not counts and self._outages.is_uncounted(message.id):
+            if not counts_at_once and self._outages.is_uncounted(message.id):
                 return Failed(AmbiguousError(reason_of(error)))
         if self._failures.action(error) == "pause":
             return Unavailable(reason_of(error))
         return Failed(error)
 
-    async def _not_begun(
+    async def _classify_before_handler(
         self, message: Message, error: BaseException, is_own: bool
     ) -> Locked | Unavailable:
-        """Return what waits after a failure that neither the handler nor the data has caused."""
+        """Classify a database failure before the handler: one locked row, or an outage."""
         database = self._database
         timed_out = is_own and (conflict(error) or caused_by_server(error))
         if not (
             database.locks.has_row_locks and (timed_out or isinstance(error, LockTimeoutError))
         ):
-            return Unavailable(printable(outage(error) or own_reason(error)))
+            return Unavailable(printable(outage(error) or reason_without_sql(error)))
         if (reason := await self._check(database.probe())) is not None:
             return Unavailable(reason)
         return Locked(database.locks.postpone(message))

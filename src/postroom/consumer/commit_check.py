@@ -10,7 +10,7 @@ from secrets import token_hex
 from typing import TypeVar
 
 from postroom.consumer.checks import MISMATCH, MISMATCH_FIX, location_query
-from postroom.consumer.executor import HandlerExecutor, HandlerTransaction, Work, rolled_back
+from postroom.consumer.executor import HandlerExecutor, HandlerTransaction, Work, run_and_roll_back
 from postroom.consumer.options import ConsumerOptions
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
@@ -63,11 +63,14 @@ class CommitCheck:
             await asyncio.sleep(_REPLICA_LAG)
             visible = await self._in_store(committed, wait_for_store)
         if visible is not False:
-            return await self._through_begin(committed, undone, located=bool(visible))
+            return await self._check_through_begin(committed, undone, in_store=bool(visible))
         # A transaction that was left open may block or fail these writes.
         with suppress(Exception):
             async with asyncio.timeout(2):
-                return await self._through_begin(committed, undone, located=False) or NOT_VISIBLE
+                return (
+                    await self._check_through_begin(committed, undone, in_store=False)
+                    or NOT_VISIBLE
+                )
         return NO_COMMIT
 
     async def run_confirmed(self, work: Work[T], cause: Message | None, span: ProcessSpan) -> T:
@@ -83,7 +86,7 @@ class CommitCheck:
         try:
             result = await self._executor.run(with_row, cause, span)
             try:
-                missing = await self._count(row)
+                missing = await self._dry_run(row)
             except Exception as error:
                 raise StoreUnavailable("the commit could not be confirmed") from error
         finally:
@@ -94,17 +97,20 @@ class CommitCheck:
             )
         return result
 
-    async def _through_begin(self, committed: str, undone: str, *, located: bool) -> Problem | None:
-        await self._count(self._start(undone))
-        if not await self._count(self._start(undone)):
+    async def _check_through_begin(
+        self, committed: str, undone: str, *, in_store: bool
+    ) -> Problem | None:
+        """Look for the rows by writing them again, which affects nothing if they exist."""
+        await self._dry_run(self._start(undone))
+        if not await self._dry_run(self._start(undone)):
             return NO_ROLLBACK
-        if located:
+        if in_store:
             return None
-        if await self._count(self._start(committed)):
+        if await self._dry_run(self._start(committed)):
             return NO_COMMIT
-        with suppress(Exception):  # neither role needs a grant for this query
+        with suppress(Exception):  # the store may be closed, or a role may lack the grant
             here = await location_query(self._store)
-            if here is not None and not await self._count(here):
+            if here is not None and not await self._dry_run(here):
                 return OTHER_DATABASE
         return None
 
@@ -119,8 +125,8 @@ class CommitCheck:
                 raise
             return None
 
-    async def _count(self, statement: Statement) -> int:
-        return await rolled_back(self._executor, lambda tx: tx.joined.run(statement))
+    async def _dry_run(self, statement: Statement) -> int:
+        return await run_and_roll_back(self._executor, lambda tx: tx.joined.run(statement))
 
     def _start(self, row_id: str, number: int = 0) -> Statement:
         """Return a statement that writes the row, and affects nothing if it is written already."""

@@ -164,7 +164,7 @@ class _Runtime:
 
     async def _watch_database(self, *, subscribes: bool) -> None:
         if not subscribes:  # the inbox worker would only pause for a wrong `begin`
-            await self._database.unverified()
+            await self._database.verify_begin()
         await self._database.locks.watch()
 
     async def _run_backlog(self) -> None:

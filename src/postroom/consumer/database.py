@@ -15,8 +15,8 @@ from postroom.connections.outages import (
     read_only,
 )
 from postroom.consumer.commit_check import NOT_VISIBLE, OTHER_DATABASE, CommitCheck, probe_id
-from postroom.consumer.executor import HandlerTransaction, Work, executor_for, rolled_back
-from postroom.consumer.failures import inbox_error, own_reason, pause_reason, warning
+from postroom.consumer.executor import HandlerTransaction, Work, executor_for, run_and_roll_back
+from postroom.consumer.failures import inbox_error, pause_reason, reason_without_sql, warning
 from postroom.consumer.locks import LockWaits
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.retention import record_retention
@@ -56,9 +56,10 @@ _PROBES: Mapping[str, Callable[[Writer, str], Statement]] = {
     "hurry": lambda store, name: store.hurry(name, probe_id(), up_to=1),
 }
 """By name: each statement with values that belong to no message."""
-_PROBE_FOR = 60.0
-"""Seconds after which messages are tried again, because a user's constraint may reject a probe."""
+_REPEAT_SECONDS = 60.0
+"""How long probes repeat a failed statement; a user's constraint may reject every probe's row."""
 _GUARD_CHECKS = {"release", "is-marked"}
+"""The statements of `CommitGuard.require`."""
 
 
 class ConsumerDatabase:
@@ -77,7 +78,7 @@ class ConsumerDatabase:
         self.executor = executor_for(options)
         self.inbox = Inbox(options.store, options.name)
         self.locks = LockWaits(options, self._observers)
-        self.has_worked = False
+        self._begin_verified = False
         """Whether `begin` is known to commit. Before that, most errors mean a wrong setup."""
         self.stopping = False
         """Once true, no further handlers are called; it may be set at any time."""
@@ -124,15 +125,8 @@ class ConsumerDatabase:
         return await self._write(work)
 
     async def _write(self, work: Work[int]) -> int:
-        async def watched(transaction: HandlerTransaction) -> int:
-            self.locks.running[transaction] = time.monotonic()
-            try:
-                return await work(transaction)
-            finally:
-                del self.locks.running[transaction]
-
         try:
-            return await self.run(watched)
+            return await self.run(lambda transaction: self.locks.track(work(transaction)))
         except Exception as error:
             self.note_failure(error)
             raise
@@ -155,21 +149,26 @@ class ConsumerDatabase:
             return await self.write(self._options.store.keep(rows))
         except Exception as error:
             if outage(error) is None and not caused_by_data(error):
-                raise StoreUnavailable(f"cannot store a message: {own_reason(error)}") from error
+                raise StoreUnavailable(
+                    f"cannot store a message: {reason_without_sql(error)}"
+                ) from error
             raise
 
     async def raise_if_outage(self, error: Exception) -> None:
         """Raise if a write's error means an outage or a timeout, or if a probe fails after it."""
         if outage(error) is not None:
             raise error
-        reason = own_reason(error) if caused_by_server(error) else await self.probe()
+        reason = reason_without_sql(error) if caused_by_server(error) else await self.probe()
         if reason is not None:
             raise StoreUnavailable(reason) from error
 
-    async def unverified(self) -> str | None:
-        """Return why `begin` is not known to commit yet; raises SettingsError if it does not."""
+    async def verify_begin(self) -> str | None:
+        """Check once that `begin` commits; return why the check cannot run now, or None.
+
+        Raises SettingsError if `begin` is wrong.
+        """
         try:
-            return None if self.has_worked else await self.probe()
+            return None if self._begin_verified else await self.probe()
         except Exception as error:
             return pause_reason(error)
 
@@ -179,12 +178,12 @@ class ConsumerDatabase:
         Until the database has worked once, a wrong schema or `begin` raises an error instead.
         """
         try:
-            async with nullcontext() if self.has_worked else self._first_probe:
+            async with nullcontext() if self._begin_verified else self._first_probe:
                 await self._probe_pool()
-                if not self.has_worked:
+                if not self._begin_verified:
                     await self._require_commits()
                     await record_retention(self._options, self.write)
-                    self.has_worked = True
+                    self._begin_verified = True
         except SettingsError:
             raise
         except Exception as error:
@@ -193,8 +192,8 @@ class ConsumerDatabase:
             if isinstance(error, TimeoutError):
                 return _TIMED_OUT
             if caused_by_server(error):
-                return f"cannot write to Postroom's tables: {own_reason(error)}"
-            if self.has_worked:
+                return f"cannot write to Postroom's tables: {reason_without_sql(error)}"
+            if self._begin_verified:
                 return inbox_error(self._options.name, error).reason
             raise inbox_error(self._options.name, error) from error
         return None
@@ -224,12 +223,14 @@ class ConsumerDatabase:
 
     async def _probe_pool(self) -> None:
         began = time.monotonic()
-        failed = {name for name, at in self._failed.items() if began - at < _PROBE_FOR}
+        failed = {name for name, at in self._failed.items() if began - at < _REPEAT_SECONDS}
         # After a failover the whole pool may be read-only, and each try discards one connection.
         deadline = began + _DISCARD_SECONDS
         for remaining in reversed(range(_MAX_DISCARDS)):
             try:
-                await rolled_back(self.executor, lambda tx: self._probe_statements(tx, failed))
+                await run_and_roll_back(
+                    self.executor, lambda tx: self._probe_statements(tx, failed)
+                )
                 break
             except Exception as error:
                 if not (read_only(error) and remaining and time.monotonic() < deadline):

@@ -5,7 +5,6 @@ there, the message is a duplicate and its handler is not called.
 """
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
@@ -169,8 +168,9 @@ class Deduplicator:
         error before the handler ran. In these cases nothing is committed.
         """
         progress = _Progress()
-        stored = is_head and self._options.mode == "direct" and self._options.broker is not None
-        timeout = self._database.locks.timeout(message, suspect=suspect or stored)
+        # A peer may have stored it because its row is locked.
+        from_inbox = is_head and self._options.mode == "direct" and self._options.broker is not None
+        timeout = self._database.locks.timeout(message, suspect=suspect or from_inbox)
 
         async def mark(joined: JoinedTransaction) -> CommitGuard | Result:
             guard = await self._inbox.mark(joined, message.id, key=None if is_head else message.key)
@@ -293,15 +293,8 @@ class Deduplicator:
         timeout: Timeout | None,
     ) -> T:
         """Run the writes before a handler, which wait for any transaction that has a duplicate."""
-        running = self._database.locks.running
-        running[transaction] = time.monotonic()
-        try:
-            if timeout is None:
-                return await write(transaction.joined)
-            async with transaction.interruptible(timeout):
-                return await write(transaction.joined)
-        finally:
-            del running[transaction]
+        async with nullcontext() if timeout is None else transaction.interruptible(timeout):
+            return await self._database.locks.track(write(transaction.joined))
 
     async def _run(
         self, work: Work[T], progress: _Progress, span: ProcessSpan, cause: Message | None = None

@@ -17,8 +17,8 @@ from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import (
     AmbiguousError,
     dead_event,
-    own_reason,
     reason_of,
+    reason_without_sql,
     retry_event,
     warning,
 )
@@ -95,7 +95,7 @@ class DeliveryProcessor:
 
     async def process(self, delivery: Delivery) -> Result:
         """Handle the delivery, report the result to the broker, and return it."""
-        if (reason := await self._database.unverified()) is not None:
+        if (reason := await self._database.verify_begin()) is not None:
             return await self._requeue(delivery, reason)
         result = await self._process(delivery)
         if isinstance(result, Locked):
@@ -200,7 +200,7 @@ class DeliveryProcessor:
             stored = await self._database.store_messages([row])
         except Exception as failure:
             if (reason := outage(failure)) is None:
-                note = f" (the inbox cannot store it: {own_reason(failure)})"
+                note = f" (the inbox cannot store it: {reason_without_sql(failure)})"
                 return await self._return_to_broker(delivery, error, attempt, note)
             return await self._requeue(delivery, printable(reason))
         if not stored and message.id in self._active.stored:
@@ -325,7 +325,7 @@ class StoreFirstWriter:
                 for delivery in deliveries:
                     await self._store([delivery])
             # The database works but rejects this row, so dead-letter it in the broker.
-            elif await acks.send(first, first.reject(own_reason(error))):
+            elif await acks.send(first, first.reject(reason_without_sql(error))):
                 acks.observers.emit(dead_event(self._options.name, first.message, error))
             return
         for delivery in deliveries:

@@ -32,7 +32,7 @@ from postroom.connections.interrupts import (
     kill_query,
     mysql_connections,
 )
-from postroom.connections.outages import explain_commit
+from postroom.connections.outages import tag_commit_error
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.consumer.handlers import (
     AsyncContext,
@@ -141,7 +141,7 @@ class _RollBack(Exception):
     """Raised to roll back a successful probe."""
 
 
-async def rolled_back(executor: HandlerExecutor, work: Work[T]) -> T:
+async def run_and_roll_back(executor: HandlerExecutor, work: Work[T]) -> T:
     """Run `work` in a new transaction, roll it back, and return the result."""
     results: list[T] = []
 
@@ -201,7 +201,7 @@ class _Executor:
                     return result
         except Exception as error:
             if scope.owner is not None:
-                explain_commit(error)
+                tag_commit_error(error)
             raise
         finally:
             scope.owner = None

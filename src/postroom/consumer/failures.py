@@ -170,7 +170,7 @@ def reason_of(error: BaseException) -> str:
     return printable(f"{type(error).__name__}: {error_text(error)}")
 
 
-def own_reason(error: BaseException) -> str:
+def reason_without_sql(error: BaseException) -> str:
     """Return `reason_of` without the SQL that SQLAlchemy appends, for Postroom's own statements."""
     return reason_of(error).partition("\n[SQL: ")[0]
 
@@ -179,7 +179,7 @@ def pause_reason(error: Exception) -> str:
     """Return the pause reason for a failed consumer statement; re-raises a SettingsError."""
     if isinstance(error, SettingsError):
         raise error
-    return printable(outage(error) or own_reason(error))
+    return printable(outage(error) or reason_without_sql(error))
 
 
 def _with_traceback(error: BaseException) -> str:
@@ -203,7 +203,7 @@ def _from_handler(error: BaseException) -> TracebackType | None:
 
 def inbox_error(consumer: str, error: BaseException) -> PostroomError:
     """Return the error for a consumer that is permanently unable to write to its inbox."""
-    reason = own_reason(error)
+    reason = reason_without_sql(error)
     if isinstance(error, NoTransaction) and error.opening is not None:
         reason = "the connection that `begin` yields has no open transaction"
     if isinstance(error, TypeError | PutRefused):

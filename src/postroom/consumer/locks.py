@@ -2,7 +2,9 @@
 
 import asyncio
 import time
+from collections.abc import Awaitable
 from datetime import timedelta
+from typing import TypeVar
 
 from postroom import events
 from postroom._cache import BoundedCache
@@ -12,6 +14,8 @@ from postroom.errors import HandlerTimeout
 from postroom.message import Message
 from postroom.observers import Observers
 from postroom.store import driver_of
+
+T = TypeVar("T")
 
 _LOCK_TIMEOUT = 2.0
 _MIN_DELAY, _MAX_DELAY = 1.0, 10.0
@@ -40,7 +44,7 @@ class LockWaits:
         self.has_row_locks = driver_of(options.store) not in ("sqlite", "memory")
         self._since = BoundedCache[str, float]()
         """By message id: when its row was first found locked."""
-        self.running: dict[object, float] = {}
+        self._running: dict[object, float] = {}
         """The start times of the consumer's own statements; handler threads change it too."""
 
     def timeout(self, message: Message, *, suspect: bool) -> Timeout | None:
@@ -58,12 +62,20 @@ class LockWaits:
         )
         return timedelta(seconds=delay)
 
+    async def track(self, write: Awaitable[T]) -> T:
+        """Await the write; `watch` reports it if it takes too long."""
+        self._running[write] = time.monotonic()
+        try:
+            return await write
+        finally:
+            del self._running[write]
+
     async def watch(self) -> None:
         """Report statements that do not return, until cancelled."""
         while self.has_row_locks:
             await asyncio.sleep(_STALLED / 2)
             now = time.monotonic()
-            if (waited := now - min(self.running.copy().values(), default=now)) > _STALLED:
+            if (waited := now - min(self._running.copy().values(), default=now)) > _STALLED:
                 reason = f"has waited {waited:.0f} s for a lock to write to its inbox: {_FIX}"
                 self._report(reason, _STALLED, stalled=True)
 
