@@ -1,9 +1,10 @@
 """Helpers for asyncio task groups and cancellation."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable
+import types
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager
-from typing import TypeVar
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 
@@ -35,3 +36,22 @@ async def to_its_end(work: Awaitable[T]) -> T:
     except asyncio.CancelledError:
         await asyncio.wait((task,))
         raise
+
+
+@types.coroutine
+def each_step_through(
+    run: Callable[..., Any], work: Awaitable[object]
+) -> Generator[Any, Any, None]:
+    """Await the work in this task, but resume it each time by calling `run(resume, value)`."""
+    steps = work.__await__()
+    resume: Callable[[Any], Any] = steps.send
+    value = None
+    while True:
+        try:
+            waiting = run(resume, value)
+        except StopIteration:
+            return
+        try:
+            resume, value = steps.send, (yield waiting)
+        except BaseException as error:
+            resume, value = steps.throw, error

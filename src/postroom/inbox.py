@@ -1,5 +1,6 @@
 """The inbox: deduplicate messages by recording their ids in the transaction of their effect."""
 
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
@@ -22,7 +23,9 @@ from postroom.connections.at_once import AtOnce, Awaited, at_once
 from postroom.connections.await_check import must_await
 from postroom.connections.commit_guard import CommitGuard, guard_transaction, mark_and_guard
 from postroom.connections.interrupts import discard_if_read_only
+from postroom.connections.suppression import SUPPRESSED, CommitInspector, exit_code
 from postroom.connections.transaction import JoinedTransaction, join, join_async
+from postroom.errors import StoreUnavailable
 from postroom.message import Message
 from postroom.statement import Statement
 from postroom.store import Kept, Writer, driver_of
@@ -31,6 +34,9 @@ from postroom.tracing import tracer
 S = TypeVar("S", bound=SyncConnection)
 A = TypeVar("A", bound=AsyncConnection)
 C = TypeVar("C")
+
+_inspectors = defaultdict[object, CommitInspector](CommitInspector)
+"""By the code of `begin`, because callers may make a new Inbox and `begin` for each message."""
 
 
 class SeenBefore(Exception):
@@ -128,8 +134,11 @@ class Inbox:
         effect: Callable[[C], Awaitable[object]],
     ) -> bool:
         guard: CommitGuard | None = None
+        failure: BaseException | None = None
+        block = begin()
+        commits = _inspectors[exit_code(block)]
         try:
-            async with begin() as connection:
+            async with commits.wrap(block) as connection:
                 try:
                     guard = await self.mark(join(connection), message_id)
                     if guard is None:
@@ -143,8 +152,8 @@ class Inbox:
                     if guard is None:
                         await discard_if_read_only(connection, error)
                     raise
-                return True
-            raise failure  # noqa: TRY301 - `begin` suppressed it, and the caller would acknowledge
+            if failure is not None:
+                raise failure  # noqa: TRY301 - `begin` suppressed it
         except BaseException:
             if guard is not None and guard.exposed:
                 # A committed inbox row would make the retry look like a duplicate.
@@ -152,6 +161,25 @@ class Inbox:
                     async with begin() as connection:
                         await join(connection).run(self._store.unmark(guard.mark))
             raise
+        if commits.may_hide_errors:
+            await self._require_marked(begin, join, message_id)
+        return True
+
+    async def _require_marked(
+        self,
+        begin: Callable[[], AbstractAsyncContextManager[C]],
+        join: Callable[[C], JoinedTransaction],
+        message_id: str,
+    ) -> None:
+        """Raise unless the message's inbox row is committed; changes nothing."""
+        async with begin() as connection:
+            transaction = join(connection)
+            await transaction.require(self._driver)
+            async with transaction.savepoint():
+                if await transaction.run(self._mark_statement(message_id)):
+                    raise StoreUnavailable(SUPPRESSED)
+            return
+        raise StoreUnavailable(SUPPRESSED)
 
     def first(self, connection: SyncConnection, message_id: str) -> bool:
         """Mark the message; return True if this consumer has not handled it before."""

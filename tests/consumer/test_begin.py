@@ -2,7 +2,7 @@
 
 import asyncio
 import sqlite3
-from contextlib import AsyncExitStack, closing, contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import replace
 
 import pymysql
@@ -11,9 +11,6 @@ import sqlalchemy as sa
 
 from postroom import Inbox, Postroom, Settings, events
 from postroom.connections import (
-    aiosqlite_transactions,
-    django_transactions,
-    mysql_transactions,
     run,
     sqlite3_transactions,
 )
@@ -22,11 +19,10 @@ from postroom.operations import Operations
 from postroom.store import Kept
 from postroom.stores.sqlite import SqliteStore
 from tests.consumer.conftest import OrderPlaced
-from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing
+from tests.consumer.postgresql import SERVERS, postgresql_billing
 from tests.consumer.test_mysql import mysql_billing
 from tests.consumer.test_stored import QUICK
 from tests.mysql import connect_arguments
-from tests.postgresql import ground
 from tests.servers import mysql_servers, needed
 
 
@@ -193,17 +189,3 @@ async def test_a_deferred_constraint_fails_the_message_without_showing_values(se
     error = next(event.error for event in billing.events if isinstance(event, kinds))
     assert ("suppressed the error" if hidden else "unique constraint") in error
     assert "secret" not in error
-
-
-@pytest.mark.parametrize("server", SERVERS)
-async def test_the_usual_begins_need_no_second_transaction(server, tmp_path):
-    from postroom.consumer.suppression import may_hide_commit_errors  # noqa: PLC0415
-
-    path = tmp_path / "unused.db"
-    begins = [sqlite3_transactions(path), aiosqlite_transactions(path), django_transactions()]
-    begins.append(mysql_transactions(pymysql.connect))
-    with ground(server.url) as place:
-        async with AsyncExitStack() as stack:
-            begins += [await make(place, stack) for make in KINDS.values()]
-
-            assert [begin for begin in begins if may_hide_commit_errors(begin())] == []

@@ -50,11 +50,11 @@ class Awaited(AbstractAsyncContextManager[T_co], Generic[T_co]):
 
     def __init__(self, block: AbstractContextManager[T_co]) -> None:
         """Wrap `block`."""
-        self._block = block
+        self.block = block
 
     async def __aenter__(self) -> T_co:
         """Enter the wrapped context manager."""
-        return self._block.__enter__()
+        return self.block.__enter__()
 
     async def __aexit__(
         self,
@@ -63,4 +63,4 @@ class Awaited(AbstractAsyncContextManager[T_co], Generic[T_co]):
         traceback: TracebackType | None,
     ) -> bool | None:
         """Exit the wrapped context manager."""
-        return self._block.__exit__(kind, error, traceback)
+        return self.block.__exit__(kind, error, traceback)

@@ -9,6 +9,7 @@ from itertools import count
 from secrets import token_hex
 from typing import TypeVar
 
+from postroom.connections.suppression import SUPPRESSED
 from postroom.consumer.checks import MISMATCH, MISMATCH_FIX, location_query
 from postroom.consumer.executor import HandlerExecutor, HandlerTransaction, Work, run_and_roll_back
 from postroom.consumer.options import ConsumerOptions
@@ -92,9 +93,7 @@ class CommitCheck:
         finally:
             self._free_ids.append(row_id)
         if missing:
-            raise StoreUnavailable(
-                "the commit failed, and `begin` suppressed the error; let `begin` raise it"
-            )
+            raise StoreUnavailable(SUPPRESSED)
         return result
 
     async def _check_through_begin(

@@ -92,7 +92,7 @@ class ConsumerDatabase:
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
     ) -> Awaitable[T]:
         """Run `work` in a new transaction, and raise unless it commits."""
-        if self.executor.suppresses_errors:
+        if self.executor.commits.may_hide_errors:
             return self._commits.run_confirmed(work, cause, span)
         return self.executor.run(work, cause, span)
 
@@ -211,7 +211,7 @@ class ConsumerDatabase:
         name, needs_store = self._options.name, self._options.mode != "broker"
         problem = await self._commits.problem(wait_for_store=not self._stepping)
         if problem is None:
-            if self.executor.suppresses_errors:
+            if self.executor.commits.may_hide_errors:
                 slow = "its `begin` may suppress errors, so each commit needs a second transaction"
                 self._observers.emit(warning(name, slow, "raise the errors that `begin` catches"))
             return

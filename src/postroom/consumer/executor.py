@@ -7,9 +7,8 @@ runs in a task. With sync handlers, `at_once` runs it in one thread, from `begin
 import asyncio
 import threading
 import time
-import types
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     asynccontextmanager,
@@ -22,6 +21,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
+from postroom._tasks import each_step_through
 from postroom.chain import caused_by
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.interrupts import (
@@ -33,6 +33,7 @@ from postroom.connections.interrupts import (
     mysql_connections,
 )
 from postroom.connections.outages import tag_commit_error
+from postroom.connections.suppression import CommitInspector
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.consumer.handlers import (
     AsyncContext,
@@ -50,7 +51,6 @@ from postroom.consumer.scope import (
     connections_in_use,
     running_task_or_thread,
 )
-from postroom.consumer.suppression import may_hide_commit_errors
 from postroom.errors import HandlerTimeout, SettingsError
 from postroom.message import Message
 from postroom.outbox import Outbox, SyncOutbox
@@ -107,8 +107,7 @@ Work = Callable[[HandlerTransaction], Awaitable[T]]
 class HandlerExecutor(Protocol):
     """Runs the transactions of one consumer."""
 
-    suppresses_errors: bool
-    """Whether `begin` may suppress the error of a failed commit."""
+    commits: CommitInspector
 
     async def run(
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
@@ -157,16 +156,9 @@ async def run_and_roll_back(executor: HandlerExecutor, work: Work[T]) -> T:
 class _Executor:
     """The part that the sync and async executors share."""
 
-    suppresses_errors = False
-    _options: ConsumerOptions
-    _inspected = False
-
-    def _block(self) -> Any:
-        block = self._options.begin()
-        if not self._inspected:
-            self.suppresses_errors |= may_hide_commit_errors(block)
-            self._inspected = True
-        return block
+    def __init__(self, options: ConsumerOptions) -> None:
+        self._options = options
+        self.commits = CommitInspector()
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
         raise NotImplementedError
@@ -181,7 +173,7 @@ class _Executor:
         scope = ContextScope()
         try:
             with nullcontext() if cause is None else caused_by(cause), span.current():
-                async with self._begin() as connection:
+                async with self.commits.wrap(self._begin()) as connection:
                     try:
                         transaction = wrap(connection, scope)
                         connections_in_use.add(id(connection))
@@ -206,7 +198,7 @@ class _Executor:
         finally:
             scope.owner = None
         # `begin` suppressed the error. Returning would acknowledge a message that had no effect.
-        self.suppresses_errors = True
+        self.commits.may_hide_errors = True
         raise failure
 
 
@@ -234,7 +226,7 @@ class _TaskExecutor(_Executor):
     """
 
     def __init__(self, options: ConsumerOptions) -> None:
-        self._options = options
+        super().__init__(options)
         self._outbox = Outbox(options.store, routes=options.routes, limits=options.limits)
 
     async def run(
@@ -273,7 +265,7 @@ class _TaskExecutor(_Executor):
             return None, error
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
-        block = self._block()
+        block = self._options.begin()
         if not hasattr(block, "__aenter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
@@ -328,7 +320,8 @@ class _TaskTransaction:
         return cancellable if timeout is None else self._limited(cancellable, timeout)
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
-        await _in_copied_context(_call_async(handler, event, context))
+        # Later code must not see the context variables that the handler sets.
+        await each_step_through(copy_context().run, _call_async(handler, event, context))
         await self.finish_puts()  # most async clients refuse a second statement at the same time
 
     @asynccontextmanager
@@ -367,23 +360,6 @@ async def _call_async(handler: Handler, event: object, context: object) -> None:
     require_run(await handler(event, context))
 
 
-@types.coroutine
-def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, None]:
-    """Await the coroutine in this task, but hide the context variables it sets from later code."""
-    context = copy_context()
-    resume: Callable[[Any], Any] = steps.send
-    value = None
-    while True:
-        try:
-            waiting = context.run(resume, value)
-        except StopIteration:
-            return
-        try:
-            resume, value = steps.send, (yield waiting)
-        except BaseException as error:
-            resume, value = steps.throw, error
-
-
 # Sync handlers
 
 
@@ -396,7 +372,7 @@ class _ThreadExecutor(_Executor):
     """
 
     def __init__(self, options: ConsumerOptions) -> None:
-        self._options = options
+        super().__init__(options)
         self._outbox = SyncOutbox(options.store, routes=options.routes, limits=options.limits)
         # Spare threads for the consumer's own writes, which must not wait for slow handlers.
         self._pool = _ThreadPool(options.concurrency + 2, f"postroom-{options.name}")
@@ -424,7 +400,7 @@ class _ThreadExecutor(_Executor):
         self._pool.close()
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
-        block = self._block()
+        block = self._options.begin()
         if not hasattr(block, "__enter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
