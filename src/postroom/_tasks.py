@@ -53,5 +53,5 @@ def each_step_through(
             return
         try:
             resume, value = steps.send, (yield waiting)
-        except BaseException as error:
+        except BaseException as error:  # noqa: BLE001 - passed on
             resume, value = steps.throw, error

@@ -64,8 +64,8 @@ class CommitInspector:
         name = frame.f_code.co_name if event == "call" else getattr(function, "__name__", "")
         if "commit" in name:
             self.may_hide_errors |= any(_catches_here(caller) for caller in user_frames)
-        if frame.f_code is suppress.__exit__.__code__:
-            self.may_hide_errors |= frame.f_back not in user_frames  # as in an ExitStack
+        if frame.f_code is suppress.__exit__.__code__ and event == "call":
+            self.may_hide_errors |= _package(stack[1]) == "contextlib"  # in an ExitStack
         elif frame in user_frames and len({_package(caller) for caller in user_frames[1:]}) <= 1:
             # Not the internals of other libraries: tracers, for example, suppress their own errors.
             self.may_hide_errors |= _hides(frame.f_code) or _may_return_true(frame.f_code)
@@ -117,7 +117,7 @@ def _parsed(code: CodeType) -> ast.AST | None:
         lines, first = inspect.getsourcelines(code)
         # Indented, because a multi-line string may have less indentation than its function.
         tree = ast.parse("if True:\n" + "".join(f" {line}" for line in lines))
-    except Exception:  # there may be no source
+    except Exception:  # noqa: BLE001 - there may be no source
         return None
     return ast.increment_lineno(tree, first - 2)
 
