@@ -619,6 +619,15 @@ class StartLookup(Protocol):
 
 
 @runtime_checkable
+class SnapshotCheck(Protocol):
+    """Optional: a store on which a handler can lock a row and still read older data."""
+
+    def early_snapshot(self, *, batched: bool) -> Statement:
+        """Return a first statement that counts 1 if a snapshot may start before a handler does."""
+        ...
+
+
+@runtime_checkable
 class Retaining(Protocol):
     """Optional: a store that records each consumer's inbox retention, for whoever prunes."""
 

@@ -108,6 +108,7 @@ async def test_each_message_has_one_effect_in_order_despite_failures(billing, mo
     )
 
     assert [numbers(billing.effects(), name) for name in ("ann", "bob")] == [[*range(5)]] * 2
+    assert billing.count(events.Warned) == (batch > 1)  # of the snapshot that a batch shares
     assert len(billing.query("select 1 from postroom_outbox where type = 'shop.invoiced'")) == 10
 
 
@@ -303,3 +304,34 @@ async def test_a_handlers_first_query_sees_what_was_committed_since_its_mark(bil
     await billing.consume(billing.consumer(mode="direct"), until=billing.done(1))
 
     assert counts == [1]
+
+
+@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
+@pytest.mark.parametrize(
+    ("level", "first", "batch", "cause"),
+    [
+        ("repeatable read", "set @tenant = 1", 1, None),
+        ("repeatable read", "set @tenant = 1", 5, "a batch shares one snapshot"),
+        ("repeatable read", "delete from effect", 1, "`begin` uses a table before the handler"),
+        ("read committed", "delete from effect", 5, None),
+    ],
+)
+async def test_a_snapshot_before_the_handler_is_reported(server, level, first, batch, cause):
+    async with mysql_billing("pymysql", server) as billing:
+        command = f"set session transaction isolation level {level}"
+
+        @contextmanager
+        def begin():
+            with pymysql.connect(**connect_arguments(billing.place.url)) as connection:
+                connection.query(command)
+                connection.begin()
+                connection.query(first)
+                yield connection
+                connection.commit()
+
+        billing.begin = begin
+        await billing.publish(OrderPlaced("ann", 1))
+        await billing.consume(billing.consumer(batch=batch), until=billing.done(1))
+
+    warnings = [event.problem for event in billing.events if isinstance(event, events.Warned)]
+    assert [text.partition("because ")[2] for text in warnings] == ([cause] if cause else [])

@@ -9,7 +9,12 @@ from postroom._cache import BoundedCache
 from postroom.broker import Subscriber
 from postroom.connections import outage
 from postroom.connections.outages import caused_by_server
-from postroom.consumer.executor import HandlerTransaction, executor_for
+from postroom.consumer.executor import (
+    HandlerExecutor,
+    HandlerTransaction,
+    executor_for,
+    run_and_roll_back,
+)
 from postroom.consumer.failures import inbox_error, reason_of, warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.diagnostics import Problem, SubscriptionChecker
@@ -18,7 +23,7 @@ from postroom.message import Message
 from postroom.observers import Observers
 from postroom.route import Routes
 from postroom.statement import Statement
-from postroom.store import Local, Located, Query, Store, driver_of
+from postroom.store import Local, Located, Query, SnapshotCheck, Store, driver_of
 
 _SAMPLE = 200
 _ONE_TOPIC_FIX = (
@@ -111,6 +116,26 @@ def _out_of_order(what: str, topics: set[str]) -> Problem:
 
 def _orders_across_topics(broker: object) -> bool:
     return getattr(getattr(broker, "features", None), "ordered_across_topics", True)
+
+
+async def stale_reads(options: ConsumerOptions, executor: HandlerExecutor) -> Problem | None:
+    """Return a problem if a handler that locks a row may read data from before the lock."""
+    if not isinstance(options.store, SnapshotCheck):
+        return None
+    batched = options.batch > 1
+    check = options.store.early_snapshot(batched=batched)
+    try:
+        if not await run_and_roll_back(executor, lambda tx: tx.joined.run(check)):
+            return None
+    except Exception:  # a proxy may not support the check
+        return None
+    cause = "a batch shares one snapshot" if batched else "`begin` uses a table before the handler"
+    return Problem(
+        problem=f"at REPEATABLE READ, a query after SELECT ... FOR UPDATE can miss what the lock's "
+        f"previous holder committed, because {cause}",
+        fix='set the connections to READ COMMITTED, as with isolation_level="READ COMMITTED" in '
+        "SQLAlchemy",
+    )
 
 
 MISMATCH = "it commits to a different database than its store, so failed messages are never retried"

@@ -14,6 +14,7 @@ from postroom.connections.outages import (
     failed_statement,
     read_only,
 )
+from postroom.consumer.checks import stale_reads
 from postroom.consumer.commit_check import NOT_VISIBLE, OTHER_DATABASE, CommitCheck, probe_id
 from postroom.consumer.executor import HandlerTransaction, Work, executor_for, run_and_roll_back
 from postroom.consumer.failures import inbox_error, pause_reason, reason_without_sql, warning
@@ -214,6 +215,8 @@ class ConsumerDatabase:
             if self.executor.commits.may_hide_errors:
                 slow = "its `begin` may suppress errors, so each commit needs a second transaction"
                 self._observers.emit(warning(name, slow, "raise the errors that `begin` catches"))
+            if stale := await stale_reads(self._options, self.executor):
+                self._observers.emit(warning(name, stale.problem, stale.fix))
             return
         # Tests call `step` inside a transaction that they roll back.
         in_test = self._stepping and problem in (NOT_VISIBLE, OTHER_DATABASE)

@@ -78,6 +78,14 @@ delete from postroom_outbox where {one-row};
 -- name: move
 update postroom_outbox set due_at = :deliver_at, deliver_at = :deliver_at where {one-row};
 
+-- name: is-repeatable-read
+show session variables
+where variable_name in ('transaction_isolation', 'tx_isolation') and value = 'REPEATABLE-READ';
+
+-- name: engine-savepoints
+-- A savepoint counts only if its transaction has already used a table.
+show session status like 'Handler_savepoint';
+
 -- name: stored-first
 select 1 from postroom_outbox force index (by_key)
 where key_state in ('blocking', 'stored') and `key` = unhex(:key) and route = unhex(:route) limit 1;

@@ -7,7 +7,7 @@ from datetime import timedelta
 from postroom._clock import Clock
 from postroom.diagnostics import Problem
 from postroom.errors import MessageTooLarge, SchemaMismatch
-from postroom.statement import Row, Scalar
+from postroom.statement import Executor, Row, Scalar, Statement
 from postroom.stores.mysql.drift import PRIVILEGE_HINT, find_drift
 from postroom.stores.mysql.server import MysqlServer
 from postroom.stores.passwords import Password
@@ -116,6 +116,20 @@ class MysqlStore(PollingStore):
         """Return the SQL of all migrations, to be run manually."""
         begin = "start transaction"  # with sql_mode=ORACLE, BEGIN opens a block
         return migrations.script(self._migrations, self._sql["migrated"], begin=begin, now="null")
+
+    def early_snapshot(self, *, batched: bool) -> Statement:
+        """Return a first statement that counts 1 if a snapshot may start before a handler does."""
+        isolation, savepoints = self._sql["is-repeatable-read"], self._sql["engine-savepoints"]
+
+        async def check(executor: Executor) -> int:
+            if not await executor.rows(isolation, {}):
+                return 0
+            ((_, before),) = await executor.rows(savepoints, {})
+            await executor.change("savepoint postroom_snapshot", {})
+            ((_, after),) = await executor.rows(savepoints, {})
+            return int(batched or after != before)
+
+        return Statement(isolation, [{}], "early-snapshot", steps=check)
 
     async def diagnose(self) -> Sequence[Problem]:
         """Return how the tables differ from the migrations, and which are not transactional."""
