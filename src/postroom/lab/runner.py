@@ -170,7 +170,8 @@ class _Run:
     async def _run_all(self, scenarios: Sequence[Scenario]) -> list[Result]:
         """Run the untimed scenarios concurrently, then the timed ones one at a time."""
         results: dict[str, Result] = {}
-        slots = asyncio.Semaphore(CONCURRENCY)
+        # With a connection for each Service Bus session, one scenario keeps two cores busy.
+        slots = asyncio.Semaphore(1 if self.broker_provider.name == "servicebus" else CONCURRENCY)
 
         async def run_concurrently(scenario: Scenario) -> None:
             async with slots:

@@ -134,7 +134,8 @@ async def broker_bare(harness: Harness) -> None:
     async with broker_outages.without_topology(harness):
         relays = [harness.start("relay", attempts=100) for _ in range(2)]
         harness.start_consumers()
-        services = [harness.start("orders", per_second=20) for _ in range(2)]
+        # A rate that the slowest consumers keep up with: the recovery is timed.
+        services = [harness.start("orders", per_second=10) for _ in range(2)]
         await harness.wait_for_orders(60)
         if not harness.plant:
             await harness.wait_until(
