@@ -47,6 +47,8 @@ class ReplicationSource:
     table: str
     row_filter: str
     """The SQL condition that selects the rows of external routes."""
+    start_position: str = "cast(null as pg_lsn)"
+    """The SQL expression for the end of the log when the server started; null if unknown."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import signal
 import subprocess
 from contextlib import ExitStack
 
@@ -20,15 +21,22 @@ from tests.waiting import until
 pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(900)]
 
 
-def copy_while_stopped(server, source, target):
-    server.stop()
+def copy_while_stopped(server, source, target, how):
+    server.stop(how=how)
     for command in (["rm", "-rf", target], ["cp", "-a", source, target]):
         subprocess.run(command, cwd=server._home, check=True)
     server.start()
 
 
 @pytest.mark.parametrize("broker", SERVERS)
-async def test_a_skipped_message_is_reported_and_published_after_the_repair(broker, tmp_path):
+@pytest.mark.parametrize(
+    ("how", "log_grows_first"),
+    [(signal.SIGINT, False), (signal.SIGINT, True), (signal.SIGQUIT, True)],
+    ids=["short log", "clean shutdown", "crash"],
+)
+async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # noqa: PLR0915
+    broker, tmp_path, how, log_grows_first
+):
     if not (debezium.installed() and postgresql.installed()):
         missing("Debezium")
     ground = kafka.ground(broker.url)
@@ -59,14 +67,16 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(brok
             await postroom.broker.apply_topology({"billing": [f"{ground.prefix}orders"]})
             source = await postroom.store.replication_source()
             run(setup_sql(source))
-            run(f"select pg_create_logical_replication_slot('{source.name}', 'pgoutput')")
-            copy_while_stopped(server, "data", "snapshot")
-            run("create table filler as select generate_series(1, 100000)")
             await publish()
-            copy_while_stopped(server, "snapshot", "data")
+            copy_while_stopped(server, "data", "snapshot", how)
+            run("create table filler as select generate_series(1, 100000)")
+            await publish()  # a restart is not taken for a restore
+            copy_while_stopped(server, "snapshot", "data", how)
             order = Message(type="order.placed", payload=b"{}")
             with psycopg.connect(server.url) as connection, connection.transaction():
                 postroom.sync_outbox.put(connection, order)
+            if log_grows_first:
+                run("create table traffic as select generate_series(1, 200000)")
 
             await asyncio.to_thread(connect.start, json.dumps(connector(source, None)))
             await until(lambda: run("select from pg_replication_slots") == 2, within=90)

@@ -64,7 +64,7 @@ def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
         ),
         # Without traffic the slot would not advance, and the server would keep its whole log.
         "heartbeat.interval.ms": "10000",
-        "heartbeat.action.query": _heartbeat(source.name),
+        "heartbeat.action.query": _heartbeat(source.name, source.start_position),
         "message.prefix.exclude.list": ".*",
         "extended.headers.enabled": "false",
         "errors.tolerance": "none",
@@ -80,18 +80,21 @@ def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
     return {"name": source.name, "config": config}
 
 
-def _heartbeat(slot: str) -> str:
+def _heartbeat(slot: str, start_position: str) -> str:
     """Return a query that writes to the log, and flags a connector that resumed beyond its end.
 
+    If the slot has confirmed nothing since the server started, the end at that time counts.
     The flag is a slot that retains no log: any connector may create it, and any role can see it.
     """
     return (
         "select pg_logical_emit_message(true, 'postroom', ''), "  # noqa: S608
         f"(select pg_create_physical_replication_slot('{slot}_skip') "
         "from pg_replication_slots join pg_stat_activity on pid = active_pid "
+        f"cross join (select {start_position}) as server (started) "
         f"where slot_name = '{slot}' "
         "and cast(substring(query from '^START_REPLICATION .* LOGICAL ([0-9A-F/]+)') as pg_lsn) "
-        f"- pg_current_wal_insert_lsn() > {LOG_RECORD_HEADER} "
+        f"- case when confirmed_flush_lsn <= started then started "
+        f"else pg_current_wal_insert_lsn() end > {LOG_RECORD_HEADER} "
         f"and not exists (select from pg_replication_slots where slot_name = '{slot}_skip'))"
     )
 

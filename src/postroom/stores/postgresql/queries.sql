@@ -1137,6 +1137,20 @@ where pg_class.oid = cast('postroom_outbox' as regclass);
 -- name: has-publication
 select true from pg_publication join ({replication-source}) as source on pubname = source.name;
 
+-- name: start-position
+case when not pg_is_in_recovery() and to_regproc('aurora_version') is null then coalesce(
+    pg_last_wal_replay_lsn(),
+    (
+        select checkpoint_lsn + 200 from pg_control_checkpoint()
+        where checkpoint_time <= pg_postmaster_start_time()
+    )
+) end;
+
+-- name: replication-start
+-- The end of the log when the server started. After a clean shutdown that is the end of its
+-- checkpoint record, which is known until the next checkpoint. Aurora refuses these functions.
+select cast({start-position} - '0/0' as bigint);
+
 -- name: replication-status
 -- Every transaction before `horizon` has ended before the slot's confirmed position.
 -- `to_jsonb`, because older servers lack the column `rowfilter`.

@@ -50,6 +50,7 @@ async def source(tx: Transaction, dsn: str) -> ReplicationSource:
         schema=schema,
         table=table,
         row_filter=tx.sql["is-external"],
+        start_position=" ".join(tx.sql["start-position"].split()),
     )
 
 
@@ -75,23 +76,28 @@ async def status(tx: Transaction) -> ReplicationStatus:
 async def record_skip(tx: Transaction, actor: str = "postroom") -> None:
     """Record, once for each publication, that the connector is beyond the log."""
     (row,) = await tx.rows("replication-status")
-    if _beyond_log(row) and not await _skip_recorded(tx, row):
+    if await _beyond_log(tx, row) and not await _skip_recorded(tx, row):
         await record(tx, _SKIPPED, actor, _skip_detail(row), 0)
 
 
 async def _skipped(tx: Transaction, row: Any) -> tuple[str, str] | None:
-    if row["flagged"] or _beyond_log(row) or await _skip_recorded(tx, row):
+    if row["flagged"] or await _beyond_log(tx, row) or await _skip_recorded(tx, row):
         return RESTORED, _RESET.format(row["name"])
     return None
 
 
-def _beyond_log(row: Any) -> bool:
+async def _beyond_log(tx: Transaction, row: Any) -> bool:
     # A slot that a standby copies from its primary may be ahead of the replay.
     if row["confirmed"] is None or (row["standby"] and row["reader"] is None):
         return False
     # Debezium asks to start at its offset, but may confirm it only once the log has passed it.
     offset = max(row["confirmed"], row["requested"] or 0)
-    return bool(0 < row["position"] < offset - LOG_RECORD_HEADER)
+    end = row["position"]
+    if offset > row["confirmed"] and row["version"] >= _ROW_FILTERS:
+        # If nothing is confirmed since the server started, the offset is from before that.
+        started = await tx.value("replication-start")
+        end = started if started is not None and row["confirmed"] <= started else end
+    return bool(0 < end < offset - LOG_RECORD_HEADER)
 
 
 async def _skip_recorded(tx: Transaction, row: Any) -> bool:
