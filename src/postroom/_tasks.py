@@ -1,10 +1,9 @@
 """Helpers for asyncio task groups and cancellation."""
 
 import asyncio
-import types
-from collections.abc import AsyncIterator, Awaitable, Callable, Generator
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import TypeVar
 
 T = TypeVar("T")
 
@@ -36,22 +35,3 @@ async def to_its_end(work: Awaitable[T]) -> T:
     except asyncio.CancelledError:
         await asyncio.wait((task,))
         raise
-
-
-@types.coroutine
-def each_step_through(
-    run: Callable[..., Any], work: Awaitable[object]
-) -> Generator[Any, Any, None]:
-    """Await the work in this task, but resume it each time by calling `run(resume, value)`."""
-    steps = work.__await__()
-    resume: Callable[[Any], Any] = steps.send
-    value = None
-    while True:
-        try:
-            waiting = run(resume, value)
-        except StopIteration:
-            return
-        try:
-            resume, value = steps.send, (yield waiting)
-        except BaseException as error:  # noqa: BLE001 - passed on
-            resume, value = steps.throw, error

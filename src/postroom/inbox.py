@@ -161,7 +161,7 @@ class Inbox:
                     async with begin() as connection:
                         await join(connection).run(self._store.unmark(guard.mark))
             raise
-        if commits.may_hide_errors:
+        if commits.suppressed_by:
             await self._require_marked(begin, join, message_id)
         return True
 

@@ -16,6 +16,7 @@ from dataclasses import replace
 
 import pytest
 from opentelemetry.sdk.trace import TracerProvider
+from sqlalchemy.util import greenlet_spawn
 
 from postroom import Inbox, events
 from postroom.connections import aiosqlite_transactions, sqlite3_transactions
@@ -81,7 +82,28 @@ def without_source(connection):
     type(save)(code, globals())(connection)
 
 
+QUIET = suppress(sqlite3.IntegrityError)
+
+
+def in_a_shared_suppress(connection):
+    with QUIET:
+        connection.commit()
+
+
+def only_for_messages(connection):
+    if connection.execute("select 1 from sqlite_master where name = 'part'").fetchall():
+        in_a_function(connection)
+    else:
+        connection.commit()
+
+
+def without_any_error(connection):
+    if not connection.execute("pragma foreign_key_check").fetchall():
+        connection.commit()
+
+
 COMMITS = [
+    *(in_a_shared_suppress, only_for_messages),
     *(in_a_function, two_calls_away, as_a_statement, only_some_errors),
     *(in_a_context_manager, in_an_exit_stack, without_source),
 ]
@@ -106,8 +128,10 @@ def fail_at_commit(connection):
     connection.execute("insert into part values (1, 2)")
 
 
-@pytest.mark.parametrize("commit", COMMITS)
-async def test_a_consumer_retries_the_message(simple, commit):
+@pytest.mark.parametrize(
+    ("commit", "confirm"), [*((commit, None) for commit in COMMITS), (without_any_error, True)]
+)
+async def test_a_consumer_retries_the_message(simple, commit, confirm):
     runs = []
 
     def fail_once(order, context):
@@ -117,7 +141,9 @@ async def test_a_consumer_retries_the_message(simple, commit):
 
     simple.invoke = fail_once
     await simple.publish(OrderPlaced("ann", 1))
-    consumer = replace(simple.consumer(**QUICK), begin=transactions(simple.path, commit))
+    consumer = replace(
+        simple.consumer(**QUICK), confirm_commits=confirm, begin=transactions(simple.path, commit)
+    )
 
     await simple.consume(consumer, until=lambda: simple.count(events.Committed))
 
@@ -139,18 +165,33 @@ async def may_hide_errors(begin):
     inspector, block = CommitInspector(), begin()
     async with inspector.wrap(block if hasattr(block, "__aenter__") else Awaited(block)):
         pass
-    return inspector.may_hide_errors
+    return inspector.suppressed_by
 
 
-async def test_the_trace_continues_after_an_await(simple):
-    @asynccontextmanager
-    async def begin():
-        with closing(sqlite3.connect(simple.path)) as connection:
-            yield connection
-            await asyncio.sleep(0)
-            in_a_function(connection)
+async def test_the_detection_can_be_turned_off(simple):
+    begin = transactions(simple.path, in_a_function)
+    await simple.publish(OrderPlaced("ann", 1))
 
-    assert await may_hide_errors(begin)
+    consumer = replace(simple.consumer(), begin=begin, confirm_commits=False)
+    await simple.consume(consumer, until=simple.done(1))
+
+    assert simple.count(events.Warned) == 0
+
+
+async def test_concurrent_traces_follow_their_own_tasks_and_greenlets(simple):
+    def committing_with(commit):
+        @asynccontextmanager
+        async def begin():
+            with closing(sqlite3.connect(simple.path)) as connection:
+                yield connection
+                await asyncio.shield(greenlet_spawn(commit, connection))
+
+        return may_hide_errors(begin)
+
+    correct, hiding = await asyncio.gather(committing_with(save), committing_with(in_a_function))
+
+    assert correct is None
+    assert hiding.startswith(f"in_a_function ({__file__}:")
     assert sys.getprofile() is None
 
 

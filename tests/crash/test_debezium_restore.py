@@ -34,7 +34,7 @@ def copy_while_stopped(server, source, target, how):
     [(signal.SIGINT, False), (signal.SIGINT, True), (signal.SIGQUIT, True)],
     ids=["short log", "clean shutdown", "crash"],
 )
-async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # noqa: PLR0915
+async def test_a_skipped_message_is_reported_and_published_after_the_repair(
     broker, tmp_path, how, log_grows_first
 ):
     if not (debezium.installed() and postgresql.installed()):

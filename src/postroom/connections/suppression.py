@@ -4,71 +4,141 @@ One commit is traced, and the source of the functions that take part is searched
 catches errors. A wrong yes only costs time: each commit is then confirmed by a second transaction.
 """
 
-import ast
-import dis
 import inspect
+import re
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager, suppress
-from functools import cache, partial
+import threading
+from collections.abc import Callable, Container, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from contextvars import ContextVar
+from functools import partial
 from types import CodeType, FrameType
 from typing import Any, TypeVar
 
-from postroom._tasks import each_step_through
 from postroom.connections.at_once import Awaited
+from postroom.connections.caught_errors import (
+    catches_at,
+    hides_commit,
+    is_suppressing_exit,
+    named_functions,
+)
 
 T = TypeVar("T")
 
 SUPPRESSED = "the commit failed, and `begin` suppressed the error; let `begin` raise it"
-_EXITS = ("__exit__", "__aexit__")
-_TRUSTED = sys.stdlib_module_names | {
-    *("postroom", "sqlalchemy", "django", "psycopg", "psycopg2", "psycopg_pool", "asyncpg"),
-    *("aiosqlite", "pymysql", "MySQLdb", "aiomysql", "asyncmy"),
+_DATABASE_CALL = re.compile("commit|execute|^flush$|^query$")
+_CLIENTS = {
+    *("sqlalchemy", "django", "psycopg", "psycopg2", "psycopg_pool", "asyncpg", "sqlite3"),
+    *("aiosqlite", "pymysql", "MySQLdb", "aiomysql", "asyncmy", "pyodbc", "pymssql", "aioodbc"),
 }
+_TRUSTED = {"postroom", *_CLIENTS, *sys.stdlib_module_names}
 """Packages that raise the errors of a commit."""
+_current = ContextVar["_Trace | None"]("postroom_commit_trace", default=None)
+"""Inherited by the tasks and greenlets that a commit starts."""
+_tracing_threads: list[int] = []
 
 
 class CommitInspector:
     """Inspects the first commit of one `begin`."""
 
-    def __init__(self) -> None:
-        self.may_hide_errors = False
-        self._inspected = False
+    def __init__(self, *, enabled: bool = True) -> None:
+        self.suppressed_by: str | None = None
+        """Names the function that may catch the error of a commit."""
+        self._done = not enabled
 
     def wrap(self, block: AbstractAsyncContextManager[T]) -> AbstractAsyncContextManager[T]:
-        """Return a block to use instead; `may_hide_errors` is known once that has committed."""
-        return block if self._inspected else _WithExit(block, partial(self._exit, block))
+        """Return a block to use instead; `suppressed_by` is known once that has committed."""
+        return block if self._done else _WithExit(block, partial(self._exit, block))
 
     async def _exit(self, block: AbstractAsyncContextManager[Any], *error: Any) -> bool | None:
         if error[0] is not None:
             return await block.__aexit__(*error)
-        if isinstance(code := exit_code(block), CodeType):
-            self.may_hide_errors |= _hides(code)
-        await each_step_through(self._traced, block.__aexit__(*error))
-        self._inspected = True
+        with _tracing() as trace:
+            await block.__aexit__(*error)
+        code = exit_code(block)
+        suspect = code if isinstance(code, CodeType) and hides_commit(code) else trace.suspect()
+        if suspect is not None:
+            place = f"{suspect.co_filename}:{suspect.co_firstlineno}"
+            self.suppressed_by = f"{suspect.co_qualname} ({place})"
+        self._done = True
         return None
 
-    def _traced(self, step: Callable[[Any], T], value: object) -> T:
-        if sys.getprofile() is not None:  # a profiler that is written in C cannot be restored
-            return step(value)
-        sys.setprofile(partial(self._on_call, inspect.currentframe()))
-        try:
-            return step(value)
-        finally:
+
+class _Trace:
+    """The user's functions that ran during one commit."""
+
+    def __init__(self) -> None:
+        self.callers = set(_stack(inspect.currentframe(), ()))
+        self._functions: dict[CodeType, dict[str, Any]] = {}
+        self._database_calls: list[tuple[CodeType, int]] = []
+        """The lines through which a database client was called."""
+        self._open_blocks: list[int] = []
+        """For each open `suppress` block, the number of database calls before it."""
+        self._suppressing: list[CodeType] = []
+
+    def record(self, frame: FrameType, builtin: Any) -> None:
+        """Record that the frame has started, or that it calls this built-in function."""
+        stack = _stack(frame, self.callers)
+        users = [caller for caller in stack if _package(caller.f_globals) not in _TRUSTED]
+        if not users:
+            return
+        code, package = frame.f_code, _package(frame.f_globals)
+        if builtin is not None:
+            package = type(builtin.__self__).__module__.partition(".")[0]
+        if package in _CLIENTS:
+            if _DATABASE_CALL.search(code.co_name if builtin is None else builtin.__name__):
+                self._database_calls += [(user.f_code, user.f_lineno or 0) for user in users]
+        elif builtin is not None:
+            return
+        elif code is suppress.__enter__.__code__:
+            self._open_blocks.append(len(self._database_calls))
+        elif code is suppress.__exit__.__code__:
+            before = self._open_blocks.pop() if self._open_blocks else -1
+            is_users = stack[1] is users[0] or _package(stack[1].f_globals) == "contextlib"
+            if is_users and before < len(self._database_calls):
+                self._suppressing.append(users[0].f_code)
+        elif frame is users[0] and len({_package(user.f_globals) for user in users[1:]}) <= 1:
+            # Not the internals of other libraries: tracers, for example, suppress their own errors.
+            self._functions[code] = frame.f_globals
+
+    def suspect(self) -> CodeType | None:
+        """Return a function that may catch the error of a commit."""
+        suspects = [code for code, line in self._database_calls if catches_at(code, line)]
+        suspects += self._suppressing
+        # A later commit may take another branch, so the functions that these name count too.
+        pending, seen = list(self._functions.items()), set(self._functions)
+        own = _package(pending[0][1]) if pending else ""
+        for code, namespace in pending:
+            if hides_commit(code) or is_suppressing_exit(code):
+                suspects.append(code)
+            for function in named_functions(code, namespace) if _package(namespace) == own else ():
+                if function.__code__ not in seen and _package(function.__globals__) not in _TRUSTED:
+                    seen.add(function.__code__)
+                    pending.append((function.__code__, function.__globals__))
+        return next(iter(suspects), None)
+
+
+@contextmanager
+def _tracing() -> Iterator[_Trace]:
+    trace, thread = _Trace(), threading.get_ident()
+    token = _current.set(trace)
+    _tracing_threads.append(thread)
+    if sys.getprofile() is None:  # a profiler that is written in C could not be restored
+        sys.setprofile(_on_event)
+    try:
+        yield trace
+    finally:
+        _current.reset(token)
+        trace.callers.clear()
+        _tracing_threads.remove(thread)
+        if thread not in _tracing_threads and sys.getprofile() is _on_event:
             sys.setprofile(None)
 
-    def _on_call(self, root: FrameType | None, frame: FrameType, event: str, function: Any) -> None:
-        if event not in ("call", "c_call") or not (stack := _stack(frame, root)):
-            return
-        user_frames = [caller for caller in stack if _package(caller) not in _TRUSTED]
-        name = frame.f_code.co_name if event == "call" else getattr(function, "__name__", "")
-        if "commit" in name:
-            self.may_hide_errors |= any(_catches_here(caller) for caller in user_frames)
-        if frame.f_code is suppress.__exit__.__code__ and event == "call":
-            self.may_hide_errors |= _package(stack[1]) == "contextlib"  # in an ExitStack
-        elif frame in user_frames and len({_package(caller) for caller in user_frames[1:]}) <= 1:
-            # Not the internals of other libraries: tracers, for example, suppress their own errors.
-            self.may_hide_errors |= _hides(frame.f_code) or _may_return_true(frame.f_code)
+
+def _on_event(frame: FrameType, event: str, argument: Any) -> None:
+    if event in ("call", "c_call") and (trace := _current.get()) is not None:
+        with suppress(Exception):  # it would be raised in the traced code
+            trace.record(frame, argument if event == "c_call" else None)
 
 
 def exit_code(block: object) -> CodeType | type:
@@ -96,73 +166,14 @@ class _WithExit(AbstractAsyncContextManager[T]):
         return bool(await self._on_exit(*error))
 
 
-def _stack(frame: FrameType | None, root: FrameType | None) -> list[FrameType]:
-    """Return the frames that `root` called, innermost first; none in another greenlet."""
+def _stack(frame: FrameType | None, until: Container[FrameType]) -> list[FrameType]:
+    """Return the frame and its callers, innermost first."""
     frames: list[FrameType] = []
-    while frame is not root:
-        if frame is None:
-            return []
+    while frame is not None and frame not in until:
         frames.append(frame)
         frame = frame.f_back
     return frames
 
 
-def _package(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__")).partition(".")[0]
-
-
-@cache
-def _parsed(code: CodeType) -> ast.AST | None:
-    try:
-        lines, first = inspect.getsourcelines(code)
-        # Indented, because a multi-line string may have less indentation than its function.
-        tree = ast.parse("if True:\n" + "".join(f" {line}" for line in lines))
-    except Exception:  # noqa: BLE001 - there may be no source
-        return None
-    return ast.increment_lineno(tree, first - 2)
-
-
-@cache
-def _hides(code: CodeType) -> bool:
-    """Return whether the function may catch errors of a commit, or of a block that it manages."""
-    if (tree := _parsed(code)) is None:
-        return any(step.opname == "CHECK_EXC_MATCH" for step in dis.get_instructions(code))
-    return any(_commits(node) for statement in _caught(tree) for node in ast.walk(statement))
-
-
-def _catches_here(frame: FrameType) -> bool:
-    tree, line = _parsed(frame.f_code), frame.f_lineno or 0
-    return tree is not None and any(
-        statement.lineno <= line <= (statement.end_lineno or 0) for statement in _caught(tree)
-    )
-
-
-def _caught(tree: ast.AST) -> Iterator[ast.stmt]:
-    """Yield the statements whose errors may not leave the function."""
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Try | ast.TryStar):
-            raises = all(isinstance(handler.body[-1], ast.Raise) for handler in node.handlers)
-            if not raises or any(_leaves(part) for part in (*node.handlers, *node.finalbody)):
-                yield from node.body
-        elif isinstance(node, ast.With) and any("suppress(" in ast.unparse(i) for i in node.items):
-            yield from node.body
-
-
-def _leaves(tree: ast.AST) -> bool:
-    return any(isinstance(node, ast.Return | ast.Break | ast.Continue) for node in ast.walk(tree))
-
-
-def _commits(node: ast.AST) -> bool:
-    if isinstance(node, ast.Attribute):
-        return node.attr in ("commit", *_EXITS)
-    if isinstance(node, ast.Constant):
-        return isinstance(node.value, str) and node.value.strip("; ").lower() == "commit"
-    return isinstance(node, ast.Yield | ast.YieldFrom)
-
-
-def _may_return_true(code: CodeType) -> bool:
-    """Return whether this is an exit method that may suppress the error of its block."""
-    tree = _parsed(code) if code.co_name in _EXITS else None
-    returns = [node for node in ast.walk(tree) if isinstance(node, ast.Return)] if tree else []
-    results = {ast.unparse(node.value) for node in returns if node.value} - {"None", "False"}
-    return any("exit__(" not in result for result in results)
+def _package(namespace: dict[str, Any]) -> str:
+    return str(namespace.get("__name__")).partition(".")[0]

@@ -93,7 +93,7 @@ class ConsumerDatabase:
         self, work: Work[T], cause: Message | None = None, span: ProcessSpan = NO_SPAN
     ) -> Awaitable[T]:
         """Run `work` in a new transaction, and raise unless it commits."""
-        if self.executor.commits.may_hide_errors:
+        if self._options.confirm_commits or self.executor.commits.suppressed_by:
             return self._commits.run_confirmed(work, cause, span)
         return self.executor.run(work, cause, span)
 
@@ -212,9 +212,12 @@ class ConsumerDatabase:
         name, needs_store = self._options.name, self._options.mode != "broker"
         problem = await self._commits.problem(wait_for_store=not self._stepping)
         if problem is None:
-            if self.executor.commits.may_hide_errors:
-                slow = "its `begin` may suppress errors, so each commit needs a second transaction"
-                self._observers.emit(warning(name, slow, "raise the errors that `begin` catches"))
+            if (
+                function := self.executor.commits.suppressed_by
+            ) and not self._options.confirm_commits:
+                slow = f"{function} may suppress errors, so each commit needs a second transaction"
+                fix = "let it raise the errors of a commit, or set `confirm_commits`"
+                self._observers.emit(warning(name, slow, fix))
             if stale := await stale_reads(self._options, self.executor):
                 self._observers.emit(warning(name, stale.problem, stale.fix))
             return

@@ -7,8 +7,9 @@ runs in a task. With sync handlers, `at_once` runs it in one thread, from `begin
 import asyncio
 import threading
 import time
+import types
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Generator, Iterator
 from contextlib import (
     AbstractAsyncContextManager,
     asynccontextmanager,
@@ -21,7 +22,6 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
-from postroom._tasks import each_step_through
 from postroom.chain import caused_by
 from postroom.connections.at_once import Awaited, at_once
 from postroom.connections.interrupts import (
@@ -158,7 +158,7 @@ class _Executor:
 
     def __init__(self, options: ConsumerOptions) -> None:
         self._options = options
-        self.commits = CommitInspector()
+        self.commits = CommitInspector(enabled=options.confirm_commits is None)
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
         raise NotImplementedError
@@ -198,7 +198,7 @@ class _Executor:
         finally:
             scope.owner = None
         # `begin` suppressed the error. Returning would acknowledge a message that had no effect.
-        self.commits.may_hide_errors = True
+        self.commits.suppressed_by = self.commits.suppressed_by or "its `begin`"
         raise failure
 
 
@@ -265,7 +265,7 @@ class _TaskExecutor(_Executor):
             return None, error
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
-        block = self._options.begin()
+        block: Any = self._options.begin()
         if not hasattr(block, "__aenter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "
@@ -320,8 +320,7 @@ class _TaskTransaction:
         return cancellable if timeout is None else self._limited(cancellable, timeout)
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
-        # Later code must not see the context variables that the handler sets.
-        await each_step_through(copy_context().run, _call_async(handler, event, context))
+        await _in_copied_context(_call_async(handler, event, context))
         await self.finish_puts()  # most async clients refuse a second statement at the same time
 
     @asynccontextmanager
@@ -358,6 +357,23 @@ class _Cancellable:
 
 async def _call_async(handler: Handler, event: object, context: object) -> None:
     require_run(await handler(event, context))
+
+
+@types.coroutine
+def _in_copied_context(steps: Coroutine[Any, Any, None]) -> Generator[Any, Any, None]:
+    """Await the coroutine in this task, but hide the context variables it sets from later code."""
+    context = copy_context()
+    resume: Callable[[Any], Any] = steps.send
+    value = None
+    while True:
+        try:
+            waiting = context.run(resume, value)
+        except StopIteration:
+            return
+        try:
+            resume, value = steps.send, (yield waiting)
+        except BaseException as error:
+            resume, value = steps.throw, error
 
 
 # Sync handlers
@@ -400,7 +416,7 @@ class _ThreadExecutor(_Executor):
         self._pool.close()
 
     def _begin(self) -> AbstractAsyncContextManager[Any]:
-        block = self._options.begin()
+        block: Any = self._options.begin()
         if not hasattr(block, "__enter__"):
             raise SettingsError(
                 f"begin() of consumer {self._options.name} returns a {type(block).__name__}, which "

@@ -99,6 +99,9 @@ class ConsumerOptions:
     """Set by `TenantConsumer`: the outbox whose own topics and queue it consumes."""
     handlers: Handlers = field(default_factory=Handlers)
     """Filled by `on` and `on_batch`; pass another consumer's to share its handlers."""
+    confirm_commits: bool | None = None
+    """Whether a second transaction confirms each commit, for a `begin` that catches errors. By
+    default, the consumer decides from the source of `begin`."""
 
     def __post_init__(self) -> None:
         """Reject invalid options and combinations."""
