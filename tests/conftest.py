@@ -17,7 +17,7 @@ import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
 
-from tests.repeats import SLOW_REPEAT
+from tests.repeats import SLOW_REPEAT, client_repeats
 from tests.servers import MISSING
 
 pytest_plugins = ["tests.progress"]
@@ -71,6 +71,13 @@ def pytest_itemcollected(item):
         and not item.function.__qualname__.startswith(_UVLOOP_SUBSET)
     ):
         item.add_marker(pytest.mark.soak)
+
+
+@pytest.hookimpl(tryfirst=True)  # before `-m` deselects
+def pytest_collection_modifyitems(items):
+    regular = {item.nodeid: item for item in items if not item.get_closest_marker("soak")}
+    for node_id in client_repeats(regular):
+        regular[node_id].add_marker(pytest.mark.soak)
 
 
 def _is_conformance(item):

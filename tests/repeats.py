@@ -1,6 +1,8 @@
 """Tests that run in `make soak`, because others prove the same in `make test`."""
 
 import re
+from collections import defaultdict
+from zlib import crc32
 
 _PATTERNS = (
     r"test_matrix\.py::.*((mysql|mariadb)-|servicebus)",
@@ -56,16 +58,29 @@ _PATTERNS = (
     r"test_field_02_dead_tuples\[.*deleted",
     # These options do not change how a message is encoded.
     r"Test(SingleActiveConsumer|StreamsMadeByPublishing)::test_every_field",
+    r"(test_kafka_conformance.*|TestQuorumQueues)::test_every_field(?!.*(unicode|every byte|times))",
+    # The SQLite store has its conformance suite, and the rules also run on the memory store.
+    r"test_the_rules_hold_after_every_step\[Sqlite",
+    # The same files open on PostgreSQL 15.
+    r"compat/test_data\.py::test_postgresql_store\[.*postgresql-18",
+    # The consumer's decisions, which also run on RabbitMQ and Kafka.
+    r"test_other_keys_pass_a_full_prefetch_window\[.*(redis|nats)",
+    # The same test runs with one partition, which is harder to share.
+    r"TestSeveralPartitions::test_each_message_goes_to_one",
+    # tests/consumer/test_own_statements.py fails the same statement.
+    r"test_sweep\.py::test_a_key_waits_while",
     # Each starts processes for another input of the same code.
     r"test_a_person_at_a_terminal_is_asked\[(?!y-|n-)",
+    r"test_a_signal_lets_a_command_clean_up\[doctor",
+    r"test_a_broker_where_nobody_answers_ends_with_three",
     r"test_a_relay_that_cannot_log_stops_as_well\[.*2>&",
     r"test_a_service_keeps_the_default_action_of_sighup\[.*consume",
     r"test_a_service_picks_up_a_new_tenant\[.*monitor",
     r"test_a_database_where_nobody_answers_ends_with_three\[mysql",
-    # Walkthroughs start a process per command, and each command has tests of its own. The README,
-    # the tutorial and the guide to servers remain; `make docs` runs all of them.
+    # Walkthroughs start a process per command, and each command has tests of its own. The README
+    # and the tutorial remain; `make docs` runs all of them.
     r"test_tutorial\[docs/guides/",
-    r"test_docs\.py::test_the_tenants_of_the_guide",
+    r"test_docs\.py::(test_the_tenants_of_the_guide|test_a_shop_on_servers)",
     r"test_saga_shop\.py::test_every_outcome_on_sqlite",
     r"test_django\.py::test_guide_from_an_empty_folder",
     r"test_incident\.py::test_from_an_order_number_to_the_repair",
@@ -79,3 +94,24 @@ _PATTERNS = (
     ),
 )
 SLOW_REPEAT = re.compile("|".join(_PATTERNS))
+
+_ON_A_CLIENT = re.compile(
+    r"(tests/(?:consumer|connections)/[^\[]+)\[.*(psycopg|asyncpg|sqlite|session|connection)",
+    re.IGNORECASE,
+)
+_EVERY_CLIENT = re.compile("test_copies_have|test_rollback_leaves|test_commit_keeps")
+_MANY_CLIENTS = 6
+
+
+def client_repeats(node_ids):
+    """Yield two thirds of the cases of each test that runs on many database clients.
+
+    The test's name selects them, so every client keeps a third of these tests.
+    """
+    cases = defaultdict(list)
+    for node_id in sorted(node_ids):
+        if (match := _ON_A_CLIENT.match(node_id)) and not _EVERY_CLIENT.search(node_id):
+            cases[match[1]].append(node_id)
+    for name, ids in cases.items():
+        if len(ids) >= _MANY_CLIENTS:
+            yield from (case for index, case in enumerate(ids, crc32(name.encode())) if index % 3)

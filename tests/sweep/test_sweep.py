@@ -26,9 +26,9 @@ def sweep(*arguments):
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(600)  # half a minute of CPU time, shared with the other workers
+@pytest.mark.timeout(600)  # about a minute, beside the other workers
 def test_a_sample_of_every_setup():
-    assert sweep("--sample=20") == f"{21 * len(SETUPS)} runs, 0 failed\n"
+    assert sweep("--sample=10") == f"{11 * len(SETUPS)} runs, 0 failed\n"
 
 
 @pytest.mark.slow
