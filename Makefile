@@ -10,6 +10,9 @@ PYTHON ?= python3.11 python3.12 python3.13 python3 python
 STORE ?= sqlite
 
 PIP   = $(BIN)/python -m pip --disable-pip-version-check --quiet
+# uv does not read pip's configuration, so pip takes over where only a mirror is reachable.
+INSTALL = $(BIN)/uv pip install --quiet --python $(BIN)/python --requirement $< || $(PIP) install --no-compile --requirement $<
+UV   := $(VENV)/.installed-uv
 DEMO := $(VENV)/.installed-demo
 DEV  := $(VENV)/.installed-dev
 BUILT := $(VENV)/.installed-source
@@ -46,7 +49,7 @@ PROGRESS := build/soak/$(or $(subst $() $(),-,$(ONLY)),all)
 RECORD    = --progress="$(PROGRESS)/$@"
 
 .DEFAULT_GOAL := help
-.PHONY: help demo setup fmt lint types imports servers unit crash docs site test check soak coverage dist workflows hooks bench clean
+.PHONY: help demo setup fmt lint types imports servers collect unit crash docs site test check soak coverage dist workflows hooks bench clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -74,6 +77,10 @@ imports: $(DEV) ## Check who imports whom
 servers: ## Install the servers that the tests start (Debian, as root)
 	@.ci/servers
 
+# Compiles the tests and what they import once; otherwise all workers do that at the same time.
+collect: $(DEV)
+	@[ -d tests/unit/__pycache__ ] || $(BIN)/pytest --collect-only >/dev/null || true
+
 unit: $(DEV) servers $(BUILT) $(PARSER) ## Run the tests of `make test` that kill no processes
 	$(PYTEST) $(PARALLEL) -m "not soak and not crash"
 
@@ -91,7 +98,7 @@ site: $(SITE) ## Build the manual into build/site; a broken link or reference is
 test: ## Run the checks and the deterministic tests: what CI runs
 	@$(MAKE) --no-print-directory --jobs 2 $(DEV) servers
 	@$(MAKE) --no-print-directory $(BUILT) $(PARSER) $(SITE)
-	@BESIDE="lint types imports site" $(SERVERS) .ci/steps unit crash
+	@BESIDE="lint types imports site" $(SERVERS) .ci/steps collect unit crash
 
 check: test ## The same as test
 
@@ -157,8 +164,12 @@ $(DEMO): requirements/demo.txt pyproject.toml | $(BIN)/python
 	$(PIP) install --no-deps --no-build-isolation --editable .
 	@touch $@
 
-$(DEV): requirements/dev.txt requirements/demo.txt pyproject.toml | $(BIN)/python
-	$(PIP) install --no-compile --requirement requirements/dev.txt
+$(UV): requirements/installer.txt | $(BIN)/python
+	$(PIP) install --requirement $<
+	@touch $@
+
+$(DEV): requirements/dev.txt requirements/demo.txt pyproject.toml | $(UV)
+	$(INSTALL)
 	$(PIP) install --no-deps --no-build-isolation --editable .
 	@touch $@
 
@@ -175,8 +186,8 @@ $(PARSER): .ci/tsql_parser.py | $(DEV)
 	$(BIN)/python $<
 	@touch $@
 
-$(SITE): requirements/docs.txt requirements/demo.txt | $(BIN)/python
-	$(PIP) install --no-compile --requirement requirements/docs.txt
+$(SITE): requirements/docs.txt requirements/demo.txt | $(UV)
+	$(INSTALL)
 	@touch $@
 
 $(HOOKS): requirements/hooks.txt | $(DEV)

@@ -58,7 +58,7 @@ _PATTERNS = (
     r"test_field_02_dead_tuples\[.*deleted",
     # These options do not change how a message is encoded.
     r"Test(SingleActiveConsumer|StreamsMadeByPublishing)::test_every_field",
-    r"(test_kafka_conformance.*|TestQuorumQueues)::test_every_field(?!.*(unicode|every byte|times))",
+    r"(kafka_conformance.*|TestQuorumQueues)::test_every_field(?!.*(unicode|every byte|times))",
     # The SQLite store has its conformance suite, and the rules also run on the memory store.
     r"test_the_rules_hold_after_every_step\[Sqlite",
     # The same files open on PostgreSQL 15.
