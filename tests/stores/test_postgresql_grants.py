@@ -155,6 +155,7 @@ async def relay(staff: Staff) -> None:
     for table in ("outbox", "lane", "relay"):
         await ground.sql(f"delete from postroom_{table}")  # noqa: S608
     lanes = await lease(store, name)
+    assert not await store.started("billing", name)
     await ground.put(*(message(f"{name}{n}", key=str(n)) for n in range(8)))
     await ground.put(message(f"{name}next", key="0"))
     first, second, third, fourth, *_ = await ground.look(store, lanes)
