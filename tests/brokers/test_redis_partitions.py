@@ -36,6 +36,7 @@ class Hooks:
                 task.cancel()
             for reader in subscription._readers.values():
                 await reader.freeze()
+                reader._heartbeat_at += 60  # it can be newer than the last renewal of the lease
 
 
 class TestPartitions(Hooks, PartitionSuite):

@@ -129,7 +129,8 @@ class Subscription(BufferedSubscription["RedisDelivery"]):
     async def requeue(self, delivery: "RedisDelivery") -> bool:
         """Requeue the delivery locally, ahead of later entries; return whether we own it."""
         entry = delivery.entry
-        if self._is_stale() and await self.consumer.heartbeat(entry.topic, [entry.id]):
+        may_be_lost = self._is_stale() or not self._may_read()
+        if may_be_lost and await self.consumer.heartbeat(entry.topic, [entry.id]):
             return False
         self._buffer([delivery.redelivery()])
         return True
