@@ -1,6 +1,5 @@
 """The inbox: deduplicate messages by recording their ids in the transaction of their effect."""
 
-from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
@@ -23,7 +22,7 @@ from postroom.connections.at_once import AtOnce, Awaited, at_once
 from postroom.connections.await_check import must_await
 from postroom.connections.commit_guard import CommitGuard, guard_transaction, mark_and_guard
 from postroom.connections.interrupts import discard_if_read_only
-from postroom.connections.suppression import SUPPRESSED, CommitInspector, exit_code
+from postroom.connections.suppression import SUPPRESSED, CommitInspector, inspector_for
 from postroom.connections.transaction import JoinedTransaction, join, join_async
 from postroom.errors import StoreUnavailable
 from postroom.message import Message
@@ -34,9 +33,6 @@ from postroom.tracing import tracer
 S = TypeVar("S", bound=SyncConnection)
 A = TypeVar("A", bound=AsyncConnection)
 C = TypeVar("C")
-
-_inspectors = defaultdict[object, CommitInspector](CommitInspector)
-"""By the code of `begin`, because callers may make a new Inbox and `begin` for each message."""
 
 
 class SeenBefore(Exception):
@@ -107,7 +103,9 @@ class Inbox:
             check_run(effect(connection), "effect", "pass a plain function, or use `apply_async`")
 
         def transaction() -> bool:
-            return at_once(self._apply(lambda: Awaited(begin()), join, message_id, call))
+            return at_once(
+                self._apply(lambda: Awaited(begin()), join, message_id, call, inspector_for(begin))
+            )
 
         return persistently(transaction)
 
@@ -123,7 +121,8 @@ class Inbox:
             check_run(await effect(connection), "effect", "add the missing `await` in it")
 
         return await persistently_async(
-            lambda: self._apply(begin, join_async, message_id, call), SystemClock()
+            lambda: self._apply(begin, join_async, message_id, call, inspector_for(begin)),
+            SystemClock(),
         )
 
     async def _apply(
@@ -132,13 +131,12 @@ class Inbox:
         join: Callable[[C], JoinedTransaction],
         message_id: str,
         effect: Callable[[C], Awaitable[object]],
+        inspector: CommitInspector,
     ) -> bool:
         guard: CommitGuard | None = None
         failure: BaseException | None = None
-        block = begin()
-        commits = _inspectors[exit_code(block)]
         try:
-            async with commits.wrap(block) as connection:
+            async with inspector.wrap(begin()) as connection:
                 try:
                     guard = await self.mark(join(connection), message_id)
                     if guard is None:
@@ -161,7 +159,7 @@ class Inbox:
                     async with begin() as connection:
                         await join(connection).run(self._store.unmark(guard.mark))
             raise
-        if commits.suppressed_by:
+        if inspector.suppressed_by:
             await self._require_marked(begin, join, message_id)
         return True
 
@@ -179,7 +177,7 @@ class Inbox:
                 if await transaction.run(self._mark_statement(message_id)):
                     raise StoreUnavailable(SUPPRESSED)
             return
-        raise StoreUnavailable(SUPPRESSED)
+        raise StoreUnavailable(SUPPRESSED)  # `begin` suppressed that error too
 
     def first(self, connection: SyncConnection, message_id: str) -> bool:
         """Mark the message; return True if this consumer has not handled it before."""

@@ -152,6 +152,7 @@ async def test_a_consumer_retries_the_message(simple, commit, confirm):
 
 def test_inbox_apply_raises_and_can_be_retried(simple):
     inbox, begin = Inbox(simple.store, "billing"), transactions(simple.path, in_a_function)
+    assert inbox.apply(transactions(simple.path, save), "0", lambda _: None)  # shares its code
 
     with pytest.raises(StoreUnavailable, match="suppressed the error"):
         inbox.apply(begin, "1", fail_at_commit)

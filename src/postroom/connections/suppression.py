@@ -1,7 +1,7 @@
 """Find out whether a `begin` can hide a failed commit, which no probe can provoke.
 
 One commit is traced, and the source of the functions that take part is searched for code that
-catches errors. A wrong yes only costs time: each commit is then confirmed by a second transaction.
+catches errors. A false positive only costs time: a second transaction then confirms each commit.
 """
 
 import inspect
@@ -14,6 +14,7 @@ from contextvars import ContextVar
 from functools import partial
 from types import CodeType, FrameType
 from typing import Any, TypeVar
+from weakref import WeakKeyDictionary
 
 from postroom.connections.at_once import Awaited
 from postroom.connections.caught_errors import (
@@ -55,13 +56,27 @@ class CommitInspector:
             return await block.__aexit__(*error)
         with _tracing() as trace:
             await block.__aexit__(*error)
-        code = exit_code(block)
-        suspect = code if isinstance(code, CodeType) and hides_commit(code) else trace.suspect()
+        code = _exit_function(block)
+        suspect = code if code and hides_commit(code) else trace.suspect()
         if suspect is not None:
             place = f"{suspect.co_filename}:{suspect.co_firstlineno}"
             self.suppressed_by = f"{suspect.co_qualname} ({place})"
         self._done = True
         return None
+
+
+_inspectors = WeakKeyDictionary[object, dict[str, CommitInspector]]()
+
+
+def inspector_for(begin: Any) -> CommitInspector:
+    """Return the inspector of this `begin`, for callers that pass it with every message."""
+    # Bound methods and lambdas are new objects in each call.
+    name = getattr(begin, "__name__", "")
+    owner = begin.__code__ if name == "<lambda>" else getattr(begin, "__self__", begin)
+    try:
+        return _inspectors.setdefault(owner, {}).setdefault(name, CommitInspector())
+    except TypeError:  # not usable as a weak key, so every commit is inspected
+        return CommitInspector()
 
 
 class _Trace:
@@ -79,25 +94,30 @@ class _Trace:
     def record(self, frame: FrameType, builtin: Any) -> None:
         """Record that the frame has started, or that it calls this built-in function."""
         stack = _stack(frame, self.callers)
-        users = [caller for caller in stack if _package(caller.f_globals) not in _TRUSTED]
-        if not users:
+        user_frames = [caller for caller in stack if _package(caller.f_globals) not in _TRUSTED]
+        if not user_frames:
             return
         code, package = frame.f_code, _package(frame.f_globals)
         if builtin is not None:
             package = type(builtin.__self__).__module__.partition(".")[0]
         if package in _CLIENTS:
             if _DATABASE_CALL.search(code.co_name if builtin is None else builtin.__name__):
-                self._database_calls += [(user.f_code, user.f_lineno or 0) for user in users]
+                self._database_calls += [(user.f_code, user.f_lineno or 0) for user in user_frames]
         elif builtin is not None:
             return
         elif code is suppress.__enter__.__code__:
             self._open_blocks.append(len(self._database_calls))
         elif code is suppress.__exit__.__code__:
             before = self._open_blocks.pop() if self._open_blocks else -1
-            is_users = stack[1] is users[0] or _package(stack[1].f_globals) == "contextlib"
-            if is_users and before < len(self._database_calls):
-                self._suppressing.append(users[0].f_code)
-        elif frame is users[0] and len({_package(user.f_globals) for user in users[1:]}) <= 1:
+            opened_by_user = (
+                stack[1] is user_frames[0] or _package(stack[1].f_globals) == "contextlib"
+            )
+            if opened_by_user and before < len(self._database_calls):
+                self._suppressing.append(user_frames[0].f_code)
+        elif (
+            frame is user_frames[0]
+            and len({_package(user.f_globals) for user in user_frames[1:]}) <= 1
+        ):
             # Not the internals of other libraries: tracers, for example, suppress their own errors.
             self._functions[code] = frame.f_globals
 
@@ -141,8 +161,8 @@ def _on_event(frame: FrameType, event: str, argument: Any) -> None:
             trace.record(frame, argument if event == "c_call" else None)
 
 
-def exit_code(block: object) -> CodeType | type:
-    """Return the code that ends this context manager, or its class if that is not Python code."""
+def _exit_function(block: object) -> CodeType | None:
+    """Return the code that ends this context manager; None if that is not Python code."""
     block = block.block if isinstance(block, Awaited) else block
     generator = getattr(block, "gen", None)  # of `contextmanager` and `asynccontextmanager`
     exit_method = getattr(block, "__exit__", None) or getattr(block, "__aexit__", None)
@@ -151,7 +171,7 @@ def exit_code(block: object) -> CodeType | type:
         or getattr(generator, "ag_code", None)
         or getattr(exit_method, "__code__", None)
     )
-    return code if isinstance(code, CodeType) else type(block)
+    return code if isinstance(code, CodeType) else None
 
 
 class _WithExit(AbstractAsyncContextManager[T]):

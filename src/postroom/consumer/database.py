@@ -212,9 +212,8 @@ class ConsumerDatabase:
         name, needs_store = self._options.name, self._options.mode != "broker"
         problem = await self._commits.problem(wait_for_store=not self._stepping)
         if problem is None:
-            if (
-                function := self.executor.commits.suppressed_by
-            ) and not self._options.confirm_commits:
+            function = self.executor.commits.suppressed_by
+            if function and not self._options.confirm_commits:
                 slow = f"{function} may suppress errors, so each commit needs a second transaction"
                 fix = "let it raise the errors of a commit, or set `confirm_commits`"
                 self._observers.emit(warning(name, slow, fix))

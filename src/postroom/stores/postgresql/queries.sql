@@ -1148,7 +1148,8 @@ case when not pg_is_in_recovery() and to_regproc('aurora_version') is null then 
 
 -- name: replication-start
 -- The end of the log when the server started. After a clean shutdown that is the end of its
--- checkpoint record, which is known until the next checkpoint. Aurora refuses these functions.
+-- checkpoint record (under 200 bytes), which is known until the next checkpoint.
+-- Aurora refuses these functions.
 select cast({start-position} - '0/0' as bigint);
 
 -- name: replication-status
