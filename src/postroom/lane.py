@@ -1,5 +1,6 @@
 """Lanes: the partitions of a route that relays divide among themselves."""
 
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
 from zlib import crc32
 
@@ -14,6 +15,20 @@ class Lane:
     route: str
     number: int
     epoch: int
+
+
+class LeasedLanes(list[Lane]):
+    """Optional: a result of `Store.lease` that also tells how lanes are changing owners."""
+
+    def __init__(
+        self, lanes: Iterable[Lane], *, abandoned: Container[tuple[str, int]], surplus: int
+    ) -> None:
+        """`abandoned` holds routes and lane numbers."""
+        super().__init__(lanes)
+        self.abandoned = {lane for lane in self if (lane.route, lane.number) in abandoned}
+        """The lanes that this renewal took from an owner whose lease had expired."""
+        self.surplus = surplus
+        """How many lanes above its share the owner keeps, because they are busy."""
 
 
 def lane_of(key: str | None, message_id: str) -> int:

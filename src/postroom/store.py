@@ -386,6 +386,9 @@ class Store(Writer, Protocol):
         than its lease, some relay has observed that, and it is still true one `renewal` later. A
         stall of the database alone therefore costs no relay its lanes. Every change of owner
         increases the lane's epoch.
+
+        Unless the result is a `LeasedLanes`, a consumer assumes that the previous owner of each new
+        lane has crashed, and passes no `busy` lanes.
         """
         ...
 

@@ -11,9 +11,9 @@ from typing import Any, cast
 import pytest
 
 from postroom.connections import run
-from postroom.consumer import attempt
-from postroom.consumer.attempt import AttemptOutcome, CrashLoopGuard, Failed
-from postroom.consumer.result import Result
+from postroom.consumer import crash_loops
+from postroom.consumer.crash_loops import CrashLoopGuard
+from postroom.consumer.result import AttemptOutcome, Failed, Result
 from postroom.statement import Statement
 from postroom.stores.sqlite import SqliteStore
 
@@ -23,7 +23,7 @@ Work = Callable[[], Awaitable[AttemptOutcome]]
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """The next one begins as soon as the first has not ended at once."""
-    monkeypatch.setattr(attempt, "_MAX_HOLD", 0.02)
+    monkeypatch.setattr(crash_loops, "_MAX_HOLD", 0.02)
 
 
 @pytest.fixture

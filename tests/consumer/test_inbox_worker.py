@@ -1,110 +1,308 @@
-"""Who works off stored messages, while lanes go to other processes and come back."""
+"""The scheduling of stored messages, on PostgreSQL, where handlers run concurrently."""
 
 import asyncio
-from collections.abc import Sequence
-from datetime import timedelta
-from types import SimpleNamespace
-from typing import Any, cast
+from collections import Counter
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 
-from postroom.consumer.backlog import InboxWorker
-from postroom.consumer.ordering import ActiveTasks
-from postroom.consumer.result import Result
-from postroom.errors import NotAttempted
-from postroom.lane import Lane
-from postroom.message import Entry, Message, State
-from postroom.observers import Observers
-from postroom.relay import Answer
-from tests.brokers.timing import paused_loop_clock
+import pytest
 
-ENTRY = Entry(
-    seq=7,
-    route="inbox:billing",
-    lane=3,
-    state=State.READY,
-    message=Message(type="t", payload=b"", key="ann"),
-)
+from postroom import events
+from postroom.connections import run
+from postroom.consumer import Consumer, inbox_worker
+from postroom.errors import StoreUnavailable
+from postroom.lane import lane_of
+from postroom.store import Addressed, inbox_route
+from tests.consumer.conftest import OrderPlaced, _message, numbers
+from tests.consumer.postgresql import SERVERS, postgresql_billing
+from tests.waiting import until
+
+ROUTE = inbox_route("billing")
+SHORT_LEASE = timedelta(seconds=1)
 
 
-class Slow:
-    """Handles a message for as long as the test wants."""
-
-    def __init__(self) -> None:
-        """Begin with nothing handled."""
-        self.begun = 0
-        self.may_end = asyncio.Event()
-
-    async def attempt(self, _message: Message, _attempt: int, *, suspect: bool) -> Result:
-        """Handle it."""
-        del suspect
-        self.begun += 1
-        await self.may_end.wait()
-        return Result.DONE
+@pytest.fixture(params=SERVERS[:1])
+async def billing(request):
+    async with postgresql_billing("async asyncpg", request.param) as billing:
+        yield billing
 
 
-async def carried(worker: InboxWorker, *, epoch: int) -> Sequence[Answer]:
-    """Have the message handled by the owner of that epoch, with a short timeout."""
-    lanes = {ENTRY.lane: Lane(ENTRY.route, ENTRY.lane, epoch)}
-    return await worker.carry([ENTRY], lanes, timeout=timedelta(milliseconds=20))
+def orders(count, keys):
+    return [OrderPlaced(f"key-{number % keys}", number) for number in range(count)]
 
 
-def inbox_worker(attempts: Slow, *, capacity: asyncio.Semaphore | None = None) -> InboxWorker:
-    """Return an inbox worker where only the handler matters."""
-    declared = cast("Any", SimpleNamespace(name="billing", failures=None, stalled_after=1.0))
-    nothing = cast("Any", None)
-    return InboxWorker(
-        declared,
-        cast("Any", SimpleNamespace(stopping=False)),
-        cast("Any", attempts),
-        nothing,
-        capacity=capacity or asyncio.Semaphore(4),
-        active=ActiveTasks(),
-        observers=Observers(()),
-    )
+def write(billing, statement):
+    with billing.place.watcher.transaction():
+        run(billing.place.watcher, statement)
 
 
-async def test_a_slow_handler_answers_the_next_call_for_its_message() -> None:
-    attempts = Slow()
-    worker = inbox_worker(attempts)
-
-    (first,) = await carried(worker, epoch=1)
-    attempts.may_end.set()
-    await worker.end()
-
-    assert isinstance(first, NotAttempted)
-    with paused_loop_clock():
-        assert await carried(worker, epoch=1) == [None]
-    assert attempts.begun == 1
+def store(billing, orders, **changes):
+    messages = [replace(_message(order), **changes) for order in orders]
+    write(billing, billing.store.insert([Addressed(ROUTE, message) for message in messages]))
+    return [message.id for message in messages]
 
 
-async def test_what_was_begun_before_a_lane_was_lost_answers_for_nobody() -> None:
-    """The row may have been settled and replayed meanwhile: it has to be tried again."""
-    attempts = Slow()
-    worker = inbox_worker(attempts)
-
-    await carried(worker, epoch=1)
-    attempts.may_end.set()
-    await worker.end()
-
-    with paused_loop_clock():
-        assert await carried(worker, epoch=3) == [None]
-    assert attempts.begun == 2
-    assert not worker._running
+def counted(billing):
+    sql = "select message_id from postroom_start where attempt > 0"
+    return {message_id for (message_id,) in billing.query(sql)}
 
 
-async def test_a_stored_message_keeps_its_turn_among_those_that_arrive() -> None:
-    """It was there first; what arrives without an end would else always go before it."""
-    attempts, capacity = Slow(), asyncio.Semaphore(1)
-    worker = inbox_worker(attempts, capacity=capacity)
-    await capacity.acquire()
+@asynccontextmanager
+async def running(billing, consumer=None, **options):
+    consumer = consumer or billing.consumer(**{"mode": "direct", "broker": None, **options})
+    stop = asyncio.Event()
+    task = asyncio.create_task(consumer.run(consumer.broker and billing.broker, stop))
+    try:
+        yield stop
+        stop.set()
+        await task
+    finally:
+        task.cancel()
+        await asyncio.wait((task,))
 
-    await carried(worker, epoch=1)
-    arrived = asyncio.ensure_future(capacity.acquire())
-    await asyncio.sleep(0)
-    capacity.release()
-    while not (attempts.begun or arrived.done()):
-        await asyncio.sleep(0)
 
-    assert (attempts.begun, arrived.done()) == (1, False)
-    attempts.may_end.set()
-    await worker.end()
-    await arrived
+async def drained(billing):
+    await until(lambda: not billing.stored())
+
+
+async def lease_and_die(billing):
+    lease = timedelta(milliseconds=1)
+    await billing.store.lease("dead", routes={ROUTE: True}, lease=lease, renewal=lease)
+    billing.query("update postroom_relay set seen_at = 0, suspected_at = 0")
+
+
+def assert_in_order(billing, orders):
+    expected = sorted((order.customer, order.number) for order in orders)
+    assert sorted(billing.effects(), key=lambda effect: effect[0]) == expected
+
+
+class Gate:
+    """Blocks the handlers of these orders, or of all, until it is opened."""
+
+    def __init__(self, billing, *blocked):
+        self.started, self._blocked, self._opened = [], blocked, asyncio.Event()
+        self.open = self._opened.set
+        billing.invoke = self._wait
+
+    async def _wait(self, order, _context):
+        self.started.append(order.number)
+        if not self._blocked or order.number in self._blocked:
+            await self._opened.wait()
+
+
+@pytest.mark.parametrize("history", ["fresh", "crashed", "redelivered"])
+async def test_a_new_process_fills_every_slot(billing, history, monkeypatch):
+    monkeypatch.setattr("postroom.consumer.crash_loops._MAX_HOLD", 3600)
+    gate = Gate(billing)
+    if history == "redelivered":
+        (first, *_) = await billing.publish(*orders(24, keys=24))
+        async with billing.broker.subscribe([first.topic], group="billing", prefetch=24) as box:
+            for _ in range(24):
+                await anext(box)
+    else:
+        store(billing, orders(24, keys=24))
+    if history == "crashed":
+        await lease_and_die(billing)
+
+    async with running(billing, broker="default"):
+        await until(lambda: len(gate.started) >= 8)
+        assert len(gate.started) == 8
+        gate.open()
+        await until(lambda: len(billing.effects()) == 24)
+
+    assert len(counted(billing)) == (0 if history == "fresh" else 24)
+
+
+async def test_a_clean_stop_leaves_no_duplicate_and_no_suspect(billing):
+    gate = Gate(billing)
+    store(billing, orders(40, keys=10))
+
+    async with running(billing) as stop:
+        await until(lambda: len(gate.started) == 8)
+        stop.set()
+        await until(lambda: billing.count(events.LanesGiven))
+        gate.open()
+    assert billing.stored() == 32
+    async with running(billing):
+        await drained(billing)
+
+    assert_in_order(billing, orders(40, keys=10))
+    assert (counted(billing), billing.count(events.Duplicate)) == (set(), 0)
+
+
+@pytest.mark.parametrize("batch", [1, 10])
+async def test_after_a_crash_only_older_rows_are_suspects(billing, batch):
+    killer, neighbour, *others = store(billing, orders(12, keys=4))
+    for message_id in (killer, killer, killer, neighbour):
+        write(billing, billing.store.start("billing", message_id, 1, most=3))
+    await lease_and_die(billing)
+
+    async with running(billing, batch=batch):
+        await until(lambda: billing.stored() == 1)
+        store(billing, orders(20, keys=4)[12:])
+        await until(lambda: billing.stored() == 1)
+
+    assert counted(billing) == {killer, neighbour, *others}
+    assert billing.query("select id from postroom_outbox where state = 'dead'") == [(killer,)]
+    assert_in_order(billing, orders(20, keys=4)[1:])
+
+
+@pytest.mark.parametrize("max_rows", [4096, 128], ids=["read past", "held"])
+async def test_a_slow_message_delays_only_its_own_key(billing, max_rows, monkeypatch):
+    monkeypatch.setattr(inbox_worker, "_MAX_ROWS", max_rows)
+    keys = (f"other-{number}" for number in range(1000))
+    neighbour = next(key for key in keys if lane_of(key, "") == lane_of("key-0", ""))
+    placed = [*orders(150, keys=1), OrderPlaced(neighbour, 150)]
+    gate = Gate(billing, 0)
+    store(billing, placed)
+
+    async with running(billing, lease=SHORT_LEASE, poll=timedelta(milliseconds=50)):
+        await until(lambda: billing.stored() == 150)
+        assert gate.started == [0, 150]
+        gate.open()
+        await drained(billing)
+
+    assert_in_order(billing, placed)
+    assert len(gate.started) == len(placed)
+    assert bool(billing.count(events.Held)) == (max_rows < len(placed))
+
+
+@pytest.mark.parametrize("reports_surplus", [True, False])
+async def test_busy_lanes_move_to_a_new_process(billing, reports_surplus, monkeypatch):
+    lease = billing.store.lease
+
+    async def plain_lease(*args, **options):
+        return list(await lease(*args, **options))
+
+    if not reports_surplus:
+        monkeypatch.setattr(billing.store, "lease", plain_lease)
+    gate = Gate(billing)
+    store(billing, orders(200, keys=200))
+    shares = "select count(*) from postroom_lane where owner is not null group by owner"
+
+    async with running(billing, concurrency=2, lease=SHORT_LEASE):
+        await until(lambda: gate.started)
+        async with running(billing, concurrency=2, lease=SHORT_LEASE):
+            await until(lambda: billing.query(shares) == [(32,), (32,)])
+            gate.open()
+            await drained(billing)
+
+    assert_in_order(billing, orders(200, keys=200))
+    assert bool(counted(billing)) != reports_surplus
+
+
+async def test_an_outcome_from_an_earlier_epoch_is_not_settled(billing):
+    gate = Gate(billing)
+    store(billing, orders(3, keys=1))
+
+    async with running(billing, lease=SHORT_LEASE):
+        await until(lambda: gate.started)
+        billing.query("update postroom_lane set epoch = epoch + 2")
+        await until(lambda: billing.count(events.LanesTaken) == 2)
+        gate.open()
+        await drained(billing)
+
+    assert gate.started == [0, 1, 2]
+    assert billing.count(events.SettleRefused) == billing.count(events.Duplicate) == 1
+
+
+async def test_a_message_that_expires_in_memory_is_not_handled(billing):
+    gate, expiry = Gate(billing), datetime.now(UTC) + timedelta(seconds=0.5)
+    first, second, third = orders(3, keys=1)
+    store(billing, [first])
+    store(billing, [second], expires_at=expiry)
+    store(billing, [third])
+
+    async with running(billing):
+        await until(lambda: gate.started and datetime.now(UTC) > expiry + timedelta(seconds=0.5))
+        gate.open()
+        await until(lambda: billing.stored() == 1)
+
+    assert gate.started == [0, 2]
+
+
+async def test_a_key_waits_while_its_dead_letter_cannot_be_settled(billing, monkeypatch):
+    settle, refusals = billing.store.settle, []
+
+    async def refuse_twice(*args, **options):
+        if len(refusals) < 2:
+            refusals.append(numbers(billing.effects(), "key-0"))
+            raise StoreUnavailable("timeout")
+        return await settle(*args, **options)
+
+    monkeypatch.setattr(billing.store, "settle", refuse_twice)
+    billing.invoke = lambda order, _: 1 / order.number
+    store(billing, orders(3, keys=1))
+
+    async with running(billing, errors={ZeroDivisionError: "dead"}):
+        await until(lambda: billing.stored() == 1)
+
+    assert refusals == [[], []]
+    assert numbers(billing.effects(), "key-0") == [1, 2]
+
+
+async def test_deliveries_do_not_starve_a_stored_message(billing):
+    gate = Gate(billing, 0)
+    await billing.publish(*orders(60, keys=60))
+
+    async with running(billing, broker="default", concurrency=1):
+        await until(lambda: gate.started)
+        store(billing, [OrderPlaced("stored", 100)])
+        store(billing, [OrderPlaced("expired", 101)], expires_at=datetime(2020, 1, 1, tzinfo=UTC))
+        await until(lambda: billing.count(events.DeadLettered))  # both rows were read
+        gate.open()
+        await until(lambda: 100 in gate.started)
+
+    assert gate.started.index(100) <= 8  # the prefetch window
+
+
+async def test_a_failure_in_a_batch_costs_only_that_message_an_attempt(billing):
+    attempts = Counter()
+
+    def fail(order, context):
+        attempts[order.number] = context.attempt
+        if order.number == 7 or (order.number, context.attempt) == (12, 1):
+            raise ValueError("refused")
+
+    billing.invoke = fail
+    ids = store(billing, placed := orders(40, keys=4))
+    write(billing, billing.store.mark("billing", ids[21]))
+
+    async with running(billing, batch=25):
+        await until(lambda: billing.stored() == 1)
+
+    assert_in_order(billing, [order for order in placed if order.number not in (7, 21)])
+    assert {number: count for number, count in attempts.items() if count > 1} == {7: 3, 12: 2}
+
+
+async def test_a_batch_handler_gets_stored_messages_together_and_retries_alone(billing):
+    consumer = Consumer("billing", begin=billing.begin, store=billing.store, broker=None, batch=4)
+    batches = []
+
+    @consumer.on_batch(OrderPlaced)
+    async def handle(orders, _context):
+        batches.append([order.number for order in orders])
+
+    ids = store(billing, orders(8, keys=1))
+    billing.query("update postroom_outbox set attempts = 1 where id = %s", ids[5])
+
+    async with running(billing, consumer):
+        await drained(billing)
+
+    assert batches == [[0, 1, 2, 3], [4], [5], [6, 7]]
+
+
+@pytest.mark.parametrize("batch", [1, 10])
+async def test_a_row_that_the_previous_owner_has_locked_frees_its_slot(billing, batch, monkeypatch):
+    monkeypatch.setattr("postroom.consumer.locks._LOCK_TIMEOUT", 0.3)
+    monkeypatch.setattr("postroom.consumer.locks._MIN_DELAY", 0.05)
+    ids = store(billing, orders(6, keys=2))
+
+    with billing.place.watcher.transaction(force_rollback=True):
+        write(billing, billing.store.mark("billing", ids[0]))
+        async with running(billing, batch=batch, concurrency=1):
+            await until(lambda: billing.stored() == 3)
+
+    assert billing.effects() == [("key-1", 1), ("key-1", 3), ("key-1", 5)]
+    assert billing.query("select max(attempts) from postroom_outbox") == [(0,)]

@@ -51,12 +51,6 @@ async def _run(billing: Billing, consumers: list[Consumer], *, effects: int) -> 
         await asyncio.gather(*(consumer.run(None, stop) for consumer in observed))
 
 
-@pytest.mark.parametrize("options", [{"broker": None}, {"mode": "store-first"}])
-def test_a_batch_that_would_never_be_one_is_refused(simple: Billing, options: Any) -> None:
-    with pytest.raises(SettingsError, match="one by one"):
-        simple.consumer(batch=100, **{"mode": "direct", **options})
-
-
 def test_failures_cannot_be_left_to_a_broker_that_is_none(simple: Billing) -> None:
     with pytest.raises(SettingsError, match="needs a broker"):
         simple.consumer(mode="broker", broker=None)

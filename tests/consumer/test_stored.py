@@ -6,10 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
-import pytest
-
 from postroom import events
-from postroom.consumer import backlog
 from postroom.consumer.ack import Acknowledger
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.delivery import StoreFirstWriter
@@ -20,7 +17,6 @@ from postroom.observers import Observers
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Query
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
-from tests.waiting import until
 
 QUICK: dict[str, Any] = {"lease": timedelta(seconds=5), "poll": timedelta(milliseconds=20)}
 
@@ -199,46 +195,6 @@ def pausing(times: int) -> Invoked:
             raise ProviderDown("the bank does not answer")
 
     return fail
-
-
-async def test_a_handler_may_take_longer_than_a_relay_waits(
-    simple: Billing, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """It runs once, its key waits for it, and others of the same batch do not."""
-    calls: list[int] = []
-    simple.invoke = failing(1, "ann", 0)
-    monkeypatch.setattr(backlog, "_BATCH_TIMEOUT", 0.05)
-    again = simple.invoke
-    waiting: list[Any] = []
-    carry = backlog.InboxWorker.carry
-
-    async def noted(worker: backlog.InboxWorker, *given: Any, **more: Any) -> Any:
-        waiting.append(given)
-        try:
-            return await carry(worker, *given, **more)
-        finally:
-            waiting.remove(given)
-
-    monkeypatch.setattr(backlog.InboxWorker, "carry", noted)
-
-    def linger(order: OrderPlaced, context: Any) -> None:
-        again(order, context)
-        if order.customer == "ann":
-            calls.append(order.number)
-            nobody_waits = until(lambda: not waiting)
-            asyncio.run_coroutine_threadsafe(nobody_waits, loop).result()
-
-    loop = asyncio.get_running_loop()
-    simple.invoke = linger
-    await simple.publish(*(OrderPlaced("ann", n) for n in range(3)))
-    retry = RetryPolicy(backoff=Backoff(initial=timedelta(milliseconds=5), jitter=0))
-
-    await simple.consume(
-        simple.consumer(mode="direct", **QUICK, retry=retry),
-        until=lambda: len(simple.effects()) == 3,
-    )
-
-    assert calls == [0, 1, 2]
 
 
 async def test_nothing_is_stored_past_what_could_not_be(simple: Billing) -> None:

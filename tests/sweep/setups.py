@@ -19,7 +19,7 @@ class Setup(NamedTuple):
     def is_valid(self):
         if self.mode == "broker":  # it keeps the order only if the broker holds keys
             return self.versions != "park-gaps" and self.broker == "keyed"
-        return self.mode == "direct" or self.batch == "single"
+        return True
 
 
 _CHOICES = Setup(

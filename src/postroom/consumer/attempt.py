@@ -1,20 +1,16 @@
 """Make one attempt at a message, whether it was delivered by a broker or stored in the inbox."""
 
-import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
-from datetime import timedelta
+from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial
 
 from postroom import events
-from postroom._cache import BoundedCache
 from postroom.connections import outage, persistently_async
 from postroom.connections.outages import (
     caused_by_data,
     caused_by_server,
     conflict,
 )
+from postroom.consumer.crash_loops import CrashLoopGuard
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.deduplication import (
     BatchFailedError,
@@ -26,43 +22,18 @@ from postroom.consumer.deduplication import (
 from postroom.consumer.failures import (
     AmbiguousError,
     OutageClassifier,
-    pause_reason,
     reason_of,
     reason_without_sql,
 )
 from postroom.consumer.locks import LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
-from postroom.consumer.result import Result
+from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Unavailable
 from postroom.consumer.versions import VersionGapError, VersionTracker
-from postroom.errors import HandlerNeverEnded, SettingsError, printable
+from postroom.errors import SettingsError, printable
 from postroom.message import Message
 from postroom.observers import Observers
 from postroom.tracing import ProcessSpan, tracer
-
-
-@dataclass(frozen=True, slots=True)
-class Failed:
-    """The handler raised or could not be called; the transaction was rolled back."""
-
-    error: BaseException
-
-
-@dataclass(frozen=True, slots=True)
-class Unavailable:
-    """The consumer's database, or another dependency, is unavailable."""
-
-    reason: str
-
-
-@dataclass(frozen=True, slots=True)
-class Locked:
-    """Another transaction has locked the message's inbox row, so only its key must wait."""
-
-    delay: timedelta
-
-
-AttemptOutcome = Result | Failed | Unavailable | Locked
 
 
 def _record(span: ProcessSpan, outcome: AttemptOutcome) -> str:
@@ -75,175 +46,6 @@ def _record(span: ProcessSpan, outcome: AttemptOutcome) -> str:
         return "waiting"
     span.fail(outcome.error)
     return "failed"
-
-
-_MAX_HOLD = 1.0
-"""Seconds after which the next task starts even if the current one is still running."""
-
-
-class _TimedLock:
-    """A lock that passes to the next waiter if its holder is slow."""
-
-    def __init__(self) -> None:
-        """Start unlocked."""
-        self._lock = asyncio.Lock()
-        self._slow = set[object]()
-        """The tasks that exceeded their turn and are still running."""
-        self._no_slow = asyncio.Event()
-        self._no_slow.set()
-
-    @asynccontextmanager
-    async def hold(self, *, alone: bool) -> AsyncIterator[None]:
-        """Wait for a turn; with `alone`, also wait until all slow tasks have finished."""
-        await self._acquire(alone)
-        holder = object()
-        timer = asyncio.get_running_loop().call_later(_MAX_HOLD, self._release_slow, holder)
-        try:
-            yield
-        finally:
-            if holder in self._slow:
-                self._slow.remove(holder)
-                if not self._slow:
-                    self._no_slow.set()
-            else:
-                timer.cancel()
-                self._lock.release()
-
-    async def _acquire(self, alone: bool) -> None:
-        await self._lock.acquire()
-        while alone and self._slow:
-            self._lock.release()
-            await self._no_slow.wait()
-            await self._lock.acquire()
-
-    def _release_slow(self, holder: object) -> None:
-        self._slow.add(holder)
-        self._no_slow.clear()
-        self._lock.release()
-
-
-_FIRST_ATTEMPT = 1
-_RESET = 0
-"""No attempt has this number, so recording a start for it resets the message's count."""
-
-
-class CrashLoopGuard:
-    """Detects a message that crashes the process, by counting handler starts.
-
-    No `except` catches a kill by the operating system, such as for running out of memory. So for
-    any message that may have been in flight in a dead process (a suspect), a start is committed
-    before the handler runs. A count that was never reset is evidence of a crash, and such a message
-    is tried alone. Other suspects may share a batch, because most redelivered messages were only
-    waiting in the dead process. First deliveries are not counted and run concurrently, at no extra
-    cost.
-
-    A slow or hung handler must not block all the others, so after a while the next suspect starts
-    anyway, and a crash then counts against both. But a message's last allowed start waits until no
-    other suspect is running, so that it is not dead-lettered for another one's crash.
-    """
-
-    def __init__(self, options: ConsumerOptions, database: ConsumerDatabase) -> None:
-        """Allow each attempt at a message `options.starts` starts that never finish."""
-        self._consumer = options.name
-        self._store = options.store
-        self._max_starts = options.starts
-        self._database = database
-        self._lock = _TimedLock()
-        self._ended: set[str] = set()
-        """Messages whose handler has finished, but whose count is not yet reset in the database."""
-        self._started = BoundedCache[str, None]()
-        """Messages of a batch that was split, whose start is already counted.
-
-        One that is evicted is counted again, and therefore tried alone.
-        """
-
-    async def run_batch(
-        self, names: Mapping[int, str], work: Callable[[], Awaitable[int | None]]
-    ) -> int | None:
-        """Wait for a turn, then run `work` on these suspects as one batch.
-
-        `names` maps their indexes in the batch to their names. If one of them was started before,
-        `work` does not run and that index is returned, because the message must be tried alone.
-        Otherwise the result is that of `work`: None if the batch is done.
-        """
-        if self._max_starts == 1:
-            # A single crash would dead-letter all of them.
-            return next(iter(names))
-        async with self._lock.hold(alone=False):
-            if self._database.stopping:
-                # No handler will start, and a counted start would look like a crash.
-                return next(iter(names))
-            fresh = {index: name for index, name in names.items() if name not in self._started}
-            starts = (
-                self._store.start(self._consumer, name, _FIRST_ATTEMPT, most=1)
-                for name in fresh.values()
-            )
-            try:
-                started = await self._database.write_each(starts) if fresh else 0
-            except Exception:
-                self._ended.update(fresh.values())
-                return next(iter(names))  # the single-message path reports the error
-            self._started.update(dict.fromkeys(list(fresh.values())[:started]))
-            if started < len(fresh):
-                return list(fresh)[started]
-            index = await work()
-            if index is None:
-                for name in names.values():
-                    self._started.pop(name, None)
-            return index
-
-    async def run(
-        self,
-        name: str,
-        attempt: int,
-        work: Callable[[], Awaitable[AttemptOutcome]],
-        *,
-        marked: bool,
-    ) -> AttemptOutcome:
-        """Wait for this suspect's turn, then run `work`, unless it was started too often.
-
-        `marked` means that the inbox row is written under `name`; the count then needs no reset
-        after a success.
-        """
-        for alone in (False, True) if self._max_starts > 1 else (True,):
-            async with self._lock.hold(alone=alone):
-                try:
-                    await self._reset_ended()
-                    allowed = name in self._started or await self._start(
-                        name, attempt, most=self._max_starts if alone else self._max_starts - 1
-                    )
-                except Exception as error:
-                    self._ended.add(name)  # the start may be committed, and no handler follows
-                    return Unavailable(pause_reason(error))
-                if allowed:
-                    return await self._run_and_reset(name, work, marked=marked)
-        return Failed(
-            HandlerNeverEnded(
-                f"started {self._max_starts} times, and each time the process ended before the "
-                "handler did (out of memory, a crash, or killed from outside)"
-            )
-        )
-
-    async def _run_and_reset(
-        self, name: str, work: Callable[[], Awaitable[AttemptOutcome]], *, marked: bool
-    ) -> AttemptOutcome:
-        self._started.pop(name, None)
-        outcome = await work()
-        # Reset for duplicates too: one is redelivered whenever a process dies before its ack.
-        if outcome is not Result.DONE or not marked:
-            self._ended.add(name)
-            with suppress(Exception):  # retried before the next start
-                await self._reset_ended()
-        return outcome
-
-    async def _reset_ended(self) -> None:
-        for message_id in tuple(self._ended):
-            await self._start(message_id, _RESET, most=1)
-            self._ended.discard(message_id)
-
-    async def _start(self, message_id: str, attempt: int, *, most: int) -> int:
-        statement = self._store.start(self._consumer, message_id, attempt, most=most)
-        return await self._database.write(statement)
 
 
 class AttemptRunner:
@@ -339,6 +141,14 @@ class AttemptRunner:
             )
         return alone
 
+    def may_share_batch(self, message: Message) -> bool:
+        """Return False if the message's version is checked, which happens only outside batches."""
+        return not self._versions.applies_to(message)
+
+    async def close(self) -> None:
+        """Take back the counted starts that no handler followed."""
+        await self._crash_loops.close()
+
     def forget(self, message: Message) -> None:
         """Drop the error history of a message that will not be retried."""
         self._outages.forget(message.id)
@@ -394,7 +204,7 @@ class AttemptRunner:
 
     def _batch_call(self, message: Message) -> Call | None:
         """Return the call for a message; None if it is likely to fail the whole batch."""
-        if self._versions.applies_to(message):  # a version is only checked outside of batches
+        if not self.may_share_batch(message):
             return None
         try:
             handler, event = self._handlers.of(message, self._max_bytes)

@@ -153,6 +153,7 @@ class _Runtime:
         finally:
             try:
                 await self._active.wait()
+                await self._attempts.close()
                 # A thread may still be waiting for a connection; do not block the event loop.
                 await asyncio.to_thread(self.close)
             finally:

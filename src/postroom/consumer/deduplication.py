@@ -221,7 +221,8 @@ class Deduplicator:
         batch's span, and `spans` has one for each call.
         """
         progress = _Progress()
-        timeout = self._database.locks.timeout(calls[0].message, suspect=suspect)
+        stored = is_head and self._options.mode != "broker"
+        timeout = self._database.locks.timeout(calls[0].message, suspect=suspect or stored)
 
         async def mark(transaction: HandlerTransaction, messages: Sequence[Message]) -> CommitGuard:
             write = partial(self._inbox.mark_many, messages=messages, in_turn=is_head)

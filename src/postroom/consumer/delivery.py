@@ -12,7 +12,7 @@ from postroom._cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.connections import outage
 from postroom.consumer.ack import Acknowledger
-from postroom.consumer.attempt import AttemptRunner, Failed, Locked, Unavailable
+from postroom.consumer.attempt import AttemptRunner
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import (
     AmbiguousError,
@@ -26,7 +26,7 @@ from postroom.consumer.identity import id_error, stable_name, with_position
 from postroom.consumer.locks import LOCKED, LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
-from postroom.consumer.result import Result
+from postroom.consumer.result import Failed, Locked, Result, Unavailable
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import BrokerError, DeliveryLost, NoTransaction, printable
 from postroom.outcome import Dead, Retry

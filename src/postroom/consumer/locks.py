@@ -44,12 +44,16 @@ class LockWaits:
         self.has_row_locks = driver_of(options.store) not in ("sqlite", "memory")
         self._since = BoundedCache[str, float]()
         """By message id: when its row was first found locked."""
+        self.contested = BoundedCache[str, None]()
+        """The ids of stored messages that the previous owner of their lane may still handle."""
         self._running: dict[object, float] = {}
         """The start times of the consumer's own statements; handler threads change it too."""
 
     def timeout(self, message: Message, *, suspect: bool) -> Timeout | None:
         """Return the limit for writing an inbox row; first deliveries are spared its cost."""
-        limited = self.has_row_locks and (suspect or message.id in self._since)
+        limited = self.has_row_locks and (
+            suspect or message.id in self._since or message.id in self.contested
+        )
         return _LockTimeout("", _LOCK_TIMEOUT) if limited else None
 
     def postpone(self, message: Message) -> timedelta:

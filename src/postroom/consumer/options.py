@@ -123,11 +123,6 @@ class ConsumerOptions:
                 "versions=ParkGaps() stores early messages in the inbox, which mode='broker' does "
                 "not use; choose another mode"
             )
-        if self.batch > 1 and (self.broker is None or self.mode == "store-first"):
-            raise SettingsError(
-                "batch applies only to broker deliveries in the mode 'direct' or 'broker'; stored "
-                "messages are handled one by one, so leave it out"
-            )
         self._check_routes()
         check_span("lease", self.lease, least=timedelta(milliseconds=100))
         check_span("poll", self.poll, least=timedelta(milliseconds=1))
@@ -233,7 +228,7 @@ class ConsumerOptions:
         topic: str | None = None,
         timeout: timedelta | None = None,
     ) -> Callable[[H], H]:
-        """Register a handler that takes a batch of events, in arrival order.
+        """Register a handler that takes a batch of events, those of each key in arrival order.
 
         The handler takes a list of events and a `BatchContext` (an `AsyncBatchContext` if it is a
         coroutine function). The size of a batch depends on `batch` and on how many messages have

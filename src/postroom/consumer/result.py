@@ -1,5 +1,7 @@
-"""The result of handling one delivery."""
+"""The results of one delivery, and of one attempt at a message."""
 
+from dataclasses import dataclass
+from datetime import timedelta
 from enum import StrEnum
 
 
@@ -20,3 +22,27 @@ class Result(StrEnum):
     """Dead-lettered with the reason, in the broker or as a dead row in the inbox."""
     RETURNED = "returned"
     """Requeued without counting an attempt, because of a (suspected) database outage."""
+
+
+@dataclass(frozen=True, slots=True)
+class Failed:
+    """The handler raised or could not be called; the transaction was rolled back."""
+
+    error: BaseException
+
+
+@dataclass(frozen=True, slots=True)
+class Unavailable:
+    """The consumer's database, or another dependency, is unavailable."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Locked:
+    """Another transaction has locked the message's inbox row, so only its key must wait."""
+
+    delay: timedelta
+
+
+AttemptOutcome = Result | Failed | Unavailable | Locked

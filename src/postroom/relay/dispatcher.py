@@ -1,17 +1,13 @@
 """Run the overlapping rounds of one route: sweep, read, publish and settle."""
 
 import asyncio
-import math
-from collections.abc import Sequence
-from contextlib import suppress
-from dataclasses import dataclass, replace
-from datetime import timedelta
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from itertools import groupby
-from typing import assert_never, cast
+from typing import cast
 
 from postroom import events
 from postroom._clock import Clock
-from postroom._tasks import to_its_end
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
 from postroom.lane import Lane
 from postroom.message import Entry
@@ -21,13 +17,12 @@ from postroom.relay.batch_size import BatchSize
 from postroom.relay.in_flight import Batch, InFlight
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions
-from postroom.relay.outages import Outage
 from postroom.relay.plan import Plan, plan
 from postroom.relay.publisher import BatchPublisher, Carrier, RelayBroker, carrier_of, error_of
 from postroom.relay.results import ResultClassifier, Step, SuspectTracker, counted
-from postroom.relay.sweeper import Sweeper
+from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.route import Route
-from postroom.store import Store, consumer_of
+from postroom.store import Store
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +44,7 @@ class _Unsettled:
     settled: Sequence[Settled]
 
 
-class Dispatcher:
+class Dispatcher(RouteWorker):
     """Publishes the messages of one route, in the lanes that this relay owns.
 
     Rounds start one at a time and then overlap: while one waits for the broker, the next is read
@@ -68,16 +63,7 @@ class Dispatcher:
         observers: Observers,
     ) -> None:
         """Serve `route`, reading from `store` and publishing to `broker`."""
-        self.route = route
-        self.wakeup = asyncio.Event()
-        """Set when the outbox may have changed, or when there is work for another round."""
-        self.sweeper = Sweeper(store, options=options, clock=clock, observers=observers)
-        self._store = store
-        self._leases = leases
-        self._options = options
-        self._clock = clock
-        self._observers = observers
-        self._outage = Outage(options.probe, clock)
+        super().__init__(route, store, leases, options=options, clock=clock, observers=observers)
         self._suspects = SuspectTracker(options.suspect_after)
         self._classifier = ResultClassifier(route, self._suspects, self._outage, observers)
         self._publisher = BatchPublisher(
@@ -89,34 +75,14 @@ class Dispatcher:
             observers=observers,
         )
         self._starting = asyncio.Lock()
-        self._waiting = asyncio.Lock()
-        self._timer: asyncio.Timeout | None = None
         self._in_flight = InFlight(max_rounds=options.overlap, by_row=route.pipelined_keys)
         self._size = BatchSize(store, options)
         self._unsettled: list[_Unsettled] = []
 
     @property
-    def reachable(self) -> bool:
-        """Whether the broker is reachable, judging by the last call."""
-        return not self._outage.active
-
-    @property
     def idle(self) -> bool:
         """Whether no round is in flight."""
         return self._in_flight.idle
-
-    @property
-    def next_in(self) -> float:
-        """Seconds until the next probe or sweep is due; may be negative."""
-        if self._outage.active:
-            return self._outage.next_in
-        if not self._leases.lanes(self.route.name):
-            return math.inf
-        return self.sweeper.next_in
-
-    def can_sweep(self) -> bool:
-        """Return False while the sweeps of its lanes fail, although rounds between them succeed."""
-        return not (self.sweeper.failing and self._leases.lanes(self.route.name))
 
     async def step(self) -> Step:
         """Run `overlap` rounds concurrently, to completion. Never sleeps."""
@@ -149,45 +115,6 @@ class Dispatcher:
             async with self._starting:
                 await self._retry_settles()
 
-    async def final_sweep(self) -> None:
-        """Sweep an inbox before stopping, to resolve dead rows that were handled just now."""
-        if consumer_of(self.route.name) is not None:
-            async with self._starting:
-                if lanes := self._leases.lanes(self.route.name):
-                    self.sweeper.restart()
-                    await self.sweeper.sweep(lanes)
-
-    async def wait_for_work(self, longest: timedelta) -> None:
-        """Wait for a wake-up or until something is due; only one waiter wakes at a time."""
-
-        def deadline() -> float:
-            seconds = min(longest.total_seconds(), max(self.next_in, 0.001))
-            return asyncio.get_running_loop().time() + seconds
-
-        # This loop's round may have scheduled a retry or a probe after another began to wait.
-        if (timer := self._timer) is not None and not timer.expired():
-            timer.reschedule(min(timer.when() or math.inf, deadline()))
-        async with self._waiting:
-            try:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout_at(deadline()) as self._timer:
-                        await self.wakeup.wait()
-            finally:
-                self._timer = None
-
-    async def check_broker(self) -> None:
-        """Probe the broker, so that an outage is detected before a message arrives.
-
-        Does nothing while messages are in flight or during a known outage.
-        """
-        if not self.idle or self._outage.active:
-            return
-        error = await self._publisher.ping()
-        if error is None:
-            self._observers.emit(events.Reached(route=self.route.name))
-        elif not self._outage.active:
-            self._classifier.pause(error, immediately=False)
-
     # The start of a round: one round at a time
 
     async def _begin(self) -> _Round | Step:
@@ -219,17 +146,6 @@ class Dispatcher:
             await self._settle(pending.batch, pending.settled)
             self._unsettled.remove(pending)
             self._release(pending.batch)
-
-    async def _probe(self) -> bool:
-        if self._outage.next_in > 0:
-            return False
-        error = await self._publisher.ping()
-        if error is not None:
-            self._classifier.pause(error, immediately=False)
-            return False
-        after = self._outage.end()
-        self._observers.emit(events.Resumed(route=self.route.name, after=after))
-        return True
 
     async def _read(self, lanes: Sequence[Lane]) -> Sequence[Entry]:
         """Read this round's share of the free lanes, or the other free lanes if it is empty."""
@@ -342,7 +258,7 @@ class Dispatcher:
         if not entries or self._publisher.lease_expired:
             return done
         deleted = [Settled(entry=entry, outcome=Sent()) for entry in entries]
-        ours = await self._write(batch, deleted, keep=False)
+        ours = await self._write(batch.lanes.values(), deleted, keep=False)
         answers = await self._publisher.send(
             [entry for entry in entries if entry.seq in ours], batch.lanes
         )
@@ -381,51 +297,32 @@ class Dispatcher:
         try:
             await self._settle(batch, settled)
         except Exception:
-            # The settle may have committed. A parked row keeps its seq when it is replayed, so a
-            # second settle could undo that replay. If it did not commit, the row is tried again.
-            rest = [
-                row for row in settled if not (isinstance(row.outcome, Dead) and row.outcome.blocks)
-            ]
+            rest = [row for row in settled if may_settle_again(row.outcome)]
             self._unsettled.append(_Unsettled(batch, rest))
             raise
         return counted(settled)
 
     async def _settle(self, batch: Batch, settled: Sequence[Settled]) -> None:
         """Record the outcomes in the store and emit their events."""
-        done = await self._write(batch, settled, keep=self._options.keep_sent)
+        done = await self._write(batch.lanes.values(), settled, keep=self._options.keep_sent)
         ours = [one for one in settled if one.entry.seq in done]
         for kind, run in groupby(ours, key=lambda one: type(one.outcome)):
             if kind is Sent:
                 self._observers.emit_each(lambda one: events.Sent(entry=one.entry), list(run))
             else:
                 for one in run:
+                    if kind is Dead:
+                        self._suspects.clear(one.entry.seq)
                     self._report_failure(one.entry, cast("Retry | Dead", one.outcome))
 
     async def _write(
-        self, batch: Batch, settled: Sequence[Settled], *, keep: bool
+        self, lanes: Iterable[Lane], settled: Sequence[Settled], *, keep: bool
     ) -> frozenset[int]:
-        """Settle in the store; return the seqs that this relay still owned.
-
-        Shielded from cancellation, which would cause duplicates of confirmed messages.
-        """
-        lanes = tuple(batch.lanes.values())
-        done = await to_its_end(self._store.settle(lanes, settled, keep=keep))
+        done = await super()._write(lanes, settled, keep=keep)
         if len(done) < len(settled):
-            refused = tuple(one.entry for one in settled if one.entry.seq not in done)
-            self._observers.emit(events.SettleRefused(route=self.route.name, entries=refused))
             self._suspects.forget()
-            self._leases.invalidate()
         return done
 
-    def _report_failure(self, entry: Entry, outcome: Retry | Dead) -> None:
-        if outcome.attempted:
-            entry = replace(entry, attempts=entry.attempts + 1)
-        match outcome:
-            case Retry(delay=delay, error=error):
-                self.sweeper.within(delay)
-                self._observers.emit(events.Retried(entry=entry, delay=delay, error=error))
-            case Dead(error=error, blocks=blocks):
-                self._suspects.clear(entry.seq)
-                self._observers.emit(events.Dead(entry=entry, error=error, blocks=blocks))
-            case _:
-                assert_never(outcome)
+    async def _ping(self) -> str | None:
+        error = await self._publisher.ping()
+        return None if error is None else error.reason

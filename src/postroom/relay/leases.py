@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from postroom._clock import Clock
 from postroom.events import LanesGiven, LanesLost, LanesTaken, Renewed
-from postroom.lane import Lane
+from postroom.lane import Lane, LeasedLanes
 from postroom.observers import Observers
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
@@ -47,6 +47,16 @@ class LaneLeases:
         self._closing = False
         self._busy: Counter[Lane] = Counter()
         """The number of rounds in flight per lane; such lanes are not handed over."""
+        self.continuous = False
+        """Whether lanes stay occupied throughout a backlog, unless `surplus` asks for them."""
+        self._report: LeasedLanes | None = None
+        self.abandoned: set[Lane] = set()
+        """The owned lanes whose previous owner may have died."""
+
+    @property
+    def surplus(self) -> int:
+        """How many lanes the last renewal would have handed over, had they been idle."""
+        return 0 if self._report is None else self._report.surplus
 
     @property
     def due(self) -> bool:
@@ -74,7 +84,12 @@ class LaneLeases:
 
     def owns(self, lane: Lane) -> bool:
         """Return whether the lane is still owned with the same epoch and a valid lease."""
-        return self.remaining > 0 and self._lanes.get((lane.route, lane.number)) == lane
+        return self.remaining > 0 and self.is_current(lane)
+
+    def is_current(self, lane: Lane) -> bool:
+        """Return whether the last renewal granted the lane with this epoch."""
+        granted = self._lanes.get((lane.route, lane.number))
+        return granted is not None and granted.epoch == lane.epoch
 
     async def occupy(self, lanes: Iterable[Lane]) -> set[Lane]:
         """Protect these lanes from being handed over; return those that are still owned.
@@ -91,7 +106,7 @@ class LaneLeases:
         self._busy -= Counter(lanes)
 
     async def renew(self) -> bool:
-        """Renew the lease and rebalance lanes; return whether any lanes were acquired."""
+        """Renew the lease and rebalance lanes; return whether the routes have to act on it."""
         async with self._lock:
             reachable = dict(self._reachable())
             sent_at = self._clock.elapsed()
@@ -101,14 +116,18 @@ class LaneLeases:
                 routes=reachable,
                 lease=self._options.lease,
                 renewal=self._options.renewal,
-                busy=tuple(self._busy),
+                # With a store that reports no surplus, such lanes would never move.
+                busy=() if self.continuous and self._report is None else tuple(self._busy),
             )
+            had_surplus = self.surplus
+            self._report = lanes if isinstance(lanes, LeasedLanes) else None
             self._valid_until = sent_at + self._options.lease.total_seconds()
             self._renew_at = sent_at + self._intervals.renewal.total_seconds()
             self._reported = reachable
             remaining = timedelta(seconds=max(self.remaining, 0))
             self._observers.emit(Renewed(relay=self._relay, remaining=remaining))
-            return self._replace(lanes, lapsed=lapsed)
+            acquired = self._replace(lanes, lapsed=lapsed)
+            return acquired or lapsed or self.surplus != had_surplus
 
     def rename(self, relay: str) -> None:
         """Continue as a new relay, which owns no lanes."""
@@ -154,6 +173,8 @@ class LaneLeases:
         before = set(self._lanes.values())
         self._lanes = {(lane.route, lane.number): lane for lane in lanes}
         after = set(lanes)
+        self.abandoned &= after
+        self.abandoned |= after - before if self._report is None else self._report.abandoned
         gone = tuple(sorted(before - after))
         if gone:
             kind = LanesLost if lapsed else LanesGiven

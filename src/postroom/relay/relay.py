@@ -4,7 +4,7 @@ import asyncio
 import math
 import os
 import socket
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from secrets import token_hex
 from typing import TypeVar
@@ -24,6 +24,7 @@ from postroom.relay.options import RelayOptions
 from postroom.relay.outages import Outage, StoreOutageGuard
 from postroom.relay.publisher import Carrier, RelayBroker, carrier_of
 from postroom.relay.results import Step
+from postroom.relay.route_worker import RouteWorker
 from postroom.route import DEFAULT_BROKER, Route, Routes
 from postroom.store import Query, Store
 from postroom.tracing import tracer
@@ -83,6 +84,23 @@ class Relay:
             name=name,
             outbox=outbox,
         )
+        self._set_up(store, options, observers, clock, name)
+        every = {DEFAULT_BROKER: broker, **(brokers or {})}
+        self._dispatchers: Sequence[RouteWorker] = [
+            self._dispatcher(route, carrier_of(_broker_of(route, every), route, outbox))
+            for route in (Routes() if routes is None else routes)
+            if route.uses_broker
+        ]
+
+    def _set_up(
+        self,
+        store: Store,
+        options: RelayOptions | None,
+        observers: Iterable[Observer],
+        clock: Clock | None,
+        name: str | None = None,
+    ) -> None:
+        """Create everything except the dispatchers."""
         self.name = name or f"{socket.gethostname()}-{os.getpid()}-{token_hex(4)}"
         self._pid = os.getpid()
         self._name_prefix = name or socket.gethostname()
@@ -99,12 +117,6 @@ class Relay:
             observers=self._observers,
             reachable=self._reachable,
         )
-        every = {DEFAULT_BROKER: broker, **(brokers or {})}
-        self._dispatchers = [
-            self._dispatcher(route, carrier_of(_broker_of(route, every), route, outbox))
-            for route in (Routes() if routes is None else routes)
-            if route.uses_broker
-        ]
         outage = Outage(self._options.probe, self._clock)
         self._store_outage = StoreOutageGuard(self.name, self._renew, outage, self._observers)
         self._stopping = asyncio.Event()
@@ -235,7 +247,7 @@ class Relay:
         for dispatcher in self._dispatchers:
             dispatcher.wakeup.set()
 
-    async def _serve(self, dispatcher: Dispatcher, number: int) -> None:
+    async def _serve(self, dispatcher: RouteWorker, number: int) -> None:
         """Run rounds until stopped; the first loop of a route also probes its broker."""
         last_heartbeat = last_probe = -math.inf
         while not self._stopping.is_set():
@@ -265,10 +277,9 @@ class Relay:
         within = 2 * options.lease + options.probe.maximum + (1 + options.overlap) * poll
         self._observers.emit(events.Turned(relay=self.name, loop=loop, within=within))
 
-    async def _wait_for_work(self, dispatcher: Dispatcher) -> None:
-        # Listen for commits only if we own a lane and no round is in flight: a round that ends
-        # polls again anyway.
-        if dispatcher.idle and math.isfinite(dispatcher.next_in):
+    async def _wait_for_work(self, dispatcher: RouteWorker) -> None:
+        # `next_in` is infinite while the route has no lanes here.
+        if dispatcher.wants_commits and math.isfinite(dispatcher.next_in):
             self._route_idle.set()
         await dispatcher.wait_for_work(self._intervals.poll)
 
@@ -305,7 +316,7 @@ class Relay:
         with suppress(StoreError, TimeoutError):  # the next owner of the lanes sweeps too
             async with asyncio.timeout(_FINAL_SWEEP):
                 for dispatcher in self._dispatchers:
-                    await dispatcher.final_sweep()
+                    await dispatcher.prepare_stop()
         began = self._clock.elapsed()
         try:
             await self._leases.give_up_idle()

@@ -15,6 +15,10 @@ class Shares:
 
     give: tuple[LaneId, ...]
     take: tuple[LaneId, ...]
+    abandoned: frozenset[LaneId] = frozenset()
+    """Those of `take` that their owner did not give up."""
+    surplus: int = 0
+    """How many more it would give up if they were not busy."""
 
 
 def share(
@@ -31,6 +35,7 @@ def share(
     """
     give: list[LaneId] = []
     take: list[LaneId] = []
+    surplus = 0
     served = live[relay]
     for route in sorted({route for route, _ in owners}):
         lanes = {place: owner for place, owner in owners.items() if place[0] == route}
@@ -39,9 +44,11 @@ def share(
         idle = [place for place in mine if place not in busy]
         over = max(len(mine) - limit, 0)
         give += idle[len(idle) - min(over, len(idle)) :]
+        surplus += max(over - len(idle), 0)
         free = [place for place in sorted(lanes) if lanes[place] not in live]
         take += free[: max(limit - len(mine), 0)]
-    return Shares(give=tuple(give), take=tuple(take))
+    abandoned = frozenset(place for place in take if owners[place] is not None)
+    return Shares(give=tuple(give), take=tuple(take), abandoned=abandoned, surplus=surplus)
 
 
 def _limit(relay: str, route: str, live: Mapping[str, Mapping[str, bool]]) -> int:

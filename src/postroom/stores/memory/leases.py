@@ -6,7 +6,7 @@ from datetime import timedelta
 
 from postroom._clock import span_micros
 from postroom.lane import LANES, Lane
-from postroom.stores.balancing import LaneId, share
+from postroom.stores.balancing import LaneId, Shares, share
 from postroom.stores.heartbeats import Heartbeat, classify
 from postroom.stores.memory.tables import LaneRow, Tables
 
@@ -31,13 +31,14 @@ def gone(tables: Tables, renewal: timedelta, now: int) -> frozenset[str]:
     return gone
 
 
-def balance(tables: Tables, relay: str, gone: Collection[str], busy: Collection[Lane]) -> None:
+def balance(tables: Tables, relay: str, gone: Collection[str], busy: Collection[Lane]) -> Shares:
     """Give up and acquire lanes until the relay has its share of each route."""
     live = {name: row.routes for name, row in tables.relays.items() if name not in gone}
     owners = {lane_id: row.owner for lane_id, row in tables.lanes.items()}
     shares = share(relay, live, owners, {(lane.route, lane.number) for lane in busy})
     change_owner(tables, shares.give, None)
     change_owner(tables, shares.take, relay)
+    return shares
 
 
 def forget(tables: Tables, relays: Iterable[str]) -> None:

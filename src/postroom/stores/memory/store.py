@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._clock import Clock, SystemClock, to_micros
-from postroom.lane import Lane
+from postroom.lane import Lane, LeasedLanes
 from postroom.message import Entry, State
 from postroom.outcome import Settled
 from postroom.store import (
@@ -112,10 +112,11 @@ class MemoryStore(MemoryWriter):
         with self._mutex:
             leases.renew(self._tables, relay, routes, lease, now)
             gone = leases.gone(self._tables, renewal, now)
-            leases.balance(self._tables, relay, gone, busy)
+            shares = leases.balance(self._tables, relay, gone, busy)
             leases.forget(self._tables, gone)
             owned = leases.owned_by(self._tables, relay)
-            return [Lane(*lane_id, self._tables.lanes[lane_id].epoch) for lane_id in owned]
+            lanes = [Lane(*lane_id, self._tables.lanes[lane_id].epoch) for lane_id in owned]
+            return LeasedLanes(lanes, abandoned=shares.abandoned, surplus=shares.surplus)
 
     async def give(self, lanes: Sequence[Lane]) -> None:
         """Give up these lanes; any that the relay no longer owns are left unchanged."""

@@ -104,6 +104,7 @@ class Marks:
         confirmed = self._confirmed
         if confirmed is not None and oldest < confirmed.transaction:
             confirmed = None
+        before_skipped = [min(skip) - 1] if skip else []
         for lane, one in seen.items():
             mark = self._lanes.get(lane)
             if mark is None:
@@ -112,7 +113,7 @@ class Marks:
                 mark.place, mark.nudges, mark.kept = one.mark, one.nudges, one.mark
             self._saw_rows = self._saw_rows or one.first is not None
             if confirmed is not None:
-                bounds = [confirmed.position, *(seq - 1 for seq in skip)]
+                bounds = [confirmed.position, *before_skipped]
                 if one.first is not None:
                     bounds.append(one.first - 1)
                 mark.place = max(mark.place, min(bounds))

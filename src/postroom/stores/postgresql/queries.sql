@@ -341,7 +341,7 @@ found as materialized (
         select * from postroom_outbox as entry
         where entry.state = 'ready' and entry.route = asked.route
             and entry.lane = asked.number and entry.seq + 0 > asked.mark - :lookback
-            and entry.seq <> all (cast(:skip as bigint[]))
+            and entry.seq not in (select unnest(cast(:skip as bigint[])))
         order by entry.seq + 0 limit :per_lane
     ) as ready on true
 ),

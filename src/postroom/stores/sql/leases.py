@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Mapping
 from datetime import timedelta
 
 from postroom._clock import span_micros
-from postroom.lane import LANES, Lane
+from postroom.lane import LANES, Lane, LeasedLanes
 from postroom.stores.balancing import LaneId, share
 from postroom.stores.heartbeats import Heartbeat, classify
 from postroom.stores.sql.dialect import Transaction
@@ -39,7 +39,8 @@ async def renew(
         lanes = await _lanes(tx, ())
     for name in gone - {owner for _, owner in lanes.values()}:
         await tx.change("delete-relay", name=name)
-    return [Lane(*lane_id, epoch) for lane_id, (epoch, owner) in lanes.items() if owner == relay]
+    owned = [Lane(*lane_id, epoch) for lane_id, (epoch, owner) in lanes.items() if owner == relay]
+    return LeasedLanes(owned, abandoned=shares.abandoned, surplus=shares.surplus)
 
 
 async def give(tx: Transaction, lanes: Iterable[Lane]) -> None:

@@ -1,0 +1,389 @@
+"""Handle stored messages continuously: a free slot takes the next key, whatever the others do.
+
+One loop makes all calls to the store, one at a time: settle, sweep, read and hold. Runner tasks
+take rows from the `ReadAhead` and return their outcomes to it. A success is settled later, together
+with others; after a crash in between, its inbox row makes it a duplicate.
+"""
+
+import asyncio
+import math
+import time
+from collections import Counter, deque
+from collections.abc import Sequence
+
+from postroom import events
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.failures import reason_of
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.ordering import ActiveTasks
+from postroom.consumer.read_ahead import ReadAhead, Row
+from postroom.consumer.result import Unavailable
+from postroom.consumer.stored_attempts import HANDLED, StoredAttempts
+from postroom.consumer.takeovers import Takeovers
+from postroom.lane import LANES, Lane
+from postroom.message import Entry
+from postroom.observers import Observers
+from postroom.outcome import Outcome, Sent, Settled, sent
+from postroom.relay import RelayOptions, Step
+from postroom.relay.leases import LaneLeases
+from postroom.relay.plan import plan
+from postroom.relay.route_worker import RouteWorker, may_settle_again
+from postroom.route import Route
+from postroom.store import Store, inbox_route
+
+_SETTLE_DELAY = 0.1
+"""Seconds for which successes are collected while other handlers run."""
+_MAX_SETTLE_LAG = 1.0
+"""No handler starts while a settle is this many seconds late; on SQLite it needs their lock."""
+_READ_SECONDS = 0.5
+"""One read fetches as many rows as the handlers finish in this time."""
+_MAX_READ = 1024
+_MAX_ROWS, _MAX_BYTES = 4096, 16 * 2**20
+"""The lanes with rows in memory share these; a lane that has its share is not read."""
+_MIN_SHARES = 4
+_HOLD_INTERVAL = 1.0
+
+
+class InboxWorker(RouteWorker):
+    """Handles stored messages: each key in order, and different keys concurrently."""
+
+    def __init__(
+        self,
+        consumer: ConsumerOptions,
+        store: Store,
+        leases: LaneLeases,
+        database: ConsumerDatabase,
+        attempts: StoredAttempts,
+        *,
+        capacity: asyncio.Semaphore,
+        active: ActiveTasks,
+        options: RelayOptions,
+        observers: Observers,
+    ) -> None:
+        """Limit concurrent handlers with the semaphore `capacity`, which deliveries share."""
+        route = Route(name=inbox_route(consumer.name), on_dead=consumer.on_dead)
+        super().__init__(
+            route, store, leases, options=options, clock=consumer.clock, observers=observers
+        )
+        leases.continuous = True
+        self._consumer = consumer
+        self._database = database
+        self._attempts = attempts
+        self._capacity = capacity
+        self._active = active
+        self._ahead = ReadAhead()
+        self._store_lock = asyncio.Lock()
+        self._runners: set[asyncio.Task[None]] = set()
+        # The semaphore is first come, first served, and many deliveries may be waiting for it.
+        competes = consumer.broker is not None and consumer.mode != "store-first"
+        self._max_runners = consumer.concurrency * (8 if competes else 1)
+        self._slots = consumer.concurrency * consumer.batch
+        self._read_size = self._min_read = max(LANES, 2 * self._slots)
+        self._max_rows = max(_MAX_ROWS, 2 * self._min_read)
+        self._takeovers = Takeovers(self._max_rows)
+        self._occupied: set[Lane] = set()
+        self._epochs: dict[int, int] = {}
+        """By lane number: the epoch at its last read."""
+        self._backlog: set[int] = set()
+        """The lanes that had more rows than their last read took."""
+        self._wake_when_low = False
+        self._settle_at = math.inf
+        self._overdue_at = math.inf
+        self._settle_timer: asyncio.TimerHandle | None = None
+        self._settled_at = self._held_at = -math.inf
+
+    @property
+    def idle(self) -> bool:
+        """Whether no row is in memory."""
+        return not self._ahead.rows
+
+    @property
+    def wants_commits(self) -> bool:
+        """Whether the handlers are about to run out of rows."""
+        ahead = self._ahead
+        few_rows = ahead.queued < max(self._slots, self._read_size // 4)
+        return few_rows or len(ahead.ready) < self._consumer.concurrency
+
+    async def round(self) -> Step:
+        """Settle, sweep and read as needed, without waiting for any handler."""
+        await asyncio.sleep(0)  # a store in memory never yields to the runners
+        async with self._store_lock:
+            self.wakeup.clear()
+            if time.monotonic() >= self._settle_at:
+                await self._settle()
+            lanes = self._keep_lanes()
+            if self._outage.active and await self._probe():
+                lanes = self._keep_lanes()
+            if not lanes:
+                return Step()
+            self._start_runners()
+            ready = await self.sweeper.sweep(lanes)
+            await self._read(lanes)
+            return Step(ready=ready)
+
+    async def prepare_stop(self) -> None:
+        """Drop the queued rows, and sweep to resolve dead rows that were handled just now."""
+        self._database.stopping = True
+        async with self._store_lock:
+            self._keep_lanes()
+            if lanes := self._leases.lanes(self.route.name):
+                self.sweeper.restart()
+                await self.sweeper.sweep(lanes)
+
+    async def flush(self) -> None:
+        """Wait briefly for the running handlers, and settle; the next owner finds the rest."""
+        if self._ahead.running and self._runners:
+            await asyncio.wait(self._runners, timeout=self._consumer.stalled_after)
+        async with self._store_lock:
+            await self._settle()
+
+    async def _ping(self) -> str | None:
+        try:
+            return await self._database.with_timeout(self._database.probe())
+        except Exception as error:
+            return reason_of(error)
+
+    # Reading
+
+    def _keep_lanes(self) -> Sequence[Lane]:
+        """Return the lanes to work on, and let the others become idle so that they can move."""
+        lanes = self._leases.lanes(self.route.name)
+        if self._database.stopping or self._outage.active:
+            lanes = ()
+        elif surplus := self._leases.surplus:
+            stalled = {row.lane for row in self._ahead.stalled(self._consumer.stalled_after)}
+            leaving = sorted(set(lanes) - stalled)[-surplus:]
+            lanes = [lane for lane in lanes if lane not in leaving]
+        if not self._occupied.issubset(lanes):
+            self._ahead.keep_lanes(lanes)
+        used = {row.lane.number for row in self._ahead.rows.values()}
+        unused = {lane for lane in self._occupied if lane.number not in used}
+        self._leases.vacate(unused)
+        self._occupied -= unused
+        return lanes
+
+    async def _read(self, owned: Sequence[Lane]) -> None:
+        """Read the lanes that have room; while rows are plentiful, only those that have none."""
+        counts, sizes = [0] * LANES, [0] * LANES
+        for row in self._ahead.rows.values():
+            counts[row.lane.number] += 1
+            sizes[row.lane.number] += len(row.entry.message.payload)
+        is_low = self.wants_commits
+        shares = max(LANES - counts.count(0), _MIN_SHARES)
+        max_rows = self._max_rows // shares if is_low else 1
+        full = {n for n in range(LANES) if counts[n] >= max_rows or sizes[n] * shares >= _MAX_BYTES}
+        if is_low and full:
+            full -= await self._hold_stalled(full)
+        if lanes := [lane for lane in owned if lane.number not in full]:
+            limit = self._read_size if is_low else self._read_size * len(lanes) // len(owned)
+            room = min(_MAX_BYTES - sum(sizes), self._options.max_batch_bytes)
+            await self._read_lanes(lanes, limit, max(room, _MAX_BYTES // LANES))
+        self._wake_when_low = not self.wants_commits
+        has_more = any(lane.number in self._backlog for lane in lanes)
+        if self.wants_commits and (has_more or not is_low):
+            self.wakeup.set()
+
+    async def _read_lanes(self, lanes: Sequence[Lane], limit: int, max_bytes: int) -> None:
+        numbers = {lane.number for lane in lanes}
+        per_lane = max(limit // (len(numbers & self._backlog) or -(-len(lanes) // 8)), 1)
+        skip = self._ahead.begin_read(lanes)
+        entries = await self._store.read(
+            lanes, limit=limit, per_lane=per_lane, max_bytes=max_bytes, skip=skip
+        )
+        counts = Counter(entry.lane for entry in entries)
+        size = sum(len(entry.message.payload) for entry in entries)
+        at_limit = len(entries) >= limit or 2 * size >= max_bytes
+        self._backlog -= numbers
+        self._backlog |= {n for n, count in counts.items() if at_limit or count >= per_lane}
+        if new := [lane for lane in lanes if lane.number in counts and lane not in self._occupied]:
+            self._occupied |= await self._leases.occupy(new)
+        await self._queue(lanes, entries)
+
+    async def _queue(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
+        """Queue the rows that can run, and hold those that an earlier row blocks."""
+        by_number, now = {lane.number: lane for lane in lanes}, self.sweeper.now()
+
+        def row_of(entry: Entry) -> Row:
+            key = entry.message.key
+            return Row(entry, by_number[entry.lane], entry.seq if key is None else key)
+
+        occupied = {lane.number for lane in self._occupied.intersection(lanes)}
+        entries = [entry for entry in entries if entry.lane in occupied]
+        todo = plan(entries, suspects=(), now=now, park=self.route.on_dead == "park")
+        rows = [row_of(entry) for entry in todo.send]
+        if rows or not entries:
+            self._takeovers.mark_suspects(lanes, rows, abandoned=self._leases.abandoned, now=now)
+        for row in rows:
+            if row.entry.error or self._epochs.get(row.lane.number) != row.lane.epoch:
+                self._database.locks.contested[row.entry.message.id] = None
+            self._ahead.add(row)
+        self._epochs.update((lane.number, lane.epoch) for lane in lanes)
+        for settled in todo.give_up:
+            self._ahead.add_finished(row_of(settled.entry), settled.outcome)
+            self._settle_now()
+        for entry, expected in todo.misplaced:
+            self._observers.emit(events.LaneMismatch(entry=entry, expected=expected))
+        if entries:
+            self.sweeper.soon()
+            self._start_runners()
+        await self._hold(lanes, todo.hold)
+
+    async def _hold_stalled(self, full: set[int]) -> set[int]:
+        """Hold the rows that fill these lanes behind slow handlers; return the lanes with room."""
+        if time.monotonic() < self._held_at + _HOLD_INTERVAL:  # a sweep may free them again
+            return set()
+        rows = [
+            row
+            for head in self._ahead.stalled(self._consumer.stalled_after)
+            if head.lane.number in full
+            for row in self._ahead.drop_queued(head.key)
+            if self._leases.is_current(row.lane)
+        ]
+        if rows:
+            self._held_at = time.monotonic()
+            await self._hold(sorted({row.lane for row in rows}), [row.entry for row in rows])
+        return {row.lane.number for row in rows}
+
+    async def _hold(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
+        if entries:
+            held = await self._store.hold(lanes, entries)
+            self._observers.emit(events.Held(route=self.route.name, count=held))
+            if held:
+                self.wakeup.set()
+
+    # Handling
+
+    def _may_start(self) -> bool:
+        paused = self._database.stopping or self._outage.active
+        return not paused and time.monotonic() < self._overdue_at
+
+    def _start_runners(self) -> None:
+        if self._may_start():
+            for _ in range(min(len(self._ahead.ready), self._max_runners - len(self._runners))):
+                self._runners.add(self._active.start(self._run()))
+
+    async def _run(self) -> None:
+        ahead = self._ahead
+        try:
+            while ahead.ready and self._may_start():
+                async with self._capacity:
+                    if not self._may_start():
+                        break
+                    rows = ahead.take(self._consumer.batch, self._may_share_batch)
+                    if self._wake_when_low and self.wants_commits:
+                        self._wake_when_low = False
+                        self.wakeup.set()
+                    await self._handle(rows)
+        finally:
+            self._runners.discard(asyncio.current_task())
+
+    def _may_share_batch(self, row: Row) -> bool:
+        entry = row.entry
+        return self._attempts.may_share_batch(entry) and entry.message.id not in self._active.stored
+
+    async def _handle(self, rows: list[Row]) -> None:
+        """Handle the rows in one transaction; if it fails, split them around the one at fault."""
+        parts = deque((rows,))
+        while parts:
+            if not (part := self._runnable(parts.popleft())):
+                continue
+            try:
+                result = await (
+                    self._attempts.attempt(part[0])
+                    if len(part) == 1
+                    else self._attempts.attempt_batch(part)
+                )
+            except Exception as error:
+                result = Unavailable(reason_of(error))
+            if isinstance(result, int):
+                parts.extendleft((part[result + 1 :], [part[result]], part[:result]))
+            elif isinstance(result, Unavailable):
+                if not (self._database.stopping or self._outage.active):
+                    self._pause(result.reason)
+                for row in part:
+                    self._abort(row)
+            else:
+                self._finish(part, result)
+                if len(rows) > 1:  # many keys may have become ready
+                    self._start_runners()
+
+    def _runnable(self, rows: list[Row]) -> list[Row]:
+        """Return the rows that may start now; the next read decides about the others."""
+        paused = self._database.stopping or self._outage.active
+        for row in rows:
+            expiry = row.entry.message.expires_at
+            if (
+                paused
+                or not self._leases.owns(row.lane)
+                or (expiry and expiry <= self.sweeper.now())
+            ):
+                self._abort(row)
+        rows = [row for row in rows if self._ahead.is_running(row)]
+        if len(rows) == 1 and (direct := self._active.stored.get(rows[0].entry.message.id)):
+            # It was stored while its delivery was being handled; waiting for that needs no slot.
+            _, taken = self._ahead.running[rows[0].key]
+            if len(taken) == 1:
+                direct.add_done_callback(lambda _: self._abort(rows[0]))
+                return []
+        return rows
+
+    def _abort(self, row: Row) -> None:
+        if self._ahead.is_running(row):
+            self._ahead.abort(row.key)
+            self._settle_now()
+
+    def _finish(self, rows: Sequence[Row], outcome: Outcome) -> None:
+        ahead = self._ahead
+        for row in rows:
+            if ahead.is_running(row):
+                ahead.finish(row, outcome)
+        if outcome is HANDLED and not self._outage.active:
+            self._outage.confirmed()
+        if outcome is not HANDLED or not (ahead.queued or ahead.running):
+            self._settle_now()
+        elif self._settle_timer is None:
+            loop = asyncio.get_running_loop()
+            self._settle_timer = loop.call_later(_SETTLE_DELAY, self._settle_now)
+
+    # Settling
+
+    def _settle_now(self) -> None:
+        self._settle_at = min(self._settle_at, time.monotonic())
+        self._overdue_at = min(self._overdue_at, self._settle_at + _MAX_SETTLE_LAG)
+        self.wakeup.set()
+
+    async def _settle(self) -> None:
+        """Settle all finished rows; if the store fails, the next round tries again."""
+        ahead = self._ahead
+        if self._settle_timer is not None:
+            self._settle_timer.cancel()
+        self._settle_timer, self._settle_at = None, math.inf
+        if lost := [row for row in ahead.finished if not self._leases.is_current(row.lane)]:
+            # Another owner may have settled them, and an operator replayed them.
+            ahead.remove(lost)
+            entries = tuple(row.entry for row in lost)
+            self._observers.emit(events.SettleRefused(route=self.route.name, entries=entries))
+        if finished := ahead.finished.copy():
+            lanes = {row.lane.number: row.lane for row in finished}.values()
+            settled = [
+                sent(row.entry) if outcome is HANDLED else Settled(row.entry, outcome)
+                for row, outcome in finished.items()
+            ]
+            try:
+                done = await self._write(sorted(lanes), settled, keep=self._options.keep_sent)
+            except BaseException:
+                ahead.remove(row for row in finished if not may_settle_again(finished[row]))
+                self._settle_now()
+                raise
+            ahead.remove(finished)
+            for row, outcome in finished.items():
+                if not isinstance(outcome, Sent) and row.entry.seq in done:
+                    self._report_failure(row.entry, outcome)
+            self._adapt_read_size(len(finished))
+        self._overdue_at = self._settle_at + _MAX_SETTLE_LAG
+
+    def _adapt_read_size(self, finished: int) -> None:
+        now = time.monotonic()
+        rate = finished / max(now - self._settled_at, _SETTLE_DELAY)
+        self._settled_at = now
+        self._read_size = max(self._min_read, min(int(rate * _READ_SECONDS), _MAX_READ))

@@ -1,0 +1,145 @@
+"""Track stored messages from their read to their settle, in order per key. Does no I/O.
+
+Reads skip the rows that are tracked here. So if a key's rows are dropped while a read is running,
+that read may return their successors. The key therefore refuses rows until the next read begins.
+"""
+
+import time
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from postroom.lane import Lane
+from postroom.message import Entry
+from postroom.outcome import Dead, Outcome, Retry
+
+Key = str | int
+"""A message's key; without one, its seq."""
+
+
+@dataclass(slots=True, eq=False)
+class Row:
+    """A stored message that was read."""
+
+    entry: Entry
+    lane: Lane
+    """Its lane, with the epoch at the time of the read."""
+    key: Key
+    suspect: bool = False
+    """Whether a dead process may have started it."""
+
+
+def stops_key(outcome: Outcome) -> bool:
+    """Return whether the later rows of the key must wait until this outcome is settled."""
+    return isinstance(outcome, Dead) or (isinstance(outcome, Retry) and outcome.blocks)
+
+
+class ReadAhead:
+    """Each row is queued, running or finished; keys with queued rows run in round-robin order."""
+
+    def __init__(self) -> None:
+        self.rows: dict[int, Row] = {}
+        """All rows, by seq."""
+        self.queued = 0
+        self.ready: OrderedDict[Key, None] = OrderedDict()
+        """The keys with queued rows and no running one."""
+        self.running: dict[Key, tuple[float, deque[Row]]] = {}
+        """By key: the rows that were taken, and when."""
+        self.finished: dict[Row, Outcome] = {}
+        self._queues: dict[Key, deque[Row]] = {}
+        self._stopped: set[Key] = set()
+
+    def begin_read(self, lanes: Iterable[Lane]) -> set[int]:
+        """Return the seqs that a read of these lanes must skip; reads must not overlap."""
+        self._stopped = {row.key for row, outcome in self.finished.items() if stops_key(outcome)}
+        numbers = {lane.number for lane in lanes}
+        return {seq for seq, row in self.rows.items() if row.lane.number in numbers}
+
+    def add(self, row: Row) -> None:
+        """Queue the row, unless its key refuses it; a later read then finds it again."""
+        key = row.key
+        if key in self._stopped:
+            return
+        self.rows[row.entry.seq] = row
+        self.queued += 1
+        if (queue := self._queues.get(key)) is None:
+            queue = self._queues[key] = deque()
+            if key not in self.running:
+                self.ready[key] = None
+        queue.append(row)
+
+    def add_finished(self, row: Row, outcome: Outcome) -> None:
+        """Add a row that needs no handler."""
+        self.rows[row.entry.seq] = row
+        self.finished[row] = outcome
+
+    def take(self, limit: int, may_share: Callable[[Row], bool]) -> list[Row]:
+        """Return the rows for one transaction: a single row, or up to `limit` that may share it."""
+        taken: list[Row] = []
+        now = time.monotonic()
+        while self.ready and len(taken) < limit:
+            key = next(iter(self.ready))
+            queue = self._queues[key]
+            if limit > 1 and not may_share(queue[0]):
+                if taken:
+                    break
+                limit = 1
+            rows = deque((queue.popleft(),))
+            while queue and len(taken) + len(rows) < limit and may_share(queue[0]):
+                rows.append(queue.popleft())
+            taken += rows
+            self.running[key] = now, rows
+            del self.ready[key]
+            if not queue:
+                del self._queues[key]
+        self.queued -= len(taken)
+        return taken
+
+    def is_running(self, row: Row) -> bool:
+        """Return whether a row that was taken has neither finished nor been dropped."""
+        return self.rows.get(row.entry.seq) is row and row not in self.finished
+
+    def finish(self, row: Row, outcome: Outcome) -> None:
+        """Record the outcome of a key's first running row."""
+        key = row.key
+        _, rows = self.running[key]
+        rows.popleft()
+        self.finished[row] = outcome
+        if stops_key(outcome):
+            self.abort(key)
+        elif not rows:
+            del self.running[key]
+            if key in self._queues:
+                self.ready[key] = None
+
+    def abort(self, key: Key) -> None:
+        """Drop a running key's unfinished rows, none of which is in a handler."""
+        self.remove(self.running.pop(key)[1])
+        self.drop_queued(key)
+
+    def drop_queued(self, key: Key) -> Sequence[Row]:
+        """Drop and return the key's queued rows; they stay ready in the store."""
+        self._stopped.add(key)
+        self.ready.pop(key, None)
+        rows = self._queues.pop(key, ())
+        self.queued -= len(rows)
+        self.remove(rows)
+        return rows
+
+    def keep_lanes(self, lanes: Iterable[Lane]) -> None:
+        """Drop the queued rows of all other lanes."""
+        epochs = {lane.number: lane.epoch for lane in lanes}
+        for key, queue in tuple(self._queues.items()):
+            if epochs.get(queue[0].lane.number) != queue[0].lane.epoch:
+                self.drop_queued(key)
+
+    def remove(self, rows: Iterable[Row]) -> None:
+        """Forget rows that are neither queued nor running."""
+        for row in rows:
+            del self.rows[row.entry.seq]
+            self.finished.pop(row, None)
+
+    def stalled(self, seconds: float) -> Iterator[Row]:
+        """Yield the first row of each key that has been running for longer than this."""
+        before = time.monotonic() - seconds
+        return (rows[0] for since, rows in self.running.values() if since < before)

@@ -1,0 +1,84 @@
+"""Attempt stored messages, singly or in batches, and decide the outcomes of their rows."""
+
+from collections.abc import Sequence
+
+from postroom.consumer.attempt import AttemptRunner
+from postroom.consumer.database import ConsumerDatabase
+from postroom.consumer.failures import AmbiguousError, pause_reason, retry_event
+from postroom.consumer.gaps import GapScheduler
+from postroom.consumer.locks import LOCKED, LockTimeoutError
+from postroom.consumer.options import ConsumerOptions
+from postroom.consumer.read_ahead import Row
+from postroom.consumer.result import Locked, Result, Unavailable
+from postroom.consumer.versions import VersionGapError
+from postroom.message import Entry
+from postroom.observers import Observers
+from postroom.outcome import Dead, Outcome, Retry, Sent
+
+HANDLED = Sent()
+
+
+class StoredAttempts:
+    """Applies the failure policy to stored messages."""
+
+    def __init__(
+        self,
+        options: ConsumerOptions,
+        database: ConsumerDatabase,
+        attempts: AttemptRunner,
+        gaps: GapScheduler,
+        observers: Observers,
+    ) -> None:
+        self._consumer = options.name
+        self._failures = options.failures
+        self._database = database
+        self._attempts = attempts
+        self._gaps = gaps
+        self._observers = observers
+
+    def may_share_batch(self, entry: Entry) -> bool:
+        """Return whether the message may share a transaction; one that was attempted may not."""
+        untried = not entry.attempts and entry.error is None
+        return untried and self._attempts.may_share_batch(entry.message)
+
+    async def attempt(self, row: Row) -> Outcome | Unavailable:
+        """Handle the message in a transaction of its own."""
+        entry = row.entry
+        result = await self._attempts.attempt(
+            entry.message, entry.attempts + 1, suspect=row.suspect
+        )
+        if isinstance(result, Result):
+            return HANDLED
+        if isinstance(result, Unavailable):
+            return result
+        if isinstance(result, Locked):
+            return Retry(delay=result.delay, error=LOCKED, attempted=False)
+        return await self._failed(entry, result.error)
+
+    async def attempt_batch(self, rows: Sequence[Row]) -> Outcome | Unavailable | int:
+        """Return the outcome of all rows, or else the index of a row to attempt alone."""
+        if (reason := await self._database.verify_begin()) is not None:
+            return Unavailable(reason)
+        messages = [row.entry.message for row in rows]
+        suspects = {index: row.entry.message.id for index, row in enumerate(rows) if row.suspect}
+        try:
+            alone = await self._attempts.attempt_batch(messages, suspects, is_head=True)
+        except LockTimeoutError:
+            # Splitting the batch would cost a lock timeout for each part.
+            delay = self._database.locks.postpone(messages[0])
+            return Retry(delay=delay, error=LOCKED, attempted=False)
+        return HANDLED if alone is None else alone
+
+    async def _failed(self, entry: Entry, error: BaseException) -> Outcome | Unavailable:
+        if isinstance(error, VersionGapError):
+            try:
+                return await self._gaps.wait(entry, error)
+            except Exception as failure:
+                return Unavailable(pause_reason(failure))
+        message, attempt = entry.message, entry.attempts + 1
+        outcome = self._failures.store(error, attempt)
+        if isinstance(outcome, Dead):
+            self._attempts.forget(message)
+        elif not isinstance(error, AmbiguousError):
+            self._observers.emit(retry_event(self._consumer, message, attempt, outcome, error))
+        return outcome

@@ -1,0 +1,180 @@
+"""What a relay's dispatchers and a consumer's inbox worker share: waits, probes and settles."""
+
+import asyncio
+import math
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import timedelta
+from typing import assert_never
+
+from postroom import events
+from postroom._clock import Clock
+from postroom._tasks import to_its_end
+from postroom.lane import Lane
+from postroom.message import Entry
+from postroom.observers import Observers
+from postroom.outcome import Dead, Outcome, Retry, Settled
+from postroom.relay.leases import LaneLeases
+from postroom.relay.options import RelayOptions
+from postroom.relay.outages import Outage
+from postroom.relay.results import Step
+from postroom.relay.sweeper import Sweeper
+from postroom.route import Route
+from postroom.store import Store
+
+
+class RouteWorker(ABC):
+    """Works on the rows of one route, in the lanes that this process owns."""
+
+    def __init__(
+        self,
+        route: Route,
+        store: Store,
+        leases: LaneLeases,
+        *,
+        options: RelayOptions,
+        clock: Clock,
+        observers: Observers,
+    ) -> None:
+        self.route = route
+        self.wakeup = asyncio.Event()
+        """Set when the outbox may have changed, or when there is work for another round."""
+        self.sweeper = Sweeper(store, options=options, clock=clock, observers=observers)
+        self._store = store
+        self._leases = leases
+        self._options = options
+        self._clock = clock
+        self._observers = observers
+        self._outage = Outage(options.probe, clock)
+        self._waiting = asyncio.Lock()
+        self._timer: asyncio.Timeout | None = None
+
+    @property
+    @abstractmethod
+    def idle(self) -> bool:
+        """Whether no message is in flight."""
+
+    @abstractmethod
+    async def round(self) -> Step:
+        """Do the work that is ready; after an idle result, the caller waits for work."""
+
+    @abstractmethod
+    async def flush(self) -> None:
+        """At shutdown, settle what is left."""
+
+    @abstractmethod
+    async def _ping(self) -> str | None:
+        """Return why the route's destination cannot be used now, or None if it can."""
+
+    @property
+    def wants_commits(self) -> bool:
+        """Whether to listen for commits; a round that is in flight polls again anyway."""
+        return self.idle
+
+    async def step(self) -> Step:
+        """Do the work that is ready. Never sleeps."""
+        return await self.round()
+
+    async def prepare_stop(self) -> None:  # noqa: B027 - optional
+        """Do the last work that needs the idle lanes."""
+
+    @property
+    def reachable(self) -> bool:
+        """Whether the broker is reachable, judging by the last call."""
+        return not self._outage.active
+
+    @property
+    def next_in(self) -> float:
+        """Seconds until the next probe or sweep is due; may be negative."""
+        if self._outage.active:
+            return self._outage.next_in
+        if not self._leases.lanes(self.route.name):
+            return math.inf
+        return self.sweeper.next_in
+
+    def can_sweep(self) -> bool:
+        """Return False while the sweeps of its lanes fail, although rounds between them succeed."""
+        return not (self.sweeper.failing and self._leases.lanes(self.route.name))
+
+    async def wait_for_work(self, longest: timedelta) -> None:
+        """Wait for a wake-up or until something is due; only one waiter wakes at a time."""
+
+        def deadline() -> float:
+            seconds = min(longest.total_seconds(), max(self.next_in, 0.001))
+            return asyncio.get_running_loop().time() + seconds
+
+        # This loop's round may have scheduled a retry or a probe after another began to wait.
+        if (timer := self._timer) is not None and not timer.expired():
+            timer.reschedule(min(timer.when() or math.inf, deadline()))
+        async with self._waiting:
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(deadline()) as self._timer:
+                        await self.wakeup.wait()
+            finally:
+                self._timer = None
+
+    async def check_broker(self) -> None:
+        """Probe the broker, so that an outage is detected before a message arrives.
+
+        Does nothing while messages are in flight or during a known outage.
+        """
+        if not self.idle or self._outage.active:
+            return
+        error = await self._ping()
+        if error is None:
+            self._observers.emit(events.Reached(route=self.route.name))
+        elif not self._outage.active:
+            self._pause(error)
+
+    async def _probe(self) -> bool:
+        if self._outage.next_in > 0:
+            return False
+        error = await self._ping()
+        if error is not None:
+            self._pause(error)
+            return False
+        after = self._outage.end()
+        self._observers.emit(events.Resumed(route=self.route.name, after=after))
+        return True
+
+    async def _write(
+        self, lanes: Iterable[Lane], settled: Sequence[Settled], *, keep: bool
+    ) -> frozenset[int]:
+        """Settle in the store; return the seqs that this relay still owned.
+
+        Shielded from cancellation, which would cause duplicates of confirmed messages.
+        """
+        done = await to_its_end(self._store.settle(tuple(lanes), settled, keep=keep))
+        if len(done) < len(settled):
+            refused = tuple(one.entry for one in settled if one.entry.seq not in done)
+            self._observers.emit(events.SettleRefused(route=self.route.name, entries=refused))
+            self._leases.invalidate()
+        return done
+
+    def _report_failure(self, entry: Entry, outcome: Retry | Dead) -> None:
+        if outcome.attempted:
+            entry = replace(entry, attempts=entry.attempts + 1)
+        match outcome:
+            case Retry(delay=delay, error=error):
+                self.sweeper.within(delay)
+                self._observers.emit(events.Retried(entry=entry, delay=delay, error=error))
+            case Dead(error=error, blocks=blocks):
+                self._observers.emit(events.Dead(entry=entry, error=error, blocks=blocks))
+            case _:
+                assert_never(outcome)
+
+    def _pause(self, error: str) -> None:
+        delay = self._outage.fail(immediately=False)
+        self._observers.emit(events.Paused(route=self.route.name, error=error, delay=delay))
+
+
+def may_settle_again(outcome: Outcome) -> bool:
+    """Return whether a settle that failed, but may have committed, can be repeated.
+
+    A parked row keeps its seq when it is replayed, so a second settle could undo that replay. If
+    the first did not commit, the row is tried again.
+    """
+    return not (isinstance(outcome, Dead) and outcome.blocks)
