@@ -19,6 +19,7 @@ BUILT := $(VENV)/.installed-source
 PARSER := $(VENV)/.installed-parser
 SITE := $(VENV)/.installed-docs
 HOOKS := $(VENV)/.installed-hooks
+PEERS := $(VENV)/.installed-peers
 FUZZ := $(VENV)/fuzz/.installed
 
 FUZZ_SECONDS ?= 20
@@ -152,8 +153,8 @@ workflows: $(ACTIONLINT) ## Check the GitHub workflows with actionlint
 hooks: $(HOOKS) ## Install the git hooks of .pre-commit-config.yaml
 	$(BIN)/pre-commit install
 
-bench: $(DEV) ## Run the benchmarks; `make bench STORE=postgresql` those of that store
-	$(BIN)/python -m bench --store $(STORE)
+bench: $(DEV) $(if $(filter --workers,$(ARGS)),$(PEERS)) ## Run the benchmarks; STORE=postgresql selects a store, ARGS=--workers the job queues
+	$(BIN)/python -m bench --store '$(STORE)' $(ARGS)
 
 clean: ## Remove .venv, caches and what runs left behind
 	rm -rf $(VENV) build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage*
@@ -187,6 +188,10 @@ $(PARSER): .ci/tsql_parser.py | $(DEV)
 	@touch $@
 
 $(SITE): requirements/docs.txt requirements/demo.txt | $(UV)
+	$(INSTALL)
+	@touch $@
+
+$(PEERS): requirements/peers.txt | $(DEV)
 	$(INSTALL)
 	@touch $@
 

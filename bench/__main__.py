@@ -1,4 +1,4 @@
-"""Run the measurements: `python -m bench [--store STORE | --broker BROKER] [--only NAME]`."""
+"""Measure: `python -m bench [--store STORE] [--broker BROKER | --workers] [--only NAME]`."""
 
 import argparse
 import sqlite3
@@ -17,6 +17,7 @@ from bench.mysql import suite as mysql
 from bench.postgresql import suite
 from bench.report import Result
 from bench.scale import FULL, QUICK
+from bench.workers import suite as workers
 
 SQLITE = {
     "put": put.measure,
@@ -62,8 +63,15 @@ def _opened(arguments: argparse.Namespace) -> Iterator[tuple[str, Measurements]]
         with servicebus.opened(quick=quick) as opened:
             yield opened
         return
+    store = "postgresql" if arguments.store == "sqlite" else arguments.store
+    if arguments.workers:
+        options = workers.Options(
+            contestants=arguments.contestant, messages=arguments.messages, rounds=arguments.rounds
+        )
+        with workers.opened(store, arguments.directory, options, quick=quick) as opened:
+            yield opened
+        return
     if arguments.broker:
-        store = "postgresql" if arguments.store == "sqlite" else arguments.store
         with brokers.opened(arguments.broker, store, arguments.directory, quick=quick) as opened:
             yield opened
         return
@@ -122,6 +130,7 @@ def _arguments() -> argparse.Namespace:
             f"only this measurement; may be repeated ({', '.join(SQLITE)}; "
             f"on PostgreSQL {', '.join(suite.MEASUREMENTS)}; "
             f"on MySQL and MariaDB {', '.join(mysql.MEASUREMENTS)}; "
+            f"with --workers {', '.join(workers.NAMES)}; "
             f"of a broker {', '.join(brokers.NAMES)})"
         ),
     )
@@ -131,12 +140,19 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument(
         "--directory", type=Path, metavar="DIR", help="where files go (default: temporary)"
     )
+    _add_worker_arguments(parser)
     arguments = parser.parse_args()
     scheme = arguments.store.partition(":")[0]
     if scheme != "sqlite" and scheme not in SUITES:
         parser.error(f"--store: {scheme!r} is none of sqlite, postgresql, mysql, mariadb")
     names: Collection[str] = SQLITE if scheme == "sqlite" else SUITES[scheme].MEASUREMENTS
-    if arguments.broker == servicebus.NAME:
+    if arguments.workers:
+        if arguments.broker or SUITES.get(scheme) is mysql:
+            parser.error("--workers: the workers run on PostgreSQL, without --broker")
+        names = workers.NAMES
+    elif arguments.contestant or arguments.messages or arguments.rounds:
+        parser.error("--contestant, --messages and --rounds need --workers")
+    elif arguments.broker == servicebus.NAME:
         names = servicebus.NAMES
     elif arguments.broker:
         if SUITES.get(scheme) is mysql:
@@ -151,6 +167,29 @@ def _arguments() -> argparse.Namespace:
     if unknown := set(arguments.only or ()) - set(names):
         parser.error(f"--only: {', '.join(unknown)}: there are {', '.join(names)}")
     return arguments
+
+
+def _add_worker_arguments(parser: argparse.ArgumentParser) -> None:
+    group = parser.add_argument_group("stored messages")
+    group.add_argument(
+        "--workers", action="store_true", help="compare the inbox worker with PostgreSQL job queues"
+    )
+    group.add_argument(
+        "--contestant",
+        action="append",
+        choices=workers.CONTESTANTS,
+        help="only this worker; may be repeated (postroom-batch has batch=100)",
+    )
+    group.add_argument(
+        "--messages", type=_positive, metavar="N", help="per run; `backlog` compares N with 10 N"
+    )
+    group.add_argument("--rounds", type=_positive, metavar="N", help="default: 3; `backlog`: 1")
+
+
+def _positive(text: str) -> int:
+    if not text.isdecimal() or not int(text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number above 0")
+    return int(text)
 
 
 if __name__ == "__main__":

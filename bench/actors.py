@@ -63,10 +63,10 @@ async def drain(directory: Path, count: int) -> None:
     print(peak_megabytes())
 
 
-def peak_megabytes() -> float:
-    """Return the peak of this process's resident memory."""
+def peak_megabytes(pid: int | str = "self") -> float:
+    """Return the peak of a process's resident memory."""
     # Not getrusage: its peak begins with that of the parent at the moment of the fork.
-    for line in Path("/proc/self/status").read_text("utf-8").splitlines():
+    for line in Path(f"/proc/{pid}/status").read_text("utf-8").splitlines():
         if line.startswith("VmHWM:"):
             return int(line.split()[1]) * 1024 / 1_000_000
     raise RuntimeError("the peak of memory is read from /proc, which only Linux has")

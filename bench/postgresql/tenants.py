@@ -12,12 +12,12 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from pathlib import Path
 from typing import Any
 
 import psutil
 
 from bench import stage
+from bench.actors import peak_megabytes
 from bench.postgresql.ground import Ground
 from bench.postgresql.running import PATIENCE, opened, played, until
 from bench.postgresql.scale import Scale
@@ -104,7 +104,7 @@ async def _measure(run: _Run, relay: psutil.Process, scale: Scale) -> list[Resul
         await run.broker.close()
     results = [
         Result(name="most connections", value=run.connections, unit="", goal=20),
-        Result(name="peak memory", value=_peak_megabytes(relay), unit="MB", goal=200),
+        Result(name="peak memory", value=peak_megabytes(relay.pid), unit="MB", goal=200),
         Result(name="idle CPU of the relay", value=relay_cpu, unit="% of a core", goal=10),
         Result(name="idle CPU of its PostgreSQL backends", value=server_cpu, unit="% of a core"),
     ]
@@ -170,8 +170,3 @@ async def _count_connections(run: _Run) -> None:
         while True:
             run.connections = max(run.connections, len(await connection.fetch(_CLIENTS)))
             await asyncio.sleep(0.25)
-
-
-def _peak_megabytes(process: psutil.Process) -> float:
-    status = Path(f"/proc/{process.pid}/status").read_text()
-    return int(status.partition("VmHWM:")[2].split()[0]) * 1024 / 1e6

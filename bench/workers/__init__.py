@@ -1,0 +1,1 @@
+"""Postroom's inbox worker against PostgreSQL job queues, without a broker."""
