@@ -69,7 +69,7 @@ class _Loop:
 
     async def _settled(self, rows: Sequence[Any]) -> int:
         await self._connection.execute(self._begin_write)
-        done = await self._fetch(
+        ((seqs, _),) = await self._fetch(
             self._settle,
             route=stage.ROUTE.name,
             numbers=list(range(LANES)),
@@ -79,7 +79,8 @@ class _Loop:
             now=None,
         )
         await self._connection.execute("commit")
-        return len(done)
+        assert len(seqs) == len(rows)
+        return len(seqs)
 
     async def _fetch(self, query: tuple[str, Sequence[str]], **values: object) -> Sequence[Any]:
         sql, names = query
