@@ -17,7 +17,7 @@ from bench.report import Result
 from postroom.errors import BrokerError, NotAttempted, RefusedForNow
 from postroom.events import Event, Sent
 from postroom.message import Message
-from postroom.relay import Relay, RelayBroker
+from postroom.relay import Relay, RelayBroker, RelayOptions
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import Route, Routes
 
@@ -107,7 +107,11 @@ class Passage:
         """Send them from that store to that broker."""
         self._ground = ground
         self._store = store
-        self._relay = Relay(store, broker, routes=Routes([_ROUTE]), observers=[self._observe])
+        # The first and the last reads are comparable only if batches do not grow.
+        options = RelayOptions(max_batch=stage.BATCH)
+        self._relay = Relay(
+            store, broker, routes=Routes([_ROUTE]), options=options, observers=[self._observe]
+        )
         self._wanted = 0
         self._spent = 0.0
         self.sent = 0
@@ -134,7 +138,8 @@ class Passage:
 
     def run(self, buffers: tuple[float, float]) -> Run:
         """Return what was seen."""
-        reads = [seconds for count, seconds in self._store.reads if count >= stage.BATCH]
+        # The limit per lane is rounded down, so a read from a backlog is seldom quite full.
+        reads = [seconds for count, seconds in self._store.reads if count > stage.BATCH / 2]
         return Run(reads, buffers, sum(self._store.vain_sweeps) / self._spent)
 
     def _observe(self, event: Event) -> None:
