@@ -30,6 +30,7 @@ class Observers:
 
         An observer that only counts can define `_tally(first, count)` and return True from it; it
         then gets no individual events. If every observer does so, only the first event is built.
+        One that defines `_observe_batch(events)` gets them in one call, after the other observers.
         """
         if len(items) <= 1:
             for item in items:
@@ -37,10 +38,20 @@ class Observers:
             return
         first = make(items[0])
         others = [one for one in self._flattened() if not _tallied(one, first, len(items))]
-        if any(not isinstance(one, _Naming) for one in others):
-            emit = Observers(others).emit
-            for item in items:
-                emit(make(item))
+        if all(isinstance(one, _Naming) for one in others):
+            return
+        events = list(map(make, items))
+        methods = [(observer, vars(type(observer)).get("_observe_batch")) for observer in others]
+        if individual := [observer for observer, observe_batch in methods if observe_batch is None]:
+            emit = Observers(individual).emit
+            for event in events:
+                emit(event)
+        for observer, observe_batch in methods:
+            if observe_batch is not None:
+                try:
+                    observe_batch(observer, events)
+                except Exception:
+                    _log.exception("observer %r failed on %s", observer, type(first).__name__)
 
     def _flattened(self) -> Iterator[Observer]:
         for observer in self._observers:

@@ -1,13 +1,18 @@
 """The events of a batch: built-in observers only count them, and all others get each one."""
 
 import logging
+from datetime import UTC, datetime, timedelta
 
 import pytest
+from prometheus_client import CollectorRegistry
 
 from postroom import Message, events
 from postroom.cli.counters import EventCounter
+from postroom.message import Entry, State
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
+from postroom.observe.metrics import BUCKETS, COMMIT_TO_SENT, EventMetrics
+from postroom.observe.prometheus import PrometheusExporter
 from postroom.observers import Observers, Subscribers, naming
 
 MESSAGES = [Message(type="t", payload=b"", id=str(number)) for number in range(5)]
@@ -54,3 +59,54 @@ def test_a_debug_log_has_every_event_and_counts_each_once(caplog):
 
     assert [record.levelname for record in caplog.records] == ["DEBUG"] * 5 + ["INFO"]
     assert "count=5" in caplog.messages[-1]
+
+
+def test_a_histogram_has_the_same_samples_from_a_batch_as_from_single_values():
+    registry, samples = CollectorRegistry(), {"batch": [], "single": []}
+    exporter = PrometheusExporter(dict, registry, private=True)
+    values = [5000, 0, *BUCKETS, *(bound * 1.01 for bound in BUCKETS[::2])]
+
+    exporter.batch_recorder(COMMIT_TO_SENT, ("batch",))(values)
+    for value in values:
+        exporter.recorder(COMMIT_TO_SENT, ("single",))(value)
+
+    with exporter.exporting():
+        for sample in (sample for family in registry.collect() for sample in family.samples):
+            if not sample.name.endswith("_created"):
+                samples[sample.labels["route"]].append(sample.value)
+    assert samples["batch"] == pytest.approx(samples["single"])
+    assert samples["batch"][-2:] == pytest.approx([len(values), sum(values)])
+
+
+def sent(age_minutes):
+    created_at = datetime.now(UTC) - timedelta(minutes=age_minutes)
+    entry = Entry(
+        seq=1, route="r", lane=0, state=State.READY, message=MESSAGES[0], created_at=created_at
+    )
+    return events.Sent(entry=entry)
+
+
+def test_metrics_count_every_message_of_a_batch_with_its_own_latency():
+    registry, labels = CollectorRegistry(), {"route": "r", "outbox": "acme"}
+    exporter = PrometheusExporter(dict, registry, private=True)
+    observers = Observers([naming("acme"), Subscribers([EventMetrics(exporter)])])
+
+    observers.emit_each(sent, [10, -10, 60])
+    observers.emit_each(duplicate, MESSAGES)
+
+    with exporter.exporting():
+        value = registry.get_sample_value
+        assert value("postroom_sent_total", labels) == 3
+        assert value("postroom_duplicates_total", {"consumer": "billing", "outbox": "acme"}) == 5
+        assert [
+            value("postroom_commit_to_sent_seconds_bucket", {**labels, "le": bound})
+            for bound in ("0.005", "1800.0", "+Inf")
+        ] == [1, 2, 3]
+
+
+def test_a_failing_exporter_is_logged_and_stops_no_other_observer(caplog):
+    seen = []
+
+    Observers([EventMetrics(object()), seen.append]).emit_each(sent, [1, 2])
+
+    assert (len(seen), caplog.text.count("failed on Sent")) == (2, 1)

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from functools import cache
 from typing import Any, Literal, Protocol
 
@@ -127,6 +128,10 @@ class Exporter(Protocol):
         """Return the function that adds to this counter, or records a value in this histogram."""
         ...
 
+    def batch_recorder(self, metric: Metric, labels: Labels) -> Callable[[Sequence[float]], None]:
+        """Return the function that records many values in this histogram."""
+        ...
+
 
 class EventMetrics:
     """An observer that records counters and histograms; any thread may call it.
@@ -139,17 +144,17 @@ class EventMetrics:
         self._recorder = cache(
             lambda metric, outbox, *labels: exporter.recorder(metric, of_outbox(labels, outbox))
         )
-        self._of_sent = cache(
-            lambda route, outbox: [
-                self._recorder(one, outbox, route) for one in (SENT, COMMIT_TO_SENT)
-            ]
+        self._latency_recorder = cache(
+            lambda outbox, route: exporter.batch_recorder(
+                COMMIT_TO_SENT, of_outbox((route,), outbox)
+            )
         )
         self._running: dict[tuple[str, int], tuple[float, str]] = {}
         """By consumer and message object: when its handler began, and the handler's name."""
         self._notes: dict[type[events.Event], Callable[[Any], None]] = {
             **dict.fromkeys(_OF_ROUTES, self._count_for_route),
             **dict.fromkeys(_OF_CONSUMERS, self._count_for_consumer),
-            events.Sent: self._sent,
+            events.Sent: lambda event: self._sent((event,)),
             events.Handling: self._handler_began,
             events.Handled: self._handler_ended,
             events.RolledBack: self._handler_ended,
@@ -167,6 +172,21 @@ class EventMetrics:
         if note is not None:
             note(event)
 
+    def _tally(self, first: events.Event, count: int) -> bool:
+        """See `Observers.emit_each`."""
+        if type(first) in _OF_CONSUMERS:
+            self._count_for_consumer(first, count)
+            return True
+        return type(first) not in self._notes
+
+    def _observe_batch(self, batch: Sequence[Any]) -> None:
+        """See `Observers.emit_each`."""
+        if type(batch[0]) is events.Sent:
+            self._sent(batch)
+        else:
+            for event in batch:
+                self(event)
+
     def announce(
         self,
         *,
@@ -176,28 +196,31 @@ class EventMetrics:
     ) -> None:
         """Export zeros, or `increase()` would miss the first event of each counter."""
         for route in routes:
-            self._recorder(COMMIT_TO_SENT, outbox, route)
+            self._latency_recorder(outbox, route)
             for metric in (SENT, *_OF_ROUTES.values()):
                 self._recorder(metric, outbox, route)(0)
         for consumer in consumers:
             for metric in _OF_CONSUMERS.values():
                 self._recorder(metric, outbox, consumer)(0)
 
-    def _sent(self, event: events.Sent) -> None:
-        entry = event.entry
-        count, record = self._of_sent(entry.route, event.outbox)
-        count(1)
-        if (due := entry.created_at) is not None:
-            if (deliver_at := entry.message.deliver_at) is not None:
-                due = max(due, deliver_at)
-            # The database's clock may be ahead of this one.
-            record(max(time.time() - due.timestamp(), 0.0))
+    def _sent(self, batch: Sequence[events.Sent]) -> None:
+        outbox, route = batch[0].outbox, batch[0].entry.route
+        self._recorder(SENT, outbox, route)(len(batch))
+        now, latencies = datetime.now(UTC), []
+        for event in batch:
+            entry = event.entry
+            if (due := entry.created_at) is not None:
+                if (deliver_at := entry.message.deliver_at) is not None:
+                    due = max(due, deliver_at)
+                # The database's clock may be ahead of this one.
+                latencies.append((now - due).total_seconds() if due < now else 0.0)
+        self._latency_recorder(outbox, route)(latencies)
 
     def _count_for_route(self, event: Any) -> None:
         self._recorder(_OF_ROUTES[type(event)], event.outbox, event.entry.route)(1)
 
-    def _count_for_consumer(self, event: Any) -> None:
-        self._recorder(_OF_CONSUMERS[type(event)], event.outbox, event.consumer)(1)
+    def _count_for_consumer(self, event: Any, count: int = 1) -> None:
+        self._recorder(_OF_CONSUMERS[type(event)], event.outbox, event.consumer)(count)
 
     def _handler_began(self, event: events.Handling) -> None:
         self._running[event.consumer, id(event.message)] = time.monotonic(), event.handler

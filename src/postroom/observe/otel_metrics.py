@@ -1,6 +1,6 @@
 """Export the metrics through OpenTelemetry (extra `otel`)."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
 from importlib.metadata import version
@@ -75,6 +75,16 @@ class OpenTelemetryExporter:
             explicit_bucket_boundaries_advisory=BUCKETS,
         )
         return partial(histogram.record, attributes=metric.labelled(labels))
+
+    def batch_recorder(self, metric: Metric, labels: Labels) -> Callable[[Sequence[float]], None]:
+        """Return the function that records many values in this histogram."""
+        record = self.recorder(metric, labels)
+
+        def record_all(values: Sequence[float]) -> None:
+            for value in values:  # OpenTelemetry has no call for many values
+                record(value)
+
+        return record_all
 
     @contextmanager
     def exporting(self) -> Iterator[None]:

@@ -1,8 +1,12 @@
 """Export the metrics through `prometheus-client` (extra `prometheus`)."""
 
 import os
-from collections.abc import Callable, Iterable, Iterator
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import partial
+from math import inf
+from typing import cast
 
 from prometheus_client import REGISTRY, CollectorRegistry, Counter, Histogram, generate_latest
 from prometheus_client.core import GaugeMetricFamily
@@ -27,7 +31,12 @@ class PrometheusExporter:
 
     def recorder(self, metric: Metric, labels: Labels) -> Callable[[float], None]:
         """Return the function that adds to this counter, or records a value in this histogram."""
-        return self._instruments[metric].recorder(labels)
+        series = self._instruments[metric].series(labels)
+        return series.inc if isinstance(series, Counter) else series.observe
+
+    def batch_recorder(self, metric: Metric, labels: Labels) -> Callable[[Sequence[float]], None]:
+        """Return the function that records many values in this histogram."""
+        return partial(_observe_all, cast("Histogram", self._instruments[metric].series(labels)))
 
     @contextmanager
     def exporting(self) -> Iterator[None]:
@@ -55,6 +64,22 @@ class PrometheusExporter:
         return generate_latest(registry)
 
 
+def _observe_all(histogram: Histogram, values: Sequence[float]) -> None:
+    """Add to each bucket once; `observe` takes two locks and a linear search per value."""
+    # The library has no public call for this, so a version without these attributes must work too.
+    total, buckets = getattr(histogram, "_sum", None), getattr(histogram, "_buckets", ())
+    if total is None or len(buckets) != len(BUCKETS) + 1 or len(values) <= 1:
+        for value in values:
+            histogram.observe(value)
+        return
+    total.inc(sum(values))
+    ordered, counted = sorted(values), 0
+    for bucket, bound in zip(buckets, (*BUCKETS, inf), strict=True):
+        if count := bisect_right(ordered, bound) - counted:
+            bucket.inc(count)
+            counted += count
+
+
 class _Instrument(Collector):
     """A counter or histogram whose series have the label `outbox` only if the outbox has a name."""
 
@@ -63,11 +88,9 @@ class _Instrument(Collector):
         self._unnamed = self._create(metric.labels)
         self._named = self._create((*metric.labels, OUTBOX))
 
-    def recorder(self, labels: Labels) -> Callable[[float], None]:
+    def series(self, labels: Labels) -> Counter | Histogram:
         parent = self._named if len(labels) > len(self._metric.labels) else self._unnamed
-        if isinstance(parent, Counter):
-            return parent.labels(*labels).inc
-        return parent.labels(*labels).observe
+        return parent.labels(*labels)
 
     def describe(self) -> Iterable[Family]:
         return self._unnamed.describe()
