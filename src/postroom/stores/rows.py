@@ -22,7 +22,7 @@ _ATTEMPTS, _VERSION, _HEADERS, _PAYLOAD = 6, 7, 18, 19
 """Indexes of the columns that are validated or handled specially."""
 _WHOLE = {int, type(None)}
 _STATES = {str(state): state for state in State}
-_decode = json.JSONDecoder().decode
+_decode_prefix = json.JSONDecoder().raw_decode
 
 
 def inbox_status(
@@ -225,7 +225,10 @@ def _headers_text(headers: Mapping[str, str]) -> str:
 
 
 def _headers(text: str) -> Mapping[str, str]:
-    headers = _decode(text)
+    # `decode` also searches for surrounding whitespace, which only other writers add.
+    headers, end = _decode_prefix(text) if text[:1] == "{" else (None, -1)
+    if end != len(text):
+        headers = json.JSONDecoder().decode(text)
     if not isinstance(headers, dict):
         raise TypeError("the headers are not a JSON object")
     for value in headers.values():
