@@ -37,6 +37,14 @@ class TestWithoutSessions(StandIn):
     sessions = False
 
 
+@pytest.mark.soak
+class TestWithPartitions(StandIn):
+    sessions = True
+
+    def url(self):
+        return f"{self.server.url}&partitions=4"
+
+
 @pytest.fixture(params=SERVERS)
 async def bus():
     """A namespace that no other test uses."""

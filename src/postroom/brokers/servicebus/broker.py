@@ -17,18 +17,20 @@ from postroom.brokers.client import (
     publish_deadline,
 )
 from postroom.brokers.mapping import too_large
+from postroom.brokers.partitions import Move
 from postroom.brokers.servicebus import dead_letters
 from postroom.brokers.servicebus.catalog import Catalog, Known
 from postroom.brokers.servicebus.client import Namespace, Options
 from postroom.brokers.servicebus.credentials import as_secret
 from postroom.brokers.servicebus.diagnostics import Diagnostics
+from postroom.brokers.servicebus.layouts import Layouts
 from postroom.brokers.servicebus.management import Management, for_each
 from postroom.brokers.servicebus.mapping import encode
 from postroom.brokers.servicebus.names import Names, Source, check_entity
 from postroom.brokers.servicebus.publisher import Outgoing, Publisher
 from postroom.brokers.servicebus.redelivery import RedeliveryDetector
 from postroom.brokers.servicebus.subscription import Subscription
-from postroom.brokers.servicebus.topology import Builder, EntityOptions, parts, plan
+from postroom.brokers.servicebus.topology import Builder, EntityOptions, Planned, parts, plan
 from postroom.brokers.servicebus.url import parse
 from postroom.brokers.tls import Tls
 from postroom.diagnostics import Problem
@@ -64,6 +66,7 @@ class ServiceBusBroker:
         queues: Sequence[str] = (),
         sessions: bool = True,
         max_sessions: int = 32,
+        partitions: int | None = None,
         declare: bool = False,
         lock_duration: timedelta | None = None,
         duplicate_window: timedelta | None = None,
@@ -80,7 +83,7 @@ class ServiceBusBroker:
         Azure's default credential chain. `queues` are the topics that are queues. `sessions` must
         match the entities, and `max_sessions` limits the open ones of each. `lock_duration`,
         `duplicate_window` and `time_to_live` apply to new entities. `management` is an emulator's
-        HTTP port.
+        HTTP port. `partitions` hashes the keys of each entity onto that many sessions.
 
         Raises ValueError for an invalid URL or option.
         """
@@ -117,6 +120,7 @@ class ServiceBusBroker:
         )
         self._entities = EntityOptions(
             sessions=sessions,
+            partitions=partitions,
             lock_duration=lock_duration,
             duplicate_window=duplicate_window,
             time_to_live=time_to_live,
@@ -162,8 +166,10 @@ class ServiceBusBroker:
             self._namespace, self._subscriptions = None, set()
         if self._namespace is None:
             self._namespace = Namespace(self._options)
-            self._publisher = Publisher(self._namespace)
             self._management = Management(self._namespace)
+            required = self._entities.partitions is not None
+            layouts = Layouts(self._management, self._names, required=required)
+            self._publisher = Publisher(self._namespace, layouts)
             self._catalog = Catalog(self._management, self._known)
 
     async def close(self) -> None:
@@ -213,14 +219,21 @@ class ServiceBusBroker:
         return list(parts(plan(self._names, groups, self._names.queues), self._entities))
 
     async def apply_topology(self, groups: Mapping[str, Sequence[str]]) -> None:
-        """Create missing entities. Raises SettingsError if one contradicts an option."""
-        try:
-            planned = plan(self._names, groups, self._names.queues)
-        except ValueError as error:
-            raise SettingsError(str(error)) from error
+        """Create missing entities, and move existing ones to the option `partitions`.
+
+        Raises SettingsError if one contradicts another option, or cannot be moved.
+        """
+        planned = self._plan(groups)
         await Builder(opened(self._management), self._entities, strict=True).apply(planned)
         self._known.add_groups(groups)
         self._known.add((one.name for one in planned), None)
+        for target in planned:
+            opened(self._publisher).layouts.forget(target.name)
+
+    async def moves(self, groups: Mapping[str, Sequence[str]]) -> Sequence[Move]:
+        """Return the moves that applying these groups would make."""
+        builder = Builder(opened(self._management), self._entities, strict=True)
+        return await builder.moves(self._plan(groups))
 
     def know(self, groups: Iterable[str]) -> None:
         """List subscriptions of these names, even if Postroom did not create them."""
@@ -248,6 +261,8 @@ class ServiceBusBroker:
         sources = await opened(self._catalog).sources(group)
         await for_each(sources, self._diagnostics().require_delivery)
         namespace, publisher = opened(self._namespace), opened(self._publisher)
+        for source in sources:
+            publisher.layouts.forget(source.topic)
         return await dead_letters.remove(namespace, sources, positions, limit, publisher)
 
     async def discard_dead(
@@ -297,6 +312,12 @@ class ServiceBusBroker:
             return await self._diagnostics().message_limit()
         return None
 
+    def _plan(self, groups: Mapping[str, Sequence[str]]) -> list[Planned]:
+        try:
+            return plan(self._names, groups, self._names.queues)
+        except ValueError as error:
+            raise SettingsError(str(error)) from error
+
     def _diagnostics(self) -> Diagnostics:
         management, catalog = opened(self._management), opened(self._catalog)
         return Diagnostics(management, catalog, self._known, self._entities)
@@ -313,6 +334,7 @@ class ServiceBusBroker:
             sources,
             prefetch=prefetch,
             max_sessions=self._max_sessions,
+            partitions=self._entities.partitions,
             redeliveries=self._redeliveries,
         )
         self._subscriptions.add(subscription)

@@ -65,9 +65,10 @@ class Buffer:
         """Return the number of messages that wait for a retry."""
         return sum(one.due > now for one in self._held)
 
-    def waiting(self, now: float) -> bool:
-        """Return whether there are messages, and none can be handled before a retry is due."""
-        return bool(self._held) and not self.any_out and self.next(now) is None
+    def blocked(self, now: float) -> int:
+        """Return the number of messages whose key waits for a retry."""
+        keys = {locked.message.key for locked in self._held if locked.due > now}
+        return sum(locked.message.key in keys for locked in self._held) if keys else 0
 
     @property
     def any_out(self) -> bool:

@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import Any
 
 from postroom._clock import span
+from postroom.brokers.partitions import MOVE, mismatch
 from postroom.brokers.servicebus.catalog import Catalog, Known
 from postroom.brokers.servicebus.management import BASIC, Entity, Management, for_each
 from postroom.brokers.servicebus.mapping import GROUP
@@ -19,6 +20,7 @@ from postroom.brokers.servicebus.topology import (
     expression_of,
     is_unlimited,
     mark_of,
+    partitions_of,
     plan,
     rule_for,
     wrong_kind,
@@ -149,6 +151,11 @@ class Diagnostics:
         found += _disabled(source, settings)
         found += _losses(source, settings, _lifetime(entity.settings, settings))
         found += self._redeliveries(source, settings)
+        current, wanted = partitions_of(entity.settings), self._options.partitions
+        if self._options.sessions and current != wanted:
+            found.append(
+                Problem(problem=mismatch(source.topic, current, wanted), fix=MOVE, advisory=True)
+            )
         if entity.settings.enable_partitioning:
             found.append(
                 Problem(

@@ -1,4 +1,4 @@
-"""Read, create and delete entities through the management API, which needs the right Manage."""
+"""Read and change entities through the management API, which needs the right Manage."""
 
 import asyncio
 import importlib
@@ -103,6 +103,19 @@ class Management:
         what = f"the subscriptions of topic {topic}"
         return await self.list_of(what, lambda sdk: sdk.list_subscriptions(topic))
 
+    async def active_messages(self, source: Source) -> int:
+        """Return the number of unsettled messages, without dead letters."""
+
+        async def read(sdk: "ServiceBusAdministrationClient") -> int | None:
+            if source.is_queue:
+                return (await sdk.get_queue_runtime_properties(source.topic)).active_message_count
+            counts = await sdk.get_subscription_runtime_properties(
+                source.topic, source.subscription
+            )
+            return counts.active_message_count
+
+        return await self.get(source, read) or 0
+
     async def rules(self, source: Source) -> list[Any]:
         """Return the SDK's `RuleProperties` of a subscription."""
         what = f"the rules of {source}"
@@ -150,6 +163,17 @@ class Management:
     ) -> None:
         """Create something. After a conflict, `find` tells whether another process has done so."""
         await self._send(f"creating {what}", request, find)
+
+    async def update(self, what: object, entity: Entity) -> None:
+        """Write the changed settings of a queue or topic."""
+        await self._send(
+            f"updating {what}",
+            lambda sdk: (
+                sdk.update_queue(entity.settings)
+                if entity.is_queue
+                else sdk.update_topic(entity.settings)
+            ),
+        )
 
     async def delete(self, what: object, request: Request[None]) -> None:
         """Delete something, unless it is already gone."""

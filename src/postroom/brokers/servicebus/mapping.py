@@ -8,17 +8,18 @@ from functools import lru_cache
 from typing import Any
 
 from azure.servicebus import ServiceBusMessage, ServiceBusReceivedMessage
-from azure.servicebus.amqp import AmqpMessageBodyType, AmqpMessageProperties
+from azure.servicebus.amqp import AmqpAnnotatedMessage, AmqpMessageBodyType, AmqpMessageProperties
 
 from postroom._clock import to_micros
 from postroom.brokers.mapping import INT64, decode_text, invalid_unicode, parse_int64, parse_moment
 from postroom.cloudevents import Binding
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
+from postroom.lane import lane_of
 from postroom.message import NO_HEADERS, REPLAY, Message
 
 ID, KEY = "postroom-id", "postroom-key"
-"""Hold the id and the key if `MessageId` and `SessionId` have a short form instead."""
+"""Hold the id and the key if `MessageId` and `SessionId` differ from them."""
 CONTENT_TYPE, VERSION = "postroom-content-type", "postroom-version"
 DELIVER_AT, EXPIRES_AT = "postroom-deliver-at", "postroom-expires-at"
 GROUP = "postroom-group"
@@ -39,6 +40,7 @@ _MAX_PROPERTY = 32 * 1024
 _MAX_PROPERTIES = 63 * 1024
 """Of the limit of 64 KB, this leaves room for the system properties."""
 _PROPERTY_OVERHEAD = 10
+_PARTITION = "postroom-partition-"
 _UNKEYED = "postroom-unkeyed-"
 _UNKEYED_SESSIONS = 16
 _UNKEYED_RUN = 10
@@ -95,7 +97,38 @@ def _session_id(message: Message) -> str:
     if key is None:
         seq = message.headers.get(_SEQ, "")[:20]
         return f"{_UNKEYED}{int(seq) // _UNKEYED_RUN % _UNKEYED_SESSIONS if seq.isdecimal() else 0}"
+    return session_of(key, None)
+
+
+def session_of(key: str, partitions: int | None) -> str:
+    """Return a key's session. Part of the wire format: all releases must agree."""
+    if partitions is not None:
+        return f"{_PARTITION}{lane_of(key, '') % partitions}"
     return key if _fits(key) and not key.startswith(_UNKEYED) else short_form(key)
+
+
+def set_session(
+    encoded: ServiceBusMessage | AmqpAnnotatedMessage, key: str, partitions: int | None
+) -> None:
+    """Put the message in its key's session, and keep the key in a property."""
+    raw: Any = encoded.raw_amqp_message if isinstance(encoded, ServiceBusMessage) else encoded
+    raw.properties.group_id = session_of(key, partitions)
+    raw.application_properties = {**(raw.application_properties or {}), KEY: key}
+
+
+def session_in(raw: ServiceBusReceivedMessage) -> str:
+    """Return the session of a received message; empty if it has none."""
+    return _text((raw.raw_amqp_message.properties or AmqpMessageProperties()).group_id)
+
+
+def in_partition(raw: ServiceBusReceivedMessage) -> bool:
+    """Return whether the message's session is shared by many keys."""
+    return session_in(raw).startswith(_PARTITION)
+
+
+def is_foreign(raw: ServiceBusReceivedMessage) -> bool:
+    """Return whether a producer other than a relay chose the message's session."""
+    return not (_SEQ.encode() in (raw.application_properties or {}) or in_partition(raw))
 
 
 def _fits(text: str) -> bool:

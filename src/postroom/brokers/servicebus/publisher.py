@@ -23,6 +23,8 @@ from postroom.broker import APPLY
 from postroom.brokers.client import retrieve_exception
 from postroom.brokers.servicebus import errors
 from postroom.brokers.servicebus.client import Link, Namespace
+from postroom.brokers.servicebus.layouts import Layouts
+from postroom.brokers.servicebus.mapping import set_session
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -56,6 +58,8 @@ class Outgoing:
     topic: str
     key: str | None
     encoded: ServiceBusMessage | RefusedForGood
+    keeps_session: bool = False
+    """Whether partitions do not apply, because another producer chose the session."""
     done: bool = False
     result: BrokerError | None = None
 
@@ -100,7 +104,8 @@ class _Call:
 class Publisher:
     """Keeps a sender open for each recently used entity."""
 
-    def __init__(self, namespace: Namespace) -> None:
+    def __init__(self, namespace: Namespace, layouts: Layouts) -> None:
+        self.layouts = layouts
         self._namespace = namespace
         self._lock = asyncio.Lock()
         """Keeps the calls in order, and each sender to one task."""
@@ -163,6 +168,7 @@ class Publisher:
 
     async def _publish_to(self, topic: str, messages: Sequence[Outgoing], call: _Call) -> None:
         try:
+            await self._assign_partitions(topic, messages, call)
             await self._send_all(topic, messages, call, _Batching.ANY)
         except BrokerError as error:
             if isinstance(error, RefusedForNow):
@@ -173,6 +179,29 @@ class Publisher:
                 # Only the batch in flight has an unknown outcome, and it is already finished.
                 unknown = isinstance(error, OutcomeUnknown)
                 call.finish(messages, BrokerUnavailable(error.reason) if unknown else error)
+
+    async def _assign_partitions(
+        self, topic: str, messages: Sequence[Outgoing], call: _Call
+    ) -> None:
+        keyed = [
+            (message.encoded, message.key)
+            for message in messages
+            if message.key is not None
+            and not (message.keeps_session or isinstance(message.encoded, RefusedForGood))
+        ]
+        if not keyed:
+            return
+        # First, so that an outage or a missing entity is not taken for an unreadable number.
+        sender = await self._sender(topic, call)
+        try:
+            partitions = await self.layouts.partitions(topic, call.remaining / 2)
+        except BrokerUnavailable as error:
+            sender.close()  # if the entity was deleted, the next call reports that
+            self._record_outage(error)
+            raise
+        if partitions is not None:
+            for encoded, key in keyed:
+                set_session(encoded, key, partitions)
 
     async def _send_all(
         self, topic: str, messages: Sequence[Outgoing], call: _Call, least: _Batching
@@ -289,6 +318,7 @@ class Publisher:
             raise refused[1].with_traceback(None)
         link, opening = self._senders.pop(topic, (None, None))
         if link is None or opening is None or link.closed:
+            self.layouts.forget(topic)  # the entity may have been created again
             link = self._namespace.sender(topic)
             opening = asyncio.ensure_future(link.open())
             opening.add_done_callback(retrieve_exception)

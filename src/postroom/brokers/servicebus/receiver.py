@@ -70,6 +70,10 @@ class Owner(Protocol):
         """Return whether the receiver's source has another one."""
         ...
 
+    def check_session(self, source: Source, locked: Locked) -> None:
+        """Warn if a relay has put the message in another session than its partition."""
+        ...
+
     def changed(self) -> None:
         """Note that a message may have become available."""
         ...
@@ -104,6 +108,7 @@ class Receiver:
         self._poll_at = 0.0
         """When to read again; 0 if the last read found a message."""
         self._received = 0
+        self._is_partition = False
         self._renew_at = (
             self._renewal(self._session.locked_until_utc) if self._session else math.inf
         )
@@ -241,7 +246,8 @@ class Receiver:
         if self._session is None and self._prefetched:
             return True  # in the SDK's buffer, their locks would not be renewed
         now = self.now()
-        delayed = self.buffer.delayed(now)
+        # A partition is read past a key that waits for a retry, so that its other keys continue.
+        delayed = self.buffer.blocked(now) if self._is_partition else self.buffer.delayed(now)
         if delayed >= _MAX_DELAYED or len(self.buffer) - delayed >= self._owner.share(self):
             return False
         return bool(delayed) or not self._held_too_long()
@@ -292,8 +298,12 @@ class Receiver:
             )
             return
         message = mapping.decode(raw, self.source.topic)
-        # Messages without a key share sessions, and a whole window of them runs concurrently.
-        concurrent = self._owner.prefetch if message.key is None else 1
+        self._is_partition = self._session is not None and mapping.in_partition(raw)
+        # In a shared session, a whole window of messages runs concurrently.
+        if self._is_partition:
+            concurrent = self._owner.prefetch + self.buffer.blocked(self.now())
+        else:
+            concurrent = self._owner.prefetch if message.key is None else 1
         leads_session = self._session is not None and self._received <= concurrent
         one = Locked(
             raw=raw,
@@ -304,6 +314,7 @@ class Receiver:
             renew_at=math.inf if self._session else self._renewal(raw.locked_until_utc),
         )
         self.buffer.add(one)
+        self._owner.check_session(self.source, one)
         self._renew_at = min(self._renew_at, one.renew_at)
         group = mapping.replayed_for(raw) or self.source.subscription
         if group.lower() == self.source.subscription.lower() or self.source.is_queue:

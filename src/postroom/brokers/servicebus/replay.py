@@ -34,7 +34,10 @@ def copy_of(raw: ServiceBusReceivedMessage, source: Source, position: int) -> Ou
     """Return the copy for this group only. Its MessageId is the same on every attempt."""
     message = mapping.decode(raw, source.topic)
     encoded: Any = _copy(raw, message, source.subscription, position)
-    return Outgoing(source.topic, message.key, encoded)
+    if message.key is not None and mapping.in_partition(raw):
+        # The number of partitions may have changed; the publisher applies the current one.
+        mapping.set_session(encoded, message.key, None)
+    return Outgoing(source.topic, message.key, encoded, keeps_session=mapping.is_foreign(raw))
 
 
 def _copy(

@@ -1,6 +1,7 @@
 """Receive a group's topics through one receiver for each entity or open session."""
 
 import asyncio
+import logging
 from collections.abc import Sequence
 
 from azure.servicebus import NEXT_AVAILABLE_SESSION
@@ -11,7 +12,8 @@ from azure.servicebus.exceptions import (
 )
 
 from postroom._tasks import task_group
-from postroom.brokers.servicebus import errors
+from postroom.brokers.servicebus import errors, mapping
+from postroom.brokers.servicebus.buffer import Locked
 from postroom.brokers.servicebus.client import Namespace
 from postroom.brokers.servicebus.delivery import ServiceBusDelivery
 from postroom.brokers.servicebus.names import Source
@@ -30,6 +32,7 @@ _UNANSWERED = 3.0
 _WAITING_SESSIONS = 4
 """Sessions that wait for a retry may raise the open ones to this many times the limit."""
 _NO_SESSION = (OperationTimeoutError, SessionCannotBeLockedError, SessionLockLostError)
+_log = logging.getLogger(__name__)
 
 
 class Subscription(BufferedSubscription[ServiceBusDelivery]):
@@ -42,6 +45,7 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
         *,
         prefetch: int,
         max_sessions: int,
+        partitions: int | None,
         redeliveries: RedeliveryDetector,
     ) -> None:
         """Use sessions unless `max_sessions` is 0."""
@@ -51,6 +55,8 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
         self._redeliveries = redeliveries
         self.prefetch = prefetch
         self._max_sessions = max_sessions
+        self._partitions = partitions
+        self._warned: set[Source] = set()
         self._limit = min(max_sessions, prefetch)
         self.refused = False
         """Whether the service refused a receiver, because an option does not fit the entity."""
@@ -116,6 +122,26 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
         """Return whether the receiver's source has another one."""
         return sum(one.source == receiver.source for one in self.receivers) > 1
 
+    def check_session(self, source: Source, locked: Locked) -> None:
+        """Warn, once per source, if a relay has not put the message in its partition."""
+        key, raw = locked.message.key, locked.raw
+        if (
+            self._partitions is None
+            or key is None
+            or source in self._warned
+            or mapping.is_foreign(raw)
+        ):
+            return
+        if mapping.session_in(raw) != mapping.session_of(key, self._partitions):
+            self._warned.add(source)
+            _log.warning(
+                "message %r of %s was not sent with partitions=%d, so its key may be out of "
+                "order: give all relays that option, and check this URL with `postroom doctor`",
+                locked.message.id,
+                source,
+                self._partitions,
+            )
+
     def changed(self) -> None:
         """Wake the iterator, and ask for another session where that has become possible."""
         self._changed.set()
@@ -162,7 +188,7 @@ class Subscription(BufferedSubscription[ServiceBusDelivery]):
         now, pending = self._now(), len(self._requests(source))
         opened = [one for one in self.receivers if one.source == source]
         free = min(
-            self._limit - sum(not one.buffer.waiting(now) for one in opened),
+            self._limit - sum(not one.buffer.delayed(now) for one in opened),
             self._max_sessions * _WAITING_SESSIONS - len(opened),
         )
         if not self._max_sessions:

@@ -8,6 +8,7 @@ from typing import Any
 
 from postroom._clock import check_span, span
 from postroom.broker import TopologyPart
+from postroom.brokers.partitions import Move, check_partitions, unfinished
 from postroom.brokers.servicebus.management import BASIC, Entity, Management, for_each
 from postroom.brokers.servicebus.mapping import GROUP
 from postroom.brokers.servicebus.names import Names, Source
@@ -20,6 +21,8 @@ MAX_DELIVERIES = 1000
 _DEFAULT_RULE = "$Default"
 _DEFAULT_LOCK = timedelta(minutes=1)
 _DEFAULT_WINDOW = timedelta(minutes=10)
+_PARTITIONS = re.compile(r"\Apostroom-partitions=([1-9][0-9]?)(?: |\Z)")
+"""Precedes the other user metadata of a queue or topic."""
 _MARK = re.compile(r"postroom topic=(\S+)(?: group=(.+))?", re.DOTALL)
 
 
@@ -28,12 +31,16 @@ class EntityOptions:
     """The options for new entities; None where none was given."""
 
     sessions: bool
+    partitions: int | None
     lock_duration: timedelta | None
     duplicate_window: timedelta | None
     time_to_live: timedelta | None
 
     def __post_init__(self) -> None:
-        """Raise ValueError for a duration that is out of range."""
+        """Raise ValueError for a value that is out of range."""
+        check_partitions(self.partitions)
+        if self.partitions is not None and not self.sessions:
+            raise ValueError("partitions are sessions: remove partitions or sessions=false")
         for name, most in (
             ("lock_duration", timedelta(minutes=5)),
             ("duplicate_window", timedelta(days=7)),
@@ -57,8 +64,19 @@ class Mark:
 
 def mark_of(settings: Any) -> Mark | None:
     """Return the mark in the SDK's properties of an entity; None if Postroom did not create it."""
-    found = _MARK.fullmatch(settings.user_metadata or "")
+    found = _MARK.fullmatch(_with_partitions(settings.user_metadata, None))
     return None if found is None else Mark(found[1], found[2])
+
+
+def partitions_of(settings: Any) -> int | None:
+    """Return the number of partitions in the SDK's properties of a queue or topic."""
+    match = _PARTITIONS.match(settings.user_metadata or "")
+    return None if match is None else int(match[1])
+
+
+def _with_partitions(metadata: str | None, partitions: int | None) -> str:
+    rest = _PARTITIONS.sub("", metadata or "")
+    return rest if partitions is None else f"postroom-partitions={partitions} {rest}"
 
 
 def rule_for(subscription: str) -> str:
@@ -116,6 +134,8 @@ def parts(planned: Sequence[Planned], options: EntityOptions) -> Iterator[Topolo
     lifetime = span(options.time_to_live) if options.time_to_live else "unlimited"
     window = span(options.duplicate_window or _DEFAULT_WINDOW)
     sending = f"time to live {lifetime}, duplicate detection {window}"
+    if options.partitions is not None:
+        sending += f", user metadata postroom-partitions={options.partitions}"
     receiving = (
         f"{'sessions' if options.sessions else 'no sessions'}, "
         f"lock {span(options.lock_duration or _DEFAULT_LOCK)}, "
@@ -182,7 +202,7 @@ class Builder:
     """Creates missing entities. Several processes may do so at the same time."""
 
     def __init__(self, management: Management, options: EntityOptions, *, strict: bool) -> None:
-        """With `strict`, existing entities must also have the durations that were given."""
+        """With `strict`, existing entities must have the given durations, and are moved."""
         self._management = management
         self._options = options
         self._strict = strict
@@ -195,7 +215,51 @@ class Builder:
         if self._basic:
             _refuse(beyond_basic([one.name for one in planned if not one.is_queue], self._options))
         missing = await for_each(planned, self._missing)
+        if self._strict:
+            moving = await self._moving(planned)
+            await for_each(moving, lambda pair: self._require_finished(*pair))
+            await for_each(moving, lambda pair: self._move(*pair))
         await for_each(zip(planned, missing, strict=True), lambda pair: self._create(*pair))
+
+    async def moves(self, planned: Sequence[Planned]) -> list[Move]:
+        """Return the groups whose queues or topics have another number of partitions."""
+        moves = [
+            Move(source.group, partitions_of(entity.settings), self._options.partitions)
+            for target, entity in await self._moving(planned)
+            for source in target.sources
+        ]
+        return list(dict.fromkeys(moves))
+
+    async def _moving(self, planned: Sequence[Planned]) -> list[tuple[Planned, Entity]]:
+        targets = [target for target in planned if target.sources and self._options.sessions]
+        entities = await for_each(
+            targets, lambda target: self._management.entity(target.name, is_queue=target.is_queue)
+        )
+        return [
+            (target, entity)
+            for target, entity in zip(targets, entities, strict=True)
+            if entity is not None and partitions_of(entity.settings) != self._options.partitions
+        ]
+
+    async def _require_finished(self, target: Planned, entity: Entity) -> None:
+        """Raise SettingsError unless all groups that use the sessions are named and finished."""
+        current, wanted = partitions_of(entity.settings), self._options.partitions
+        named = {source.subscription.lower() for source in target.sources}
+        for other in [] if target.is_queue else await self._management.subscriptions(target.name):
+            if other.requires_session and other.name.lower() not in named:
+                raise SettingsError(
+                    f"cannot move {Move(target.sources[0].group, current, wanted)} without "
+                    f"{other.name}, which also subscribes to {target}: correct the URL, or name "
+                    "all groups of the topic in one command"
+                )
+        for source in target.sources:
+            if count := await self._management.active_messages(source):
+                raise SettingsError(unfinished(source.group, count, current, wanted))
+
+    async def _move(self, target: Planned, entity: Entity) -> None:
+        settings = entity.settings
+        settings.user_metadata = _with_partitions(settings.user_metadata, self._options.partitions)
+        await self._management.update(target, entity)
 
     async def _missing(self, one: Planned) -> list[Planned | Source]:
         if await self._entity(one) is None:
@@ -256,6 +320,9 @@ class Builder:
             settings |= self._receiving(Mark(one.name, *(each.group for each in one.sources)))
         else:
             settings |= {"support_ordering": True, "user_metadata": str(Mark(one.name))}
+        settings["user_metadata"] = _with_partitions(
+            settings["user_metadata"], self._options.partitions
+        )
         await self._management.create(
             one,
             lambda sdk: (
