@@ -204,6 +204,7 @@ _SERVICEBUS = _Driver(
         "queues": _names,
         "sessions": flag,
         "max_sessions": _count,
+        "partitions": int,
         "declare": flag,
         "lock_duration": duration,
         "duplicate_window": duration,
