@@ -32,6 +32,7 @@ NAME = "servicebus"
 NAMES = ("publish", "receive")
 _GOAL = 0.8
 _HOT_KEYS = 8
+_PARTITIONS = 16
 _TIMEOUT = timedelta(seconds=60)
 
 
@@ -169,13 +170,20 @@ async def _driver(server: ServiceBusServer, _topic: str) -> AsyncIterator[Send]:
 
 
 def _measure_receive(server: ServiceBusServer, scale: _Scale) -> Iterator[Result]:
-    for name, count, keys, sessions in (
-        (f"sessions, {_HOT_KEYS} keys", scale.received, _HOT_KEYS, True),
-        ("sessions, one message per key", scale.sessions, scale.sessions, True),
-        ("no sessions", scale.received, _HOT_KEYS, False),
+    for name, count, keys, sessions, partitions in (
+        (f"sessions, {_HOT_KEYS} keys", scale.received, _HOT_KEYS, True, None),
+        ("sessions, one message per key", scale.sessions, scale.sessions, True, None),
+        (
+            f"{_PARTITIONS} partitions, one message per key",
+            scale.sessions,
+            scale.sessions,
+            True,
+            _PARTITIONS,
+        ),
+        ("no sessions", scale.received, _HOT_KEYS, False, None),
     ):
         rates = [
-            asyncio.run(_receive(server, count, keys, sessions=sessions))
+            asyncio.run(_receive(server, count, keys, sessions=sessions, partitions=partitions))
             for _ in range(min(scale.rounds, _RECEIVE_ROUNDS))
         ]
         yield Result(
@@ -185,11 +193,13 @@ def _measure_receive(server: ServiceBusServer, scale: _Scale) -> Iterator[Result
         )
 
 
-async def _receive(server: ServiceBusServer, count: int, keys: int, *, sessions: bool) -> float:
+async def _receive(
+    server: ServiceBusServer, count: int, keys: int, *, sessions: bool, partitions: int | None
+) -> float:
     """Return the rate at which a backlog is received and completed, from the subscribe on."""
     async with (
-        _topic(server, sessions=sessions) as topic,
-        connected(_broker(server, sessions=sessions)) as broker,
+        _topic(server, sessions=sessions, partitions=partitions) as topic,
+        connected(_broker(server, sessions=sessions, partitions=partitions)) as broker,
     ):
         backlog = [
             replace(one, topic=topic, key=f"key-{number % keys}")
@@ -207,19 +217,26 @@ async def _receive(server: ServiceBusServer, count: int, keys: int, *, sessions:
 
 
 @asynccontextmanager
-async def _topic(server: ServiceBusServer, *, sessions: bool = True) -> AsyncIterator[str]:
+async def _topic(
+    server: ServiceBusServer, *, sessions: bool = True, partitions: int | None = None
+) -> AsyncIterator[str]:
     """Yield a new topic with one subscription, as `postroom topology --apply` creates them."""
     topic = f"bench-{uuid4().hex[:8]}"
-    async with connected(_broker(server, sessions=sessions)) as broker:
+    async with connected(_broker(server, sessions=sessions, partitions=partitions)) as broker:
         await broker.apply_topology({GROUP: [topic]})
     yield topic
     with administration(server.management_port) as client:
         client.delete_topic(topic)
 
 
-def _broker(server: ServiceBusServer, *, sessions: bool = True) -> ServiceBusBroker:
+def _broker(
+    server: ServiceBusServer, *, sessions: bool = True, partitions: int | None = None
+) -> ServiceBusBroker:
     return ServiceBusBroker(
-        server.connection_string(), management=server.management_port, sessions=sessions
+        server.connection_string(),
+        management=server.management_port,
+        sessions=sessions,
+        partitions=partitions,
     )
 
 
