@@ -97,6 +97,29 @@ async def test_who_takes_long_is_not_given_up_for_a_killer_beside_it(
     assert isinstance(ends["killer"], Failed)
 
 
+async def test_no_first_delivery_runs_beside_a_message_that_a_crash_ended(life, monkeypatch):
+    monkeypatch.setattr(crash_loops, "_MAX_HOLD", 3600)
+    await life().run("crashed", 1, done, marked=True)  # leaves its count
+    guard, log = life(), []
+
+    def work(name):
+        async def handle():
+            log.append(name)
+            await asyncio.sleep(0.01)
+            log.append(name)
+            return Result.DONE
+
+        return handle
+
+    await asyncio.gather(
+        guard.run_uncounted(work("before")),
+        guard.run("crashed", 1, work("crashed"), marked=True),
+        guard.run_uncounted(work("after")),
+    )
+
+    assert log == ["before", "before", "crashed", "crashed", "after", "after"]
+
+
 async def _lived(
     starts: CrashLoopGuard, work: Mapping[str, Work], dead: asyncio.Event
 ) -> dict[str, AttemptOutcome]:

@@ -30,7 +30,7 @@ _SHORT_POLL = 0.05
 _FLUSH = 0.3
 """Seconds for which a partition that is handed over still delivers what it has read ahead.
 
-Its next owner would get those as redeliveries, which a consumer handles one at a time.
+Its next owner would get those as redeliveries, whose starts a consumer has to count.
 """
 _VALID = 0.9
 """The fraction of a lease that its owner uses, as a margin for the clocks."""

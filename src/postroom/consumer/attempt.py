@@ -102,7 +102,7 @@ class AttemptRunner:
                     name or message.id, attempt, work, marked=name is None
                 )
             else:
-                outcome = await work()
+                outcome = await self._crash_loops.run_uncounted(work)
             ended = _record(span, outcome)
         except BaseException as error:
             span.fail(error)
@@ -129,7 +129,8 @@ class AttemptRunner:
                 return index
             calls[call.message.id] = call
         work = partial(self._apply_batch, [*calls.values()], is_head, bool(suspects))
-        alone = await (self._crash_loops.run_batch(suspects, work) if suspects else work())
+        guard = self._crash_loops
+        alone = await (guard.run_batch(suspects, work) if suspects else guard.run_uncounted(work))
         if alone is None:
             seconds, consumer = self._clock.elapsed() - began, self._consumer
             done = [call.message for call in calls.values()]

@@ -2,10 +2,11 @@
 
 No `except` catches a kill by the operating system, such as for running out of memory. So a start is
 committed before the handler of any message that may have been in flight in a dead process. First
-deliveries are not counted, and cost nothing.
+deliveries are not counted.
 
 Most counted messages were only prefetched, so their first start runs concurrently and may share a
-batch. A count that was never reset is evidence of a crash, and only such messages take turns.
+batch. A count that was never reset is evidence of a crash, and only such messages take turns,
+during which no other handler runs.
 
 A slow or hung handler must not block all the others, so after a while the next turn starts anyway,
 and a crash then counts against both. But a message's last allowed start waits until no other
@@ -13,9 +14,12 @@ counted message is running, so that it is not dead-lettered for another one's cr
 """
 
 import asyncio
+import math
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from enum import Enum, auto
+from typing import TypeVar
 
 from postroom._cache import BoundedCache
 from postroom.consumer.database import ConsumerDatabase
@@ -24,8 +28,11 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import AttemptOutcome, Failed, Result, Unavailable
 from postroom.errors import HandlerNeverEnded
 
+T = TypeVar("T")
+
 _MAX_HOLD = 1.0
 """Seconds after which the next turn starts even if the current one is still running."""
+_POLL = 0.005
 _CLOSE_TIMEOUT = 2.0
 _FIRST_ATTEMPT = 1
 _RESET = 0
@@ -47,6 +54,18 @@ class _TimedLock:
         self._queue = asyncio.Lock()
         self._holders: dict[asyncio.Future[None], tuple[_Turn, float]] = {}
         """By the future of its release: each holder's turn, and when it counts as slow."""
+        self._uncounted: dict[object, float] = {}
+        """When each running call of `share` began."""
+
+    async def share(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Run the work like a shared holder, but cheaply; no turn waits for it once it is slow."""
+        if self._holders or self._queue.locked():
+            await self._wait(_Turn.SHARED)
+        self._uncounted[work] = time.monotonic()
+        try:
+            return await work()
+        finally:
+            del self._uncounted[work]
 
     @asynccontextmanager
     async def hold(self, turn: _Turn) -> AsyncIterator[None]:
@@ -70,6 +89,11 @@ class _TimedLock:
                 remaining = slow_at - asyncio.get_running_loop().time()
                 if remaining > 0 and not (turn is held is _Turn.SHARED):
                     await asyncio.wait((released,), timeout=remaining)
+            while turn is not _Turn.SHARED and self._is_shared():  # noqa: ASYNC110 - rare
+                await asyncio.sleep(_POLL)
+
+    def _is_shared(self) -> bool:
+        return time.monotonic() < max(self._uncounted.values(), default=-math.inf) + _MAX_HOLD
 
 
 class CrashLoopGuard:
@@ -82,6 +106,7 @@ class CrashLoopGuard:
         self._max_starts = options.starts
         self._database = database
         self._lock = _TimedLock()
+        self.run_uncounted = self._lock.share
         self._resetting = asyncio.Lock()
         self._ended: set[str] = set()
         """Messages with no running handler, whose count is not yet reset in the database."""

@@ -2,15 +2,17 @@
 
 from collections.abc import Sequence
 
+from postroom._cache import BoundedCache
 from postroom.consumer.attempt import AttemptRunner
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import AmbiguousError, pause_reason, retry_event
 from postroom.consumer.gaps import GapScheduler
 from postroom.consumer.locks import LOCKED, LockTimeoutError
 from postroom.consumer.options import ConsumerOptions
-from postroom.consumer.read_ahead import Row
+from postroom.consumer.read_ahead import Key, Row
 from postroom.consumer.result import Locked, Result, Unavailable
 from postroom.consumer.versions import VersionGapError
+from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.observers import Observers
 from postroom.outcome import Dead, Outcome, Retry, Sent
@@ -35,6 +37,9 @@ class StoredAttempts:
         self._attempts = attempts
         self._gaps = gaps
         self._observers = observers
+        self._batch = options.batch
+        self._applied = BoundedCache[tuple[Lane, Key], int]()
+        """How many suspects of each key this process has applied since it took the lane over."""
 
     def may_share_batch(self, entry: Entry) -> bool:
         """Return whether the message may share a transaction; one that was attempted may not."""
@@ -43,10 +48,10 @@ class StoredAttempts:
 
     async def attempt(self, row: Row) -> Outcome | Unavailable:
         """Handle the message in a transaction of its own."""
-        entry = row.entry
-        result = await self._attempts.attempt(
-            entry.message, entry.attempts + 1, suspect=row.suspect
-        )
+        entry, suspect = row.entry, row.suspect and self._is_suspect(row)
+        result = await self._attempts.attempt(entry.message, entry.attempts + 1, suspect=suspect)
+        if suspect and result is Result.DONE:
+            self._note_applied(row)
         if isinstance(result, Result):
             return HANDLED
         if isinstance(result, Unavailable):
@@ -60,14 +65,25 @@ class StoredAttempts:
         if (reason := await self._database.verify_begin()) is not None:
             return Unavailable(reason)
         messages = [row.entry.message for row in rows]
-        suspects = {index: row.entry.message.id for index, row in enumerate(rows) if row.suspect}
+        suspects = {i: row.entry.message.id for i, row in enumerate(rows) if self._is_suspect(row)}
         try:
             alone = await self._attempts.attempt_batch(messages, suspects, is_head=True)
         except LockTimeoutError:
             # Splitting the batch would cost a lock timeout for each part.
             delay = self._database.locks.postpone(messages[0])
             return Retry(delay=delay, error=LOCKED, attempted=False)
-        return HANDLED if alone is None else alone
+        if alone is not None:
+            return alone
+        for index in suspects:
+            self._note_applied(rows[index])
+        return HANDLED
+
+    def _is_suspect(self, row: Row) -> bool:
+        """A dead owner cannot have got further in a key than its first uncommitted transaction."""
+        return row.suspect and self._applied.get((row.lane, row.key), 0) < self._batch
+
+    def _note_applied(self, row: Row) -> None:
+        self._applied[row.lane, row.key] = self._applied.get((row.lane, row.key), 0) + 1
 
     async def _failed(self, entry: Entry, error: BaseException) -> Outcome | Unavailable:
         if isinstance(error, VersionGapError):

@@ -1,6 +1,6 @@
 """Publish a batch so that each key stays in order even if a message is refused.
 
-The destination is a `Carrier`: a broker, or a consumer's own handlers.
+The destination is a `Carrier`, usually a broker.
 """
 
 import asyncio

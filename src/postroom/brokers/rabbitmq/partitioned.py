@@ -5,8 +5,8 @@ owner closes its channel when the application has finished what it holds; Rabbit
 the prefetched messages and activates the standby. `basic.cancel` would activate it while those are
 still unacknowledged, and so reorder them.
 
-RabbitMQ flags every requeued message as redelivered, and a consumer handles those one at a time,
-as suspects of a crash. So the old owner announces the messages that it had only prefetched.
+RabbitMQ flags every requeued message as redelivered, and a consumer has to count their starts.
+So the old owner announces the messages that it had only prefetched.
 """
 
 import asyncio
