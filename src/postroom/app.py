@@ -61,6 +61,10 @@ class _FirstCommit(asyncio.Event):
         if isinstance(event, Committed):
             self.set()
 
+    def _ignores(self, kind: type[Event]) -> bool:
+        """See `Observers.emit`."""
+        return kind is not Committed
+
     def _tally(self, first: Event, _count: int) -> bool:
         """See `Observers.emit_each`."""
         self(first)

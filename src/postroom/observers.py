@@ -16,10 +16,18 @@ class Observers:
     def __init__(self, observers: Iterable[Observer] = ()) -> None:
         """Take the observers in the order in which they are called."""
         self._observers = tuple(observers)
+        self._by_type: dict[type[Event], list[Observer]] = {}
 
     def emit(self, event: Event) -> None:
-        """Call each observer with the event, in order."""
-        for observer in self._observers:
+        """Call each observer with the event, in order.
+
+        An observer can define `_ignores(kind)` to never get the events of some types.
+        """
+        kind, by_type = type(event), self._by_type
+        if (observers := by_type.get(kind)) is None:
+            observers = [observer for observer in self._observers if not _ignores(observer, kind)]
+            by_type[kind] = observers
+        for observer in observers:
             try:
                 observer(event)
             except Exception:
@@ -61,8 +69,15 @@ class Observers:
                 yield observer
 
 
-def _tallied(observer: Observer, first: Event, count: int) -> bool:
+def _ignores(observer: Observer, kind: type[Event]) -> bool:
     # Not inherited: a subclass may override `__call__`, and expect every event.
+    ignores = vars(type(observer)).get("_ignores")
+    return ignores is not None and bool(ignores(observer, kind))
+
+
+def _tallied(observer: Observer, first: Event, count: int) -> bool:
+    if _ignores(observer, type(first)):
+        return True
     tally = vars(type(observer)).get("_tally")
     try:
         return tally is not None and bool(tally(observer, first, count))
@@ -79,13 +94,13 @@ class Subscribers(Observers):
     @contextmanager
     def added(self, observer: Observer) -> Iterator[None]:
         """Pass events to the observer during the block."""
-        self._observers = (*self._observers, observer)
+        self._observers, self._by_type = (*self._observers, observer), {}
         try:
             yield
         finally:
             remaining = list(self._observers)
             remaining.remove(observer)
-            self._observers = tuple(remaining)
+            self._observers, self._by_type = tuple(remaining), {}
 
 
 def naming(outbox: str) -> Observer:

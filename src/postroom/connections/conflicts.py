@@ -19,21 +19,11 @@ _BACKOFF = Backoff(
 )
 
 
-class _Tries:
-    """Tracks the number of tries and the time since the first."""
-
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._began = clock.elapsed()
-        self._times = 0
-
-    def pause(self, error: Exception) -> float | None:
-        """Return the seconds to wait before the next try, or None if there must be none."""
-        self._times += 1
-        late = self._clock.elapsed() - self._began >= _TIME_LIMIT.total_seconds()
-        if late or self._times >= _MAX_TRIES or not conflict(error):
-            return None
-        return _BACKOFF.delay(self._times).total_seconds()
+def _pause(error: Exception, tries: int, seconds: float) -> float | None:
+    """Return the seconds to wait after so many tries and so long; None for no further try."""
+    if seconds >= _TIME_LIMIT.total_seconds() or tries >= _MAX_TRIES or not conflict(error):
+        return None
+    return _BACKOFF.delay(tries).total_seconds()
 
 
 async def persistently_async(work: Callable[[], Awaitable[R]], clock: Clock) -> R:
@@ -43,12 +33,13 @@ async def persistently_async(work: Callable[[], Awaitable[R]], clock: Clock) -> 
     deadlock or serialization failure is transient and not the message's fault, so it does not count
     as an attempt. The delays are mostly jitter, so that the same transactions do not collide again.
     """
-    tries = _Tries(clock)
+    tries, began = 0, clock.elapsed()
     while True:
         try:
             return await work()
         except Exception as error:
-            pause = tries.pause(error)
+            tries += 1
+            pause = _pause(error, tries, clock.elapsed() - began)
             if pause is None:
                 raise
         await clock.sleep(pause)
@@ -56,12 +47,14 @@ async def persistently_async(work: Callable[[], Awaitable[R]], clock: Clock) -> 
 
 def persistently(work: Callable[[], R], sleep: Callable[[float], object] = time.sleep) -> R:
     """Run `work`, retrying it after a transaction conflict, as `persistently_async` does."""
-    tries = _Tries(SystemClock())
+    clock = SystemClock()
+    tries, began = 0, clock.elapsed()
     while True:
         try:
             return work()
         except Exception as error:
-            pause = tries.pause(error)
+            tries += 1
+            pause = _pause(error, tries, clock.elapsed() - began)
             if pause is None:
                 raise
         sleep(pause)

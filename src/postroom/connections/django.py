@@ -247,16 +247,16 @@ def _require_native_thread() -> None:
 def _transaction(connection: Any) -> Iterator[None]:
     from django.db import transaction
 
-    committed = threading.Event()
+    committed: list[None] = []
     driver: Any = None
     try:
         with transaction.atomic(using=connection.alias):
             driver = connection.connection
-            connection.on_commit(committed.set)  # runs before the hooks of the block
+            connection.on_commit(lambda: committed.append(None))  # before the hooks of the block
             yield
             require(connection)
     except Exception as error:
-        if committed.is_set():
+        if committed:
             _log.error("an on_commit hook failed after the commit", exc_info=redact_error(error))
             return
         if isinstance(error, NoTransaction) and _is_lost(driver):

@@ -167,7 +167,7 @@ class Deduplicator:
         error, VersionGapError if the previous version is missing, or NotBegunError for any other
         error before the handler ran. In these cases nothing is committed.
         """
-        progress = _Progress()
+        progress, versioned = _Progress(), self._versions.applies_to(message)
         # A peer may have stored it because its row is locked.
         from_inbox = is_head and self._options.mode == "direct" and self._options.broker is not None
         timeout = self._database.locks.timeout(message, suspect=suspect or from_inbox)
@@ -177,7 +177,8 @@ class Deduplicator:
             if guard is None:
                 stored = not is_head and await self._inbox.keep(joined, message)
                 return Result.STORED if stored else Result.DUPLICATE
-            return guard if await self._versions.check(joined, message) else Result.STALE
+            is_stale = versioned and not await self._versions.check(joined, message)
+            return Result.STALE if is_stale else guard
 
         async def work(transaction: HandlerTransaction) -> Result:
             self._require_running()
@@ -192,7 +193,7 @@ class Deduplicator:
             await self._versions.wake_successor(transaction.joined, message)
             if handler is not None:
                 progress.handled = True
-                self._emit(Handled, [message])
+                self._observers.emit(Handled(consumer=self._options.name, message=message))
             return Result.DONE
 
         try:
@@ -287,15 +288,22 @@ class Deduplicator:
             )
         self._exposed.pop(message.id, None)
 
-    async def _mark(
+    def _mark(
         self,
         transaction: HandlerTransaction,
         write: Callable[[JoinedTransaction], Awaitable[T]],
         timeout: Timeout | None,
-    ) -> T:
+    ) -> Awaitable[T]:
         """Run the writes before a handler, which wait for any transaction that has a duplicate."""
-        async with nullcontext() if timeout is None else transaction.interruptible(timeout):
-            return await self._database.locks.track(write(transaction.joined))
+        track = self._database.locks.track
+        if timeout is None:
+            return track(write(transaction.joined))
+
+        async def limited() -> T:
+            async with transaction.interruptible(timeout):
+                return await track(write(transaction.joined))
+
+        return limited()
 
     async def _run(
         self, work: Work[T], progress: _Progress, span: ProcessSpan, cause: Message | None = None

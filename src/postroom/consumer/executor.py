@@ -321,7 +321,8 @@ class _TaskTransaction:
 
     async def call(self, handler: Handler, event: object, context: object) -> None:
         await _in_copied_context(_call_async(handler, event, context))
-        await self.finish_puts()  # most async clients refuse a second statement at the same time
+        if self._scope.puts:
+            await self.finish_puts()  # most async clients refuse two statements at the same time
 
     @asynccontextmanager
     async def _limited(self, cancellable: "_Cancellable", timeout: Timeout) -> AsyncIterator[None]:

@@ -46,9 +46,9 @@ class FailureRecorder:
             self._queues[id(store)] = _Queue(store, self._warn)
         self._queues[id(store)].add(failure)
 
-    def _tally(self, first: events.Event, _count: int) -> bool:
-        """See `Observers.emit_each`."""
-        return type(first) not in _FAILURES
+    def _ignores(self, kind: type[events.Event]) -> bool:
+        """See `Observers.emit`."""
+        return kind not in _FAILURES
 
     async def close(self) -> None:
         """Write what is queued, within a short deadline; call it before the stores close."""

@@ -179,9 +179,9 @@ class Health:
             with self._lock:
                 note(event)
 
-    def _tally(self, first: events.Event, _count: int) -> bool:
-        """See `Observers.emit_each`."""
-        return type(first) not in self._notes
+    def _ignores(self, kind: type[events.Event]) -> bool:
+        """See `Observers.emit`."""
+        return kind not in self._notes
 
     def waits(self, reason: str | None) -> None:
         """Record why startup is waiting for the database; None clears it."""

@@ -1,6 +1,7 @@
 """Build the statements that run in the caller's transaction."""
 
-import secrets
+import os
+import random
 from collections.abc import Collection, Mapping, Sequence
 
 from postroom.statement import Statement
@@ -30,6 +31,11 @@ _MARKS = {"mark", "mark-behind"}
 _SECOND = 1_000_000
 _MANY = {"cancel", "move", "mark-many", "mark-many-behind", "keep"}
 
+# Not `secrets`, whose system call releases the GIL, nor the shared generator, which users may seed.
+_nonces = random.Random()  # noqa: S311
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_nonces.seed)
+
 
 def insert(sql: Mapping[str, str], messages: Sequence[Addressed], now: int | None) -> Statement:
     """Return one statement for all rows; the database decides which of them are scheduled."""
@@ -58,8 +64,8 @@ def statement(
     """Return the named query with its rows; a multi-row query gets each column as an array."""
     if name in _MARKS:
         # The nonce replaces the microseconds of `handled_at`; an injected time must stay exact.
-        nonce = secrets.randbelow(_SECOND) if now is None else now % _SECOND
-        rows = [{**row, "nonce": nonce} for row in rows]
+        nonce = int(_nonces.random() * _SECOND) if now is None else now % _SECOND
+        return Statement(sql[name], [{**row, "nonce": nonce, "now": now} for row in rows], name)
     if name not in _MANY:
         return Statement(sql[name], [{**row, "now": now} for row in rows], name)
     if not rows:
