@@ -10,6 +10,7 @@ from typing import Any, cast
 
 from postroom._clock import from_micros, nearest_moment, to_micros
 from postroom._fast_init import draft_of
+from postroom.external import MARK
 from postroom.lane import Lane, lane_of
 from postroom.message import NO_HEADERS, Entry, Message, State
 from postroom.statement import Scalar
@@ -140,7 +141,8 @@ def _entry(row: Sequence[Any], moment: Callable[[Any], datetime | None]) -> Entr
     message.version = row[_VERSION]
     message.headers = NO_HEADERS if row[_HEADERS] == "{}" else _headers(row[_HEADERS])
     message.topic = row[15]
-    message.deliver_at = None if row[9] is None else moment(row[9])
+    # In a row of an external route, the column holds a log position.
+    message.deliver_at = None if row[9] is None or row[17] == MARK else moment(row[9])
     message.expires_at = None if row[10] is None else moment(row[10])
     message.__class__ = Message
     entry = _entry_draft()
