@@ -23,8 +23,8 @@ A publication cannot filter by route or state, because those columns have user-d
 STALL = timedelta(minutes=10)
 """How long a connector may leave a message unconfirmed; by default it confirms once a minute."""
 RESTORED = (
-    "the connector resumed at a position beyond the server's write-ahead log, as after a "
-    "restore from a backup, so it skips messages"
+    "the connector resumed beyond what it is known to have read from the write-ahead log, as "
+    "after a restore from a backup, so it may have skipped messages"
 )
 """The `ReplicationStatus.problem` that waiting does not resolve."""
 LOG_RECORD_HEADER = 24
@@ -47,8 +47,10 @@ class ReplicationSource:
     table: str
     row_filter: str
     """The SQL condition that selects the rows of external routes."""
-    start_position: str = "cast(null as pg_lsn)"
-    """The SQL expression for the end of the log when the server started; null if unknown."""
+    offset_limit: str = "cast(null as numeric)"
+    """SQL for the highest offset at which the slot's connector may resume; null if unknown."""
+    saved_offset_limit: str = "cast(null as numeric)"
+    """SQL for that limit as it was when the connector resumed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -16,6 +16,7 @@ from postroom.operations.debezium import connector, setup_sql, wait_until_publis
 from tests import debezium, kafka
 from tests.crash.test_debezium import SERVERS, SETTINGS, Shop
 from tests.servers import missing
+from tests.stores.test_postgresql_replication import hide_start_position
 from tests.waiting import until
 
 pytestmark = [pytest.mark.soak, pytest.mark.crash, pytest.mark.timeout(900)]
@@ -30,12 +31,17 @@ def copy_while_stopped(server, source, target, how):
 
 @pytest.mark.parametrize("broker", SERVERS)
 @pytest.mark.parametrize(
-    ("how", "log_grows_first"),
-    [(signal.SIGINT, False), (signal.SIGINT, True), (signal.SIGQUIT, True)],
-    ids=["short log", "clean shutdown", "crash"],
+    ("how", "log_grows_first", "checkpoint"),
+    [
+        (signal.SIGINT, False, False),
+        (signal.SIGINT, True, False),
+        (signal.SIGQUIT, True, False),
+        (signal.SIGINT, True, True),
+    ],
+    ids=["short log", "clean shutdown", "crash", "unknown start"],
 )
-async def test_a_skipped_message_is_reported_and_published_after_the_repair(
-    broker, tmp_path, how, log_grows_first
+async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # noqa: PLR0915
+    broker, tmp_path, how, log_grows_first, checkpoint
 ):
     if not (debezium.installed() and postgresql.installed()):
         missing("Debezium")
@@ -46,10 +52,17 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(
     config.write_text(SETTINGS.format(store=server.url, broker=ground.url, prefix=ground.prefix))
     postroom = Postroom(Settings.load(config, {}))
     shop = Shop(postroom, None, connect, config, ground)
+    ids = set()
 
     def run(sql):
         with psycopg.connect(server.url) as connection:
             return connection.execute(sql).rowcount
+
+    def put():
+        order = Message(type="order.placed", payload=b"{}")
+        with psycopg.connect(server.url) as connection, connection.transaction():
+            postroom.sync_outbox.put(connection, order)
+        ids.add(order.id)
 
     async def publish():
         await asyncio.to_thread(connect.start, json.dumps(connector(source, None)))
@@ -70,13 +83,17 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(
             await publish()
             copy_while_stopped(server, "data", "snapshot", how)
             run("create table filler as select generate_series(1, 100000)")
+            put()
+            if checkpoint:
+                await hide_start_position(server.url)
             await publish()  # a restart is not taken for a restore
             copy_while_stopped(server, "snapshot", "data", how)
-            order = Message(type="order.placed", payload=b"{}")
-            with psycopg.connect(server.url) as connection, connection.transaction():
-                postroom.sync_outbox.put(connection, order)
+            put()
             if log_grows_first:
                 run("create table traffic as select generate_series(1, 200000)")
+                put()  # gives the connector something to confirm at once
+            if checkpoint:
+                await hide_start_position(server.url)
 
             await asyncio.to_thread(connect.start, json.dumps(connector(source, None)))
             await until(lambda: run("select from pg_replication_slots") == 2, within=90)
@@ -84,6 +101,7 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(
             with pytest.raises(OperationError, match="beyond"):
                 await wait_until_published(postroom.store)
             await shop.command("debezium", "--wait", "1m", code=1)
+            assert [(await shop.prune()).sent for _ in range(2)] == [0, 0]
             connect.kill()
             await until(lambda: not run("select from pg_replication_slots where active"))
 
@@ -91,4 +109,4 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(
             run("select pg_drop_replication_slot(slot_name) from pg_replication_slots")
             run(f"drop publication {source.name}; {setup_sql(source)}")
             await publish()
-            assert await asyncio.to_thread(shop.ids_in_kafka) == {order.id}
+            assert await asyncio.to_thread(shop.ids_in_kafka) == ids

@@ -64,7 +64,8 @@ def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
         ),
         # Without traffic the slot would not advance, and the server would keep its whole log.
         "heartbeat.interval.ms": "10000",
-        "heartbeat.action.query": _heartbeat(source.name, source.start_position),
+        "heartbeat.action.query": _heartbeat(source),
+        "database.initial.statements": _save_offset_limit(source),
         "message.prefix.exclude.list": ".*",
         "extended.headers.enabled": "false",
         "errors.tolerance": "none",
@@ -80,21 +81,32 @@ def connector(source: ReplicationSource, outbox: str | None) -> dict[str, Any]:
     return {"name": source.name, "config": config}
 
 
-def _heartbeat(slot: str, start_position: str) -> str:
-    """Return a query that writes to the log, and flags a connector that resumed beyond its end.
+def _save_offset_limit(source: ReplicationSource) -> str:
+    """Return a query that saves the limit in the session's name, which needs no privilege.
 
-    If the slot has confirmed nothing since the server started, the end at that time counts.
+    The connector may confirm its offset before its first heartbeat, and the slot then shows no gap.
+    """
+    return (
+        f"select set_config('application_name', concat('{source.name} ', "  # noqa: S608
+        f"(select {source.offset_limit} from pg_replication_slots "
+        f"where slot_name = '{source.name}')), false)"
+    )
+
+
+def _heartbeat(source: ReplicationSource) -> str:
+    """Return a query that writes to the log, and flags a connector that resumed beyond the limit.
+
     The flag is a slot that retains no log: any connector may create it, and any role can see it.
     """
+    slot = source.name
     return (
         "select pg_logical_emit_message(true, 'postroom', ''), "  # noqa: S608
         f"(select pg_create_physical_replication_slot('{slot}_skip') "
         "from pg_replication_slots join pg_stat_activity on pid = active_pid "
-        f"cross join (select {start_position}) as server (started) "
-        f"where slot_name = '{slot}' "
-        "and cast(substring(query from '^START_REPLICATION .* LOGICAL ([0-9A-F/]+)') as pg_lsn) "
-        f"- case when confirmed_flush_lsn <= started then started "
-        f"else pg_current_wal_insert_lsn() end > {LOG_RECORD_HEADER} "
+        "cross join cast(substring(query from '^START_REPLICATION .* LOGICAL ([0-9A-F/]+)') "
+        f"as pg_lsn) as requested where slot_name = '{slot}' "
+        f"and requested - '0/0' - least(({source.saved_offset_limit}), "
+        f"pg_current_wal_insert_lsn() - '0/0') > {LOG_RECORD_HEADER} "
         f"and not exists (select from pg_replication_slots where slot_name = '{slot}_skip'))"
     )
 
@@ -157,7 +169,8 @@ def removal_sql(source: ReplicationSource, published: int) -> str:
         raise 'a writer still has external = true, and its messages may not be in Kafka';
     end if;
     drop publication if exists {source.name};
-    update {table} set error = null where seq <= {published} and {marked};
+    update {table} set error = null, deliver_at = null
+        where seq <= {published} and {marked};
     perform pg_drop_replication_slot(slot_name) from pg_replication_slots
         where slot_name in ('{source.name}', '{source.name}_skip');
 end $postroom$;"""  # noqa: S608

@@ -921,7 +921,8 @@ placed as materialized (
 )
 update postroom_outbox as entry
 set seq = (select placed.place from placed where placed.seq = entry.seq), state = 'ready',
-    attempts = 0, error = {error-after-replay}, settled_at = null
+    attempts = 0, error = {error-after-replay}, settled_at = null,
+    deliver_at = case when ({is-external}) is not true then deliver_at end
 where entry.seq = any (array(select seq from placed));
 
 -- name: discard
@@ -1094,8 +1095,19 @@ select indisvalid from pg_index where indexrelid = to_regclass(:name);
 -- name: is-external
 error = {external-mark} and attempts = 0;
 
+-- name: put-position
+-- The end of the log, which is always even, plus 1 if the connector is disconnected.
+case when current_setting('wal_level') = 'logical' then
+    cast(pg_current_wal_insert_lsn() - '0/0' as bigint) + (
+        select count(*) from pg_get_replication_slots()
+        where not active and slot_name = (select name from ({replication-source}) as source)
+    )
+end;
+
 -- name: insert-external
--- The rows of external routes are sent from the start, and wake no relay.
+-- The rows of external routes are sent from the start, and wake no relay. They cannot be scheduled,
+-- so `deliver_at` holds their log position. That is read before the clock, so that it precedes the
+-- commit of every row with a later time.
 insert into postroom_outbox
     (id, route, lane, state, version, due_at, deliver_at, expires_at, created_at, settled_at,
      key, type, topic, content_type, error, headers, payload)
@@ -1105,14 +1117,16 @@ select
         else 'ready' end,
     new.version,
     case when new.deliver_at > clock.now then new.deliver_at end,
-    new.deliver_at, new.expires_at, clock.now,
+    case when new.external then clock.log_position else new.deliver_at end,
+    new.expires_at, clock.now,
     case when new.external then clock.now end,
     new.key, new.type, new.topic, new.content_type,
     case when new.external then {external-mark} end,
     new.headers, new.payload
 from (
-    select {now} + case when false = any (cast(:externals as boolean[])) then {wake} else 0 end
-) as clock (now),
+    select {put-position},
+        {now} + case when false = any (cast(:externals as boolean[])) then {wake} else 0 end
+) as clock (log_position, now),
     unnest(
         cast(:ids as text[]), cast(:routes as text[]), cast(:lanes as smallint[]),
         cast(:versions as bigint[]), cast(:deliver_ats as bigint[]),
@@ -1137,20 +1151,62 @@ where pg_class.oid = cast('postroom_outbox' as regclass);
 -- name: has-publication
 select true from pg_publication join ({replication-source}) as source on pubname = source.name;
 
--- name: start-position
-case when not pg_is_in_recovery() and to_regproc('aurora_version') is null then coalesce(
+-- name: server-start-time
+cast(date_part('epoch', pg_postmaster_start_time()) * 1000000 as bigint);
+
+-- name: server-start-position
+-- After a clean shutdown the log ended with a checkpoint record (under 200 bytes), which is known
+-- until the next checkpoint. Aurora refuses these functions.
+case when to_regproc('aurora_version') is null then coalesce(
     pg_last_wal_replay_lsn(),
     (
         select checkpoint_lsn + 200 from pg_control_checkpoint()
         where checkpoint_time <= pg_postmaster_start_time()
     )
+) - '0/0' end;
+
+-- name: first-put-position
+select deliver_at from postroom_outbox
+where state = 'sent' and {is-external} and deliver_at is not null
+    and settled_at >= {server-start-time}
+order by settled_at limit 1;
+
+-- name: disconnected-put-position
+-- A restored server may have restarted again before the connector resumed. The search goes back to
+-- the last confirmed row.
+select min(deliver_at) from postroom_outbox
+where state = 'sent' and {is-external} and mod(deliver_at, 2) = 1
+    and settled_at < {server-start-time} and settled_at > coalesce((
+        select settled_at from postroom_outbox
+        where state = 'sent' and {is-external} and deliver_at < confirmed_flush_lsn - '0/0'
+            and settled_at < {server-start-time}
+        order by settled_at desc limit 1
+    ), 0);
+
+-- name: offset-limit
+-- For a row of `pg_replication_slots`: the first position at which the connector was disconnected
+-- and that it has not confirmed since. A higher offset may be from before a restore.
+case when not pg_is_in_recovery() then (
+    select min(log_position) from unnest(array[
+        coalesce(
+            {server-start-position}, ({first-put-position}), pg_current_wal_insert_lsn() - '0/0'
+        ),
+        ({disconnected-put-position})
+    ]) as log_position
+    where log_position >= confirmed_flush_lsn - '0/0'
 ) end;
 
--- name: replication-start
--- The end of the log when the server started. After a clean shutdown that is the end of its
--- checkpoint record (under 200 bytes), which is known until the next checkpoint.
--- Aurora refuses these functions.
-select cast({start-position} - '0/0' as bigint);
+-- name: saved-offset-limit
+-- Debezium opens a new session as it resumes. Older ones may be those of a dead worker.
+select min(cast(substring(application_name from ' ([0-9]+)') as numeric)) from pg_stat_activity
+where starts_with(application_name, slot_name || ' ')
+    and backend_start >= (select backend_start from pg_stat_activity where pid = active_pid);
+
+-- name: replication-offset-limit
+select cast(least(
+    ({saved-offset-limit}), case when cast(:unconfirmed as boolean) then {offset-limit} end
+) as bigint)
+from pg_replication_slots where slot_name = cast(:slot as text);
 
 -- name: replication-status
 -- Every transaction before `horizon` has ended before the slot's confirmed position.

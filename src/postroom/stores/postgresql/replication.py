@@ -1,6 +1,7 @@
 """Inspect the replication slot of external routes, and prune the rows that it has confirmed."""
 
 import os
+import re
 from typing import Any
 
 from postroom._clock import span, span_micros
@@ -11,6 +12,7 @@ from postroom.external import (
     ReplicationSource,
     ReplicationStatus,
 )
+from postroom.stores.postgresql.names import Names, queries
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.postgresql.url import parse_url
 from postroom.stores.sql.admin import record
@@ -39,6 +41,8 @@ async def source(tx: Transaction, dsn: str) -> ReplicationSource:
     ((name, user, database, schema, table),) = await tx.rows("replication-source")
     url = parse_url(dsn, os.environ)
     host, port = url.hosts[0] if url.hosts else ("", None)
+    # The connector may have another search path.
+    qualified = queries(Names(schema, table.removesuffix("outbox")))
     return ReplicationSource(
         name=name,
         # JDBC cannot use a Unix socket.
@@ -50,8 +54,13 @@ async def source(tx: Transaction, dsn: str) -> ReplicationSource:
         schema=schema,
         table=table,
         row_filter=tx.sql["is-external"],
-        start_position=" ".join(tx.sql["start-position"].split()),
+        offset_limit=_single_line(qualified["offset-limit"]),
+        saved_offset_limit=_single_line(qualified["saved-offset-limit"]),
     )
+
+
+def _single_line(sql: str) -> str:
+    return " ".join(re.sub(r"-- .*", "", sql).split())
 
 
 async def status(tx: Transaction) -> ReplicationStatus:
@@ -91,13 +100,15 @@ async def _beyond_log(tx: Transaction, row: Any) -> bool:
     if row["confirmed"] is None or (row["standby"] and row["reader"] is None):
         return False
     # Debezium asks to start at its offset, but may confirm it only once the log has passed it.
-    offset = max(row["confirmed"], row["requested"] or 0)
-    end = row["position"]
-    if offset > row["confirmed"] and row["version"] >= _ROW_FILTERS:
-        # If nothing is confirmed since the server started, the offset is from before that.
-        started = await tx.value("replication-start")
-        end = started if started is not None and row["confirmed"] <= started else end
-    return bool(0 < end < offset - LOG_RECORD_HEADER)
+    requested = row["requested"] or 0
+    if 0 < row["position"] < max(row["confirmed"], requested) - LOG_RECORD_HEADER:
+        return True
+    if not requested or row["version"] < _ROW_FILTERS:
+        return False
+    limit = await tx.value(
+        "replication-offset-limit", slot=row["name"], unconfirmed=requested > row["confirmed"]
+    )
+    return bool(limit and limit < requested - LOG_RECORD_HEADER)
 
 
 async def _skip_recorded(tx: Transaction, row: Any) -> bool:
