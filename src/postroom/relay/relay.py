@@ -49,6 +49,8 @@ class Relay:
     cause a duplicate but never a loss.
     """
 
+    name: str
+
     def __init__(
         self,
         store: Store,

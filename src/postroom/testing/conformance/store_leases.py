@@ -4,7 +4,9 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
 
-from postroom.lane import LANES, Lane
+import pytest
+
+from postroom.lane import LANES, Lane, LeasedLanes
 from postroom.testing.conformance.stage import LEASE, RENEWAL, SECOND, Stage, StoreHooks
 
 ROUTES = {"default": True}
@@ -72,6 +74,28 @@ class LeasingTests(StoreHooks):
         assert set(kept) == set(lanes)
         assert set(later) == set(lanes[:40])
         assert len(last) == 32
+
+    async def test_a_renewal_reports_surplus_and_abandoned_lanes(self, stage: Stage) -> None:
+        async def renew(relay: str, busy: Sequence[Lane] = ()) -> LeasedLanes:
+            lanes = await stage.store.lease(
+                relay, routes=ROUTES, lease=LEASE, renewal=RENEWAL, busy=busy
+            )
+            if not isinstance(lanes, LeasedLanes):
+                pytest.skip("the store does not return LeasedLanes")
+            return lanes
+
+        first = await renew("a")
+        await renew("b")
+        kept = await renew("a", first[:40])
+        handed_over = await renew("b")
+        stage.clock.advance(LEASE + SECOND)
+        await renew("b")
+        stage.clock.advance(RENEWAL + SECOND)
+        taken_over = await renew("b")
+
+        assert (first.surplus, kept.surplus) == (0, 8)
+        assert first.abandoned == handed_over.abandoned == set()
+        assert numbers(taken_over.abandoned) == numbers(kept)
 
     async def test_who_cannot_reach_the_broker_gives_to_who_can(self, stage: Stage) -> None:
         lanes = await stage.lease("a")
