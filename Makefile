@@ -29,6 +29,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # Most tests wait for a server, so there are more workers than cores.
 WORKERS ?= 4
+CRASH_WORKERS ?= $(WORKERS)
 SERVERS  = $(BIN)/python tests/servers.py
 PYTEST   = $(SERVERS) $(BIN)/pytest
 PARALLEL = -n $(WORKERS) --dist worksteal
@@ -87,7 +88,7 @@ unit: $(DEV) servers $(BUILT) $(PARSER) ## Run the tests of `make test` that kil
 
 # Each worker collects every file that it is given, so `crash` names only those with its marker.
 crash: $(DEV) servers $(BUILT) ## Run the tests of `make test` that kill processes at exact points
-	$(PYTEST) -n $(WORKERS) --dist loadgroup -m "not soak and crash" $$(grep -rl --include='test_*.py' 'mark\.crash' tests | sort)
+	$(PYTEST) -n $(CRASH_WORKERS) --dist loadgroup -m "not soak and crash" $$(grep -rl --include='test_*.py' 'mark\.crash' tests | sort)
 
 docs: $(DEV) servers $(BUILT) ## Check the pages, and run their programs and commands
 	$(PYTEST) $(PARALLEL) -m "" $(patsubst %,tests/programs/test_%.py,house docs examples saga_shop web_guides) \
@@ -96,10 +97,11 @@ docs: $(DEV) servers $(BUILT) ## Check the pages, and run their programs and com
 site: $(SITE) ## Build the manual into build/site; a broken link or reference is an error
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
+# The crash tests mostly wait, so they run beside the others, in one process.
 test: ## Run the checks and the deterministic tests: what CI runs
 	@$(MAKE) --no-print-directory --jobs 2 $(DEV) servers
 	@$(MAKE) --no-print-directory $(BUILT) $(PARSER) $(SITE)
-	@BESIDE="lint types imports site" $(SERVERS) .ci/steps collect unit crash
+	@CRASH_WORKERS=0 BESIDE="lint types imports crash site" $(SERVERS) .ci/steps collect unit
 
 check: test ## The same as test
 
