@@ -36,7 +36,7 @@ PARALLEL = -n $(WORKERS) --dist worksteal
 
 # `make soak ONLY=...` names a part. Any other value selects soak tests by name (pytest -k).
 PYTHONS := python3.12 python3.13 python3.14
-PARTS   := lowest $(PYTHONS) rabbitmq4 tests fuzz
+PARTS   := static lowest $(PYTHONS) rabbitmq4 tests fuzz
 MATCH   := $(if $(filter-out $(PARTS) python,$(ONLY)),$(ONLY))
 ifeq ($(ONLY),rabbitmq)
 SOAK := tests rabbitmq4
@@ -51,7 +51,7 @@ PROGRESS := build/soak/$(or $(subst $() $(),-,$(ONLY)),all)
 RECORD    = --progress="$(PROGRESS)/$@"
 
 .DEFAULT_GOAL := help
-.PHONY: help demo setup fmt lint types imports servers collect unit crash docs site test check soak coverage dist workflows hooks bench clean
+.PHONY: help demo setup fmt lint mypy types imports servers collect unit crash docs site test check soak coverage dist workflows hooks bench clean
 
 help: ## Show this list
 	@awk 'BEGIN {FS = ":.*## "} /^[a-z]+:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -69,8 +69,10 @@ lint: $(DEV) ## Check style and format
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 
-types: $(DEV) ## Check types: mypy on the source, pyright on the public API
+mypy: $(DEV)
 	$(BIN)/mypy
+
+types: mypy ## Check types: mypy on the source, pyright on the public API
 	$(BIN)/pyright
 
 imports: $(DEV) ## Check who imports whom
@@ -90,7 +92,7 @@ unit: $(DEV) servers $(BUILT) $(PARSER) ## Run the tests of `make test` that kil
 crash: $(DEV) servers $(BUILT) ## Run the tests of `make test` that kill processes at exact points
 	$(PYTEST) -n $(CRASH_WORKERS) --dist loadgroup -m "not soak and crash" $$(grep -rl --include='test_*.py' 'mark\.crash' tests | sort)
 
-docs: $(DEV) servers $(BUILT) ## Check the pages, and run their programs and commands
+docs: $(DEV) servers $(BUILT) site ## Build and check the pages, and run their programs and commands
 	$(PYTEST) $(PARALLEL) -m "" $(patsubst %,tests/programs/test_%.py,house docs examples saga_shop web_guides) \
 	  tests/observe/test_incident.py tests/integrations/test_django.py::test_guide_from_an_empty_folder
 
@@ -100,14 +102,16 @@ site: $(SITE) ## Build the manual into build/site; a broken link or reference is
 # The crash tests mostly wait, so they run beside the others, in one process.
 test: ## Run the checks and the deterministic tests: what CI runs
 	@$(MAKE) --no-print-directory --jobs 2 $(DEV) servers
-	@$(MAKE) --no-print-directory $(BUILT) $(PARSER) $(SITE)
-	@CRASH_WORKERS=0 BESIDE="lint types imports crash site" $(SERVERS) .ci/steps collect unit
+	@$(MAKE) --no-print-directory $(BUILT) $(PARSER)
+	@CRASH_WORKERS=0 BESIDE="lint mypy imports crash" $(SERVERS) .ci/steps collect unit
 
 check: test ## The same as test
 
 soak: $(DEV) servers $(BUILT) ## Run the long and random tests, and other versions; ONLY=kafka selects, RESUME=1 continues
 	@$(if $(filter 1,$(RESUME)),,rm -rf "$(PROGRESS)";) mkdir -p "$(PROGRESS)"
 	@RERUN="make soak$(if $(ONLY), ONLY='$(ONLY)') RESUME=1" .ci/steps $(addprefix soak-,$(SOAK))
+
+soak-static: types site
 
 # The lab checks recovery times, so it runs alone. pytest exits with 5 if it selects no test.
 soak-tests: $(DEV) servers $(BUILT) $(PARSER)
