@@ -94,7 +94,8 @@ crash: $(DEV) servers $(BUILT) ## Run the tests of `make test` that kill process
 
 docs: $(DEV) servers $(BUILT) site ## Build and check the pages, and run their programs and commands
 	$(PYTEST) $(PARALLEL) -m "" $(patsubst %,tests/programs/test_%.py,house docs examples saga_shop web_guides) \
-	  tests/observe/test_incident.py tests/integrations/test_django.py::test_guide_from_an_empty_folder
+	  tests/observe/test_incident.py \
+	  $(addprefix tests/integrations/test_django.py::,test_guide_from_an_empty_folder test_example)
 
 site: $(SITE) ## Build the manual into build/site; a broken link or reference is an error
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict

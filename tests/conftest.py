@@ -46,8 +46,6 @@ _UVLOOP_SUBSET = (
     "WaitingTests.",
 )
 """The parts of every suite that `make test` repeats under uvloop; `make soak` runs the rest."""
-_UVLOOP_WHOLE = "TestClassicQueues"
-"""The RabbitMQ driver has its own asyncio protocol, so `make test` repeats its whole suite."""
 
 
 def pytest_configure(config):
@@ -67,7 +65,6 @@ def pytest_itemcollected(item):
     if (
         any(param is uvloop.new_event_loop for param in params)
         and not item.get_closest_marker("both_loops")
-        and item.cls.__name__ != _UVLOOP_WHOLE
         and not item.function.__qualname__.startswith(_UVLOOP_SUBSET)
     ):
         item.add_marker(pytest.mark.soak)

@@ -17,9 +17,8 @@ _PATTERNS = (
     r"test_a_handler_that_ignores_its_timeout_commits_nothing_on_p.*\[.*(session|connection)",
     r"test_backends_that_are_terminated_cost_no_attempt\[.*(scoped|connection)",
     r"test_contending_async_sessions\[.*psycopg",
-    r"test_kafka_conformance.*test_what_a_frozen_consumer_had.*-(retry|release|reject)\]",
+    r"test_(kafka|nats)_conformance.*test_what_a_frozen_consumer_had.*-(retry|release|reject)\]",
     r"TestQuorumQueues::test_many_dead_letters_are_replayed_oldest_first",
-    r"TestClassicQueues::test_many_dead_letters_are_replayed_oldest_first\[uvloop",
     r"test_a_broker_that_is_cut_off_is_told_until_it_is_back\[(redis|nats)-silence",
     r"test_no_output_holds_a_password\[.*POSTROOM_BROKER\]",
     # Each broker runs these on the other database.
@@ -86,6 +85,35 @@ _PATTERNS = (
     r"test_incident\.py::test_from_an_order_number_to_the_repair",
     # The tutorial takes the same steps.
     r"test_cli_running\.py::test_the_whole_story",
+    # `TestStreams` gives each late answer.
+    r"Test(SingleActiveConsumer|StreamsMadeByPublishing)::test_what_a_frozen.*-re\w+\]",
+    # The inbox recognizes copies, whatever the broker; each broker keeps the concurrent copies.
+    r"test_matrix\.py::test_copies\[.*kafka",
+    # The same decisions remain on another store or broker.
+    r"test_other_keys_pass_a_full_prefetch_window\[.*kafka",
+    r"test_a_local_subscriber_handles_each_message_once_and_in_order\[.*memory",
+    r"test_the_story_of_a_repaired_message\[.*(postgresql.*broker|sqlite-direct)",
+    r"test_an_early_version_waits_for_the_one\w*\[.*(postgresql.*store-first|sqlite3-direct)",
+    r"tests/relay/test_(order|lanes)\.py::.*\[.*memory",
+    r"compat/test_data\.py::test_mysql_store\[.*mariadb",
+    # Each mode, client and input remains, in fewer combinations.
+    r"test_a_key_goes_on_when_patience_is_over\[.*(0-store-first|1-direct)",
+    r"test_a_relay_that_lives_for_one_request\w*\[.*(lifespan-Outboxes|running_relay-Postroom)",
+    r"(test_none_overtakes_a_stored_one|test_everything_can_be_stored_first)\w*\[.*async session",
+    r"test_a_handler_that_ignores_its_timeout_commits_nothing_on_p.*psycopg2",
+    r"test_field_11_a_message_that_kills_the_process\[direct-1",
+    # The harder case remains: a kill, a silent connection.
+    r"test_a_server_that_was_away_is_used_again\[.*restarted",
+    r"test_nothing_confirmed_is_lost_when_the_server_ends\[.*own-15",
+    r"test_a_(database|broker)_that_is_cut_off_is_told\w*\[.*(postgresql-\d+|rabbitmq)-refuse",
+    # This checks the test, by planting a bug. The run without the bug remains.
+    r"test_contending_writers_are_published_in_commit_order\[.*plant",
+    # Examples and browser steps repeat what the tests of their features and pages check.
+    r"test_examples\.py::test_example\[(?!shop_sqlalchemy|async_worker)",
+    r"test_django\.py::test_example$",
+    r"test_browser\.py::test_find_an_order_read_why_it_died_and_replay_it",
+    # This runs the lab a second time. The other commands keep their comparison with each release.
+    r"test_json_keys\[process_commands",
     # The SDK takes half a second to open each link, so only these run in `make test`.
     (
         r"test_servicebus_conformance\.py::TestWithSessions::(?!"

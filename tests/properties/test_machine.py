@@ -210,7 +210,7 @@ STEPS = 60 if LONG else 40
 @pytest.mark.parametrize(
     ("machine", "examples"),
     [
-        (MemoryMachine, 20),
+        (MemoryMachine, 8),
         (SqliteMachine, 5),
         pytest.param(MemoryMachine, 2000 if LONG else 100, marks=pytest.mark.soak),
         pytest.param(SqliteMachine, 500 if LONG else 25, marks=pytest.mark.soak),
