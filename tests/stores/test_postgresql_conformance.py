@@ -1,7 +1,8 @@
 """The PostgreSQL store keeps the contract, on every version of the server that is here."""
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
+from functools import cache
 from pathlib import Path
 from uuid import uuid4
 
@@ -13,7 +14,7 @@ from postroom.store import Store
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
-from tests.postgresql import AWKWARD
+from tests.postgresql import AWKWARD, ground
 from tests.servers import Server, needed, postgresql_servers
 from tests.stores.backlog_ages import BacklogAgeTests
 from tests.stores.listing import ListTests
@@ -21,21 +22,51 @@ from tests.stores.postgresql import drop, run, unhurried
 from tests.stores.replay_marks import ReplayMarkTests
 from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
 
+_RESETS = """
+    select case relkind
+        when 'r' then 'delete from ' || oid::regclass
+        else 'alter sequence ' || oid::regclass || ' restart' end
+    from pg_class
+    where relnamespace = %s::regnamespace and relkind in ('r', 'S') and relname <> 'postroom_schema'
+"""
+
+
+@pytest.fixture(scope="module")
+def empty_schema():
+    """Return a function that empties a server's schema; creating tables takes far longer."""
+    with ExitStack() as stack:
+
+        @cache
+        def created(server):
+            tables = stack.enter_context(ground(server.url))
+            return tables, ";".join(sql for (sql,) in tables.query(_RESETS, tables.path))
+
+        def emptied(server):
+            tables, reset = created(server)
+            tables.query(reset)
+            return tables.schema
+
+        yield emptied
+
 
 class TestPostgresqlStore(
     BacklogAgeTests, ListTests, ReplayMarkTests, ResolvedDeadRowTests, StoreSuite
 ):
-    """In a schema of its own for every test."""
+    """Every test starts with empty tables, or without tables if it uses no `stage`."""
 
     looks_twice = True
 
     @pytest.fixture(autouse=True, params=needed(postgresql_servers(), "PostgreSQL"))
-    async def _schema(self, request: pytest.FixtureRequest) -> AsyncIterator[None]:
+    async def _schema(self, request: pytest.FixtureRequest, empty_schema) -> AsyncIterator[None]:
         server: Server = request.param
         self.url = server.url
-        self.schema = AWKWARD + uuid4().hex[:8]
-        yield
-        await drop(self.url, self.schema)
+        if "stage" in request.fixturenames:
+            self.schema = empty_schema(server)
+            yield
+        else:
+            self.schema = AWKWARD + uuid4().hex[:8]
+            yield
+            await drop(self.url, self.schema)
 
     def make_store(self, clock: Clock, directory: Path) -> Store:  # noqa: ARG002 - no files
         """Return a store on the schema of this test."""
