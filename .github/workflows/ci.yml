@@ -30,7 +30,7 @@ jobs:
       matrix:
         target: >-
           ${{ fromJSON(contains(fromJSON('["push", "pull_request"]'), github.event_name)
-          && '["test", "dist", "workflows"]' || '["soak", "coverage"]') }}
+          && '["test", "soak-static", "dist", "workflows"]' || '["soak", "coverage"]') }}
     env:
       NO_COLOR: "1"
       PYTHONUNBUFFERED: "1"

@@ -144,7 +144,8 @@ async def test_after_a_crash_only_older_rows_are_suspects(billing, batch):
         await until(lambda: billing.stored() == 1)
 
     # The first transaction of each key, and the row that follows the dead one.
-    assert counted(billing) == {killer, neighbour, *(others if batch > 1 else others[:3])}
+    # The neighbour's count was reset after its turn.
+    assert counted(billing) == {killer, *(others if batch > 1 else others[:3])}
     assert billing.query("select id from postroom_outbox where state = 'dead'") == [(killer,)]
     assert_in_order(billing, orders(20, keys=4)[1:])
 

@@ -84,7 +84,7 @@ async def test_only_the_messages_that_kill_their_process_become_dead(site, batch
     while not site.is_drained():
         process = site.spawn("new", ROOT / "src", batch=batch, starts=3)
         await until(lambda process=process: process.poll() or site.is_drained())
-        assert len(site.processes) <= 3 * 4 + 1
+        assert len(site.processes) <= 3 * 3 + 1
 
     site.assert_effects()
     assert len(site.rows("select 1 from postroom_outbox where state = 'dead'")) == 3

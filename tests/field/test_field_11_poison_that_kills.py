@@ -45,7 +45,7 @@ async def test_field_11_a_message_that_kills_the_process(
 
     letters = await broker.dead_letters("billing")
     await broker.close()
-    # What comes for the first time from a broker is not counted; nobody knows that of a stored row.
+    # A first delivery is not counted. For a stored row, the expired lease proves the first crash.
     unsuspected = mode != "store-first"
     starts = (tmp_path / "starts").read_text().split()
     assert starts.count(KILLER) == lives == STARTS + unsuspected

@@ -84,12 +84,14 @@ class AttemptRunner:
         suspect: bool,
         name: str | None = None,
         is_head: bool = True,
+        after_crash: bool = False,
     ) -> AttemptOutcome:
         """Apply the message unless it already took effect, and return the outcome.
 
         A `suspect` message may have crashed a process before; `name` identifies it across processes
         if its id does not. Unless `is_head` is true, an earlier message of its key may be stored in
-        the inbox, in which case this one is stored behind it.
+        the inbox, in which case this one is stored behind it. `after_crash` means that a suspect's
+        previous owner has died.
         """
         if (reason := await self._database.verify_begin()) is not None:
             return Unavailable(reason)
@@ -99,7 +101,7 @@ class AttemptRunner:
             work = partial(self._attempt, message, attempt, is_head, span, suspect=suspect)
             if suspect:
                 outcome = await self._crash_loops.run(
-                    name or message.id, attempt, work, marked=name is None
+                    name or message.id, attempt, work, marked=name is None, after_crash=after_crash
                 )
             else:
                 outcome = await self._crash_loops.run_uncounted(work)

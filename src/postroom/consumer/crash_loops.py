@@ -32,6 +32,8 @@ T = TypeVar("T")
 
 _MAX_HOLD = 1.0
 """Seconds after which the next turn starts even if the current one is still running."""
+_LAST_HOLD_FACTOR = 10
+"""A last start is protected this many times as long."""
 _POLL = 0.005
 _CLOSE_TIMEOUT = 2.0
 _FIRST_ATTEMPT = 1
@@ -76,7 +78,8 @@ class _TimedLock:
             await self._wait(turn)
         loop = asyncio.get_running_loop()
         released = loop.create_future()
-        self._holders[released] = turn, loop.time() + _MAX_HOLD
+        seconds = _MAX_HOLD * (_LAST_HOLD_FACTOR if turn is _Turn.ALONE else 1)
+        self._holders[released] = turn, loop.time() + seconds
         try:
             yield
         finally:
@@ -106,7 +109,6 @@ class CrashLoopGuard:
         self._max_starts = options.starts
         self._database = database
         self._lock = _TimedLock()
-        self.run_uncounted = self._lock.share
         self._resetting = asyncio.Lock()
         self._ended: set[str] = set()
         """Messages with no running handler, whose count is not yet reset in the database."""
@@ -115,6 +117,11 @@ class CrashLoopGuard:
 
         One that is evicted is counted again, and therefore tried alone.
         """
+
+    def run_uncounted(self, work: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+        """Run the work of first deliveries, outside the turns of others."""
+        # With one start, every redelivery takes a turn, which would stop the whole consumer.
+        return work() if self._max_starts == 1 else self._lock.share(work)
 
     async def run_batch(
         self, names: Mapping[int, str], work: Callable[[], Awaitable[int | None]]
@@ -157,13 +164,15 @@ class CrashLoopGuard:
         work: Callable[[], Awaitable[AttemptOutcome]],
         *,
         marked: bool,
+        after_crash: bool = False,
     ) -> AttemptOutcome:
         """Count the message's start and run `work`, unless it was started too often.
 
-        `marked` means that the inbox row is written under `name`; the count then needs no reset
-        after a success.
+        `marked` means that the inbox row is written under `name`; a first count then needs no reset
+        after a success. `after_crash` means that its owner is known to have died, which counts as
+        one start.
         """
-        for turn, most in self._turns():
+        for turn, most in self._turns(after_crash):
             async with self._lock.hold(turn):
                 try:
                     await self._reset_ended()
@@ -172,7 +181,9 @@ class CrashLoopGuard:
                     self._ended.add(name)  # the start may be committed, and no handler follows
                     return Unavailable(pause_reason(error))
                 if allowed:
-                    return await self._run_and_reset(name, work, marked=marked)
+                    # A crash before the settle must not find a handled message at its limit.
+                    keep_count = marked and turn is _Turn.SHARED
+                    return await self._run_and_reset(name, work, keep_count=keep_count)
         return Failed(
             HandlerNeverEnded(
                 f"started {self._max_starts} times, and each time the process ended before the "
@@ -189,22 +200,24 @@ class CrashLoopGuard:
                 async with asyncio.timeout(_CLOSE_TIMEOUT):
                     await self._database.write_each(resets)
 
-    def _turns(self) -> Iterator[tuple[_Turn, int]]:
+    def _turns(self, after_crash: bool) -> Iterator[tuple[_Turn, int]]:
         """Yield each kind of turn, with the highest start that may use it."""
         before_last = self._max_starts - 1
+        if after_crash and before_last > 1:  # never at the cost of the shared turn
+            before_last -= 1
         if before_last >= 1:
             yield _Turn.SHARED, 1
         if before_last > 1:
             yield _Turn.EXCLUSIVE, before_last
-        yield _Turn.ALONE, self._max_starts
+        yield _Turn.ALONE, before_last + 1
 
     async def _run_and_reset(
-        self, name: str, work: Callable[[], Awaitable[AttemptOutcome]], *, marked: bool
+        self, name: str, work: Callable[[], Awaitable[AttemptOutcome]], *, keep_count: bool
     ) -> AttemptOutcome:
         self._started.pop(name, None)
         outcome = await work()
         # Reset for duplicates too: one is redelivered whenever a process dies before its ack.
-        if outcome is not Result.DONE or not marked:
+        if outcome is not Result.DONE or not keep_count:
             try:
                 await self._start(name, _RESET, most=1)
             except Exception:

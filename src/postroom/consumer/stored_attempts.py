@@ -49,7 +49,9 @@ class StoredAttempts:
     async def attempt(self, row: Row) -> Outcome | Unavailable:
         """Handle the message in a transaction of its own."""
         entry, suspect = row.entry, row.suspect and self._is_suspect(row)
-        result = await self._attempts.attempt(entry.message, entry.attempts + 1, suspect=suspect)
+        result = await self._attempts.attempt(
+            entry.message, entry.attempts + 1, suspect=suspect, after_crash=suspect
+        )
         if suspect and result is Result.DONE:
             self._note_applied(row)
         if isinstance(result, Result):
