@@ -19,6 +19,7 @@ from tests.consumer.postgresql import SERVERS, postgresql_billing
 from tests.waiting import until
 
 ROUTE = inbox_route("billing")
+NEIGHBOUR = next(key for key in map(str, range(999)) if lane_of(key, "") == lane_of("key-0", ""))
 SHORT_LEASE = timedelta(seconds=1)
 
 
@@ -153,9 +154,7 @@ async def test_after_a_crash_only_older_rows_are_suspects(billing, batch):
 @pytest.mark.parametrize("max_rows", [4096, 128], ids=["read past", "held"])
 async def test_a_slow_message_delays_only_its_own_key(billing, max_rows, monkeypatch):
     monkeypatch.setattr(inbox_worker, "_MAX_ROWS", max_rows)
-    keys = (f"other-{number}" for number in range(1000))
-    neighbour = next(key for key in keys if lane_of(key, "") == lane_of("key-0", ""))
-    placed = [*orders(150, keys=1), OrderPlaced(neighbour, 150)]
+    placed = [*orders(150, keys=1), OrderPlaced(NEIGHBOUR, 150)]
     gate = Gate(billing, 0)
     store(billing, placed)
 
@@ -168,6 +167,25 @@ async def test_a_slow_message_delays_only_its_own_key(billing, max_rows, monkeyp
     assert_in_order(billing, placed)
     assert len(gate.started) == len(placed)
     assert bool(billing.count(events.Held)) == (max_rows < len(placed))
+
+
+async def test_a_key_with_a_large_backlog_does_not_hide_the_rest_of_its_lane(billing, monkeypatch):
+    monkeypatch.setattr(inbox_worker, "_MAX_ROWS", 128)
+    placed, passed = [*orders(400, keys=1), OrderPlaced(NEIGHBOUR, 400)], []
+
+    async def slow_until_passed(order, _context):
+        if order.customer == NEIGHBOUR:
+            passed.append(len(billing.effects()))
+        await asyncio.sleep(0 if passed else 0.1)
+
+    billing.invoke = slow_until_passed
+    store(billing, placed)
+
+    async with running(billing, lease=SHORT_LEASE):
+        await drained(billing)
+
+    assert_in_order(billing, placed)
+    assert passed[0] < 200
 
 
 @pytest.mark.parametrize("reports_surplus", [True, False])

@@ -33,6 +33,8 @@ T = TypeVar("T")
 
 _MAX_DISCARDS, _DISCARD_SECONDS = 32, 0.5
 """How many read-only connections one probe removes from the pool, and for how long."""
+_FIRST_PROBE_TIMEOUT = 3.0
+"""The first probe also opens the pool and checks `begin`, however short the lease is."""
 _TIMED_OUT = (
     "timed out waiting for the database of `begin`; check its URL, that it is running, and that "
     "the pool has a free connection"
@@ -201,9 +203,9 @@ class ConsumerDatabase:
 
     async def with_timeout(self, check: Awaitable[str | None]) -> str | None:
         """Return the result of `check`, or a reason if the database does not respond in time."""
+        least = 0 if self._begin_verified else _FIRST_PROBE_TIMEOUT
         try:
-            # Shorter than the inbox relay's timeout, whose error could not name the cause.
-            async with asyncio.timeout(self._options.lease.total_seconds() / 4):
+            async with asyncio.timeout(max(self._options.lease.total_seconds() / 4, least)):
                 return await check
         except TimeoutError:
             return _TIMED_OUT

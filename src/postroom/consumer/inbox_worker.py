@@ -13,13 +13,14 @@ from collections.abc import Sequence
 
 from postroom import events
 from postroom.consumer.database import ConsumerDatabase
-from postroom.consumer.failures import reason_of
+from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.read_ahead import ReadAhead, Row
 from postroom.consumer.result import Unavailable
 from postroom.consumer.stored_attempts import HANDLED, StoredAttempts
 from postroom.consumer.takeovers import Takeovers
+from postroom.errors import printable
 from postroom.lane import LANES, Lane
 from postroom.message import Entry
 from postroom.observers import Observers
@@ -42,6 +43,10 @@ _MAX_ROWS, _MAX_BYTES = 4096, 16 * 2**20
 """The lanes with rows in memory share these; a lane that has its share is not read."""
 _MIN_SHARES = 4
 _HOLD_INTERVAL = 1.0
+_CROWDED_INTERVAL = 60.0
+"""Seconds until a key that makes progress is held again; its released rows may fill the lane."""
+_SLOW_KEY = "the key of message {} has a large backlog, which is held so that other keys can pass"
+_SLOW_KEY_FIX = "it continues by itself; set `timeout` on the handler if it can hang"
 
 
 class InboxWorker(RouteWorker):
@@ -90,7 +95,9 @@ class InboxWorker(RouteWorker):
         self._settle_at = math.inf
         self._overdue_at = math.inf
         self._settle_timer: asyncio.TimerHandle | None = None
-        self._settled_at = self._held_at = -math.inf
+        self._settled_at = self._held_at = self._warned_at = -math.inf
+        self._full_since: dict[int, float] = {}
+        """By lane number: since when its backlog has exceeded its share of the memory."""
 
     @property
     def idle(self) -> bool:
@@ -172,8 +179,12 @@ class InboxWorker(RouteWorker):
         shares = max(LANES - counts.count(0), _MIN_SHARES)
         max_rows = self._max_rows // shares if is_low else 1
         full = {n for n in range(LANES) if counts[n] >= max_rows or sizes[n] * shares >= _MAX_BYTES}
+        now = time.monotonic()
+        self._full_since = {
+            n: at for n, at in self._full_since.items() if n in self._backlog or at > now
+        }
         if is_low and full:
-            full -= await self._hold_stalled(full)
+            full -= await self._make_room(full)
         if lanes := [lane for lane in owned if lane.number not in full]:
             limit = self._read_size if is_low else self._read_size * len(lanes) // len(owned)
             room = min(_MAX_BYTES - sum(sizes), self._options.max_batch_bytes)
@@ -228,19 +239,25 @@ class InboxWorker(RouteWorker):
             self._start_runners()
         await self._hold(lanes, todo.hold)
 
-    async def _hold_stalled(self, full: set[int]) -> set[int]:
-        """Hold the rows that fill these lanes behind slow handlers; return the lanes with room."""
-        if time.monotonic() < self._held_at + _HOLD_INTERVAL:  # a sweep may free them again
+    async def _make_room(self, full: set[int]) -> set[int]:
+        """Hold the rows of slow keys that hide the rest of these lanes; return those lanes."""
+        now, slow = time.monotonic(), self._consumer.stalled_after
+        if now < self._held_at + _HOLD_INTERVAL:  # a sweep may free them again
             return set()
-        rows = [
-            row
-            for head in self._ahead.stalled(self._consumer.stalled_after)
-            if head.lane.number in full
-            for row in self._ahead.drop_queued(head.key)
-            if self._leases.is_current(row.lane)
-        ]
-        if rows:
-            self._held_at = time.monotonic()
+        waiting = () if self._ahead.ready else full  # other keys could only use a free slot
+        crowded = {n for n in waiting if now - self._full_since.setdefault(n, now) > slow}
+        rows: list[Row] = []
+        for key, (since, (head, *_)) in self._ahead.running.items():
+            number = head.lane.number
+            if number in crowded or (number in full and now - since > slow):
+                rows += (queued := self._ahead.drop_queued(key))
+                if queued and self._warned_at + _CROWDED_INTERVAL < now:
+                    self._warned_at = now
+                    problem = _SLOW_KEY.format(printable(head.entry.message.id))
+                    self._observers.emit(warning(self._consumer.name, problem, _SLOW_KEY_FIX))
+        self._full_since |= dict.fromkeys(crowded, now + _CROWDED_INTERVAL)
+        if rows := [row for row in rows if self._leases.is_current(row.lane)]:
+            self._held_at = now
             await self._hold(sorted({row.lane for row in rows}), [row.entry for row in rows])
         return {row.lane.number for row in rows}
 
