@@ -182,7 +182,7 @@ class AttemptRunner:
         suspect: bool,
         ignored: bool = False,
     ) -> AttemptOutcome:
-        def decode_and_apply() -> Awaitable[Result]:
+        def decode_and_apply() -> "Awaitable[Result]":
             # For each try, because a handler may change its event.
             handler, event = (
                 (None, None) if ignored else self._handlers.of(message, self._max_bytes)

@@ -172,7 +172,7 @@ class Deduplicator:
         from_inbox = is_head and self._options.mode == "direct" and self._options.broker is not None
         timeout = self._database.locks.timeout(message, suspect=suspect or from_inbox)
 
-        async def mark(joined: JoinedTransaction) -> CommitGuard | Result:
+        async def mark(joined: JoinedTransaction) -> "CommitGuard | Result":
             guard = await self._inbox.mark(joined, message.id, key=None if is_head else message.key)
             if guard is None:
                 stored = not is_head and await self._inbox.keep(joined, message)

@@ -412,6 +412,8 @@ class _ThreadExecutor(_Executor):
         except (HandlerTimeout, asyncio.CancelledError):
             await _kill_queries(self, [session for job in jobs for session in job.disconnected])
             raise
+        finally:
+            jobs.clear()  # a reference cycle would keep the session alive until a collection
 
     def close(self) -> None:
         self._pool.close()

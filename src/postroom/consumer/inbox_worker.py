@@ -32,11 +32,11 @@ from postroom.relay.route_worker import RouteWorker, may_settle_again
 from postroom.route import Route
 from postroom.store import Store, inbox_route
 
-_SETTLE_DELAY = 0.1
+_SETTLE_DELAY = 0.25
 """Seconds for which successes are collected while other handlers run."""
 _MAX_SETTLE_LAG = 1.0
 """No handler starts while a settle is this many seconds late; on SQLite it needs their lock."""
-_READ_SECONDS = 0.5
+_READ_SECONDS = 1.0
 """One read fetches as many rows as the handlers finish in this time."""
 _MAX_READ = 1024
 _MAX_ROWS, _MAX_BYTES = 4096, 16 * 2**20
@@ -356,7 +356,8 @@ class InboxWorker(RouteWorker):
                 ahead.finish(row, outcome)
         if outcome is HANDLED and not self._outage.active:
             self._outage.confirmed()
-        if outcome is not HANDLED or not (ahead.queued or ahead.running):
+        was_retry = rows[0].entry.error is not None  # its settle releases the held rows of its key
+        if outcome is not HANDLED or was_retry or not (ahead.queued or ahead.running):
             self._settle_now()
         elif self._settle_timer is None:
             loop = asyncio.get_running_loop()

@@ -68,6 +68,8 @@ _SUMMED: Mapping[type[events.Event], str] = {
 """Events that are counted, and logged as one summary per window."""
 
 _OF_CONSUMER = (events.Committed, events.Duplicate, events.Stored, events.BatchDivided)
+_OF_HANDLERS = (events.Handling, events.Handled)
+"""Logged only for debugging, and emitted in handler threads, which should not share a lock."""
 _LAST = (events.RelayStopped, events.ConsumerStopped)
 
 
@@ -137,6 +139,8 @@ class LogObserver:
     def __call__(self, event: events.Event) -> None:
         """Write the event, or count it."""
         kind = type(event)
+        if kind in _OF_HANDLERS and not self._logger.isEnabledFor(_DEBUG):
+            return
         with self._lock:
             if self._elapsed() >= self._due_at:
                 self._log_due()
