@@ -171,6 +171,8 @@ async def test_a_slow_message_delays_only_its_own_key(billing, max_rows, monkeyp
 
 async def test_a_key_with_a_large_backlog_does_not_hide_the_rest_of_its_lane(billing, monkeypatch):
     monkeypatch.setattr(inbox_worker, "_MAX_ROWS", 128)
+    # As with the defaults, one release is smaller than the lane's share.
+    monkeypatch.setattr("postroom.stores.postgresql.settling.CHUNK", 15)
     placed, passed = [*orders(400, keys=1), OrderPlaced(NEIGHBOUR, 400)], []
 
     async def slow_until_passed(order, _context):

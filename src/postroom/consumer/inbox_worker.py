@@ -255,6 +255,7 @@ class InboxWorker(RouteWorker):
                     self._warned_at = now
                     problem = _SLOW_KEY.format(printable(head.entry.message.id))
                     self._observers.emit(warning(self._consumer.name, problem, _SLOW_KEY_FIX))
+        crowded &= {row.lane.number for row in rows}
         self._full_since |= dict.fromkeys(crowded, now + _CROWDED_INTERVAL)
         if rows := [row for row in rows if self._leases.is_current(row.lane)]:
             self._held_at = now
