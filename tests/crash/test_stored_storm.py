@@ -111,7 +111,7 @@ async def test_a_storm_of_stored_messages_beside_an_older_release(site, old_sour
         processes[name].send_signal(fault)
         if fault != signal.SIGSTOP:
             processes[name] = spawn(name)
-        await asyncio.sleep(3)
+        await asyncio.sleep(3)  # the length of the fault: twice the lease of the real processes
         processes[name].send_signal(signal.SIGCONT)
     await until(site.is_drained, within=240)
 

@@ -26,6 +26,7 @@ from postroom.message import Entry
 from postroom.observers import Observers
 from postroom.outcome import Outcome, Sent, Settled, sent
 from postroom.relay import RelayOptions, Step
+from postroom.relay.in_flight import assumed_busy
 from postroom.relay.leases import LaneLeases
 from postroom.relay.plan import plan
 from postroom.relay.route_worker import RouteWorker, may_settle_again
@@ -42,7 +43,9 @@ _MAX_READ = 1024
 _MAX_ROWS, _MAX_BYTES = 4096, 16 * 2**20
 """The lanes with rows in memory share these; a lane that has its share is not read."""
 _MIN_SHARES = 4
+"""Limits the share of a single busy lane."""
 _HOLD_INTERVAL = 1.0
+"""The least number of seconds between two holds of rows behind slow keys."""
 _CROWDED_INTERVAL = 60.0
 """Seconds until a key that makes progress is held again; its released rows may fill the lane."""
 _SLOW_KEY = "the key of message {} has a large backlog, which is held so that other keys can pass"
@@ -111,6 +114,10 @@ class InboxWorker(RouteWorker):
         few_rows = ahead.queued < max(self._slots, self._read_size // 4)
         return few_rows or len(ahead.ready) < self._consumer.concurrency
 
+    @property
+    def _paused(self) -> bool:
+        return self._database.stopping or self._outage.active
+
     async def round(self) -> Step:
         """Settle, sweep and read as needed, without waiting for any handler."""
         await asyncio.sleep(0)  # a store in memory never yields to the runners
@@ -155,7 +162,7 @@ class InboxWorker(RouteWorker):
     def _keep_lanes(self) -> Sequence[Lane]:
         """Return the lanes to work on, and let the others become idle so that they can move."""
         lanes = self._leases.lanes(self.route.name)
-        if self._database.stopping or self._outage.active:
+        if self._paused:
             lanes = ()
         elif surplus := self._leases.surplus:
             stalled = {row.lane for row in self._ahead.stalled(self._consumer.stalled_after)}
@@ -170,7 +177,7 @@ class InboxWorker(RouteWorker):
         return lanes
 
     async def _read(self, owned: Sequence[Lane]) -> None:
-        """Read the lanes that have room; while rows are plentiful, only those that have none."""
+        """Read the lanes that have room; if enough rows are queued, only lanes without rows."""
         counts, sizes = [0] * LANES, [0] * LANES
         for row in self._ahead.rows.values():
             counts[row.lane.number] += 1
@@ -196,7 +203,7 @@ class InboxWorker(RouteWorker):
 
     async def _read_lanes(self, lanes: Sequence[Lane], limit: int, max_bytes: int) -> None:
         numbers = {lane.number for lane in lanes}
-        per_lane = max(limit // (len(numbers & self._backlog) or -(-len(lanes) // 8)), 1)
+        per_lane = max(limit // (len(numbers & self._backlog) or assumed_busy(lanes)), 1)
         skip = self._ahead.begin_read(lanes)
         entries = await self._store.read(
             lanes, limit=limit, per_lane=per_lane, max_bytes=max_bytes, skip=skip
@@ -272,8 +279,7 @@ class InboxWorker(RouteWorker):
     # Handling
 
     def _may_start(self) -> bool:
-        paused = self._database.stopping or self._outage.active
-        return not paused and time.monotonic() < self._overdue_at
+        return not self._paused and time.monotonic() < self._overdue_at
 
     def _start_runners(self) -> None:
         if self._may_start():
@@ -316,7 +322,7 @@ class InboxWorker(RouteWorker):
             if isinstance(result, int):
                 parts.extendleft((part[result + 1 :], [part[result]], part[:result]))
             elif isinstance(result, Unavailable):
-                if not (self._database.stopping or self._outage.active):
+                if not self._paused:
                     self._pause(result.reason)
                 for row in part:
                     self._abort(row)
@@ -327,11 +333,10 @@ class InboxWorker(RouteWorker):
 
     def _runnable(self, rows: list[Row]) -> list[Row]:
         """Return the rows that may start now; the next read decides about the others."""
-        paused = self._database.stopping or self._outage.active
         for row in rows:
             expiry = row.entry.message.expires_at
             if (
-                paused
+                self._paused
                 or not self._leases.owns(row.lane)
                 or (expiry and expiry <= self.sweeper.now())
             ):

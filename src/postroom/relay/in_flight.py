@@ -13,6 +13,11 @@ _ASSUMED_BUSY = 8
 """When nothing is known about the lanes, assume that one in this many is busy."""
 
 
+def assumed_busy(lanes: Sequence[Lane]) -> int:
+    """Return how many of these lanes share a read when none is known to have rows."""
+    return -(-len(lanes) // _ASSUMED_BUSY)
+
+
 @dataclass(frozen=True, slots=True)
 class Batch:
     """The entries that one round has read and not yet settled."""
@@ -93,7 +98,7 @@ class InFlight:
         If none had, assume a few rather than one. A store that is asked for a whole batch per lane
         takes half a second to choose the rows when all lanes have a backlog.
         """
-        return sum(lane.number in self._busy for lane in lanes) or -(-len(lanes) // _ASSUMED_BUSY)
+        return sum(lane.number in self._busy for lane in lanes) or assumed_busy(lanes)
 
     def record_read(self, lanes: Sequence[Lane], entries: Sequence[Entry]) -> None:
         """Record which of these lanes had rows in a read."""

@@ -81,7 +81,7 @@ class LeasingTests(StoreHooks):
                 relay, routes=ROUTES, lease=LEASE, renewal=RENEWAL, busy=busy
             )
             if not isinstance(lanes, LeasedLanes):
-                pytest.skip("the store does not return LeasedLanes")
+                pytest.skip("LeasedLanes is optional, and this store returns a plain list")
             return lanes
 
         first = await renew("a")
