@@ -10,7 +10,7 @@ from bench.notes import Notes
 from bench.shop import EFFECTS
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import sqlite3_transactions
-from postroom.connections.dbapi import SqliteConnection
+from postroom.connections.sqlite import SqliteConnection
 from postroom.consumer import Consumer, Context
 from postroom.events import Committed, Event
 from postroom.relay import Relay

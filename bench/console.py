@@ -20,10 +20,10 @@ from bench.report import Result
 from bench.scale import Scale
 from bench.search import PAYLOAD, PER_KEY, seconds
 from postroom import Postroom, Settings
-from postroom._clock import from_micros, to_micros
+from postroom._internal.clock import from_micros, to_micros
 from postroom.connections import run, run_async
 from postroom.message import Message
-from postroom.operations.causes import cause_id, cause_of
+from postroom.operations.dead.causes import cause_id, cause_of
 from postroom.outcome import Dead
 from postroom.statement import Statement
 from postroom.store import Kept, Store, inbox_route

@@ -25,7 +25,7 @@ from typing import Any, NoReturn
 
 import pytest
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.lab.servers import kafka, mysql, nats, rabbitmq, redis, servicebus
 from postroom.lab.servers.postgresql import PostgresqlServer, installed
 

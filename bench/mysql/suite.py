@@ -13,7 +13,7 @@ from bench.postgresql import memory
 from bench.postgresql import suite as postgresql
 from bench.postgresql.scale import FULL, QUICK, Scale
 from bench.report import Result
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.lab.servers.mysql import any_server
 
 MEASUREMENTS: Mapping[str, Callable[..., Iterator[Result]]] = {

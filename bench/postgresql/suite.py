@@ -27,7 +27,7 @@ from bench.postgresql import (
 from bench.postgresql.ground import Ground, prepared
 from bench.postgresql.scale import FULL, QUICK, Scale
 from bench.report import Result
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.lab.servers.postgresql import any_server
 
 MEASUREMENTS: Mapping[str, Callable[[Ground, Scale], Iterator[Result]]] = {

@@ -2,6 +2,7 @@
 
 from importlib.metadata import version as _version
 
+from postroom import _compat
 from postroom.app import Postroom
 from postroom.consumer import (
     AsyncBatchContext,
@@ -15,16 +16,23 @@ from postroom.consumer import (
 from postroom.desk import Desk
 from postroom.errors import PostroomError
 from postroom.inbox import Inbox
-from postroom.limits import Limits
-from postroom.message import Entry, Message, State, message, upcast
-from postroom.outbox import BoundOutbox, Outbox, SyncBoundOutbox, SyncOutbox
+from postroom.message import Entry, Limits, Message, State, message, upcast
+from postroom.outbox import (
+    BoundOutbox,
+    Outbox,
+    OutboxPort,
+    SyncBoundOutbox,
+    SyncOutbox,
+    SyncOutboxPort,
+)
 from postroom.outboxes import Outboxes, TenantConsumer
-from postroom.port import OutboxPort, SyncOutboxPort
 from postroom.relay import Relay, RelayOptions
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import Route, Routes
 from postroom.settings import Settings
 from postroom.store import Query
+
+_compat.register()
 
 __version__ = _version("postroom")
 

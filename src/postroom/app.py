@@ -12,9 +12,11 @@ from secrets import token_hex
 from types import TracebackType
 from typing import Self
 
-from postroom._arguments import check_arguments
-from postroom._signals import stopped_by_signals
-from postroom._tasks import task_group
+from postroom._internal.arguments import check_arguments
+from postroom._internal.external import unsupported
+from postroom._internal.observers import Observers, Subscribers, naming
+from postroom._internal.signals import stopped_by_signals
+from postroom._internal.tasks import task_group
 from postroom.broker import Broker, Introduced, TopicsIntroduced
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox
@@ -31,11 +33,9 @@ from postroom.doctor import (
 from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.events import Committed, ConsumerPaused, Event, Observer, Stopping, Subscribed, Warned
-from postroom.external import unsupported
 from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
-from postroom.observers import Observers, Subscribers, naming
 from postroom.outbox import Outbox, SyncOutbox, put_count
 from postroom.relay import Relay
 from postroom.retry import Backoff

@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 
-from postroom._arguments import check_arguments
+from postroom._internal.arguments import check_arguments
+from postroom._internal.observers import Observers
 from postroom.errors import SettingsError, StoreError
 from postroom.events import DeskActed, Observer
 from postroom.message import Entry
-from postroom.observers import Observers
 from postroom.store import AuditRecord, AuditWriter, InboxStatus, Query, Retaining, Stats, Store
 
 

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from postroom._clock import span
+from postroom._internal.clock import span
+from postroom._internal.external import Replicating, ReplicationStatus, is_external
 from postroom.broker import (
     Broker,
     Builder,
@@ -42,9 +43,7 @@ from postroom.errors import (
     StoreError,
     StoreUnavailable,
 )
-from postroom.external import Replicating, ReplicationStatus, is_external
-from postroom.limits import Limits
-from postroom.message import State, made_at
+from postroom.message import Limits, State, made_at
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.settings import Retention, Settings
 from postroom.store import InboxStatus, Query, Store, Upgradable, inbox_route

@@ -10,8 +10,8 @@ from contextlib import (
 from functools import partial
 from typing import TypeVar
 
-from postroom._arguments import check_arguments, check_run
-from postroom._clock import SystemClock
+from postroom._internal.arguments import check_arguments, check_run
+from postroom._internal.clock import SystemClock
 from postroom.connections import (
     AsyncConnection,
     SyncConnection,

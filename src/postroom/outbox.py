@@ -7,9 +7,10 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from datetime import datetime
 from functools import lru_cache
-from typing import NamedTuple, Self, Unpack
+from typing import NamedTuple, Protocol, Self, Unpack
 
-from postroom._arguments import check_arguments
+from postroom._internal.arguments import check_arguments
+from postroom._internal.external import Replicating, check_message, unsupported
 from postroom.chain import chained
 from postroom.codecs import PutOptions, check, check_moment, encode_to
 from postroom.connections import (
@@ -21,12 +22,11 @@ from postroom.connections import (
     run_async,
 )
 from postroom.connections.await_check import must_await
-from postroom.connections.clients import async_client, sync_client, unwrapped
+from postroom.connections.clients import async_client, sync_client
+from postroom.connections.detect import unwrapped
 from postroom.connections.tenants import tenant_check
 from postroom.errors import InvalidMessage, NoTransaction, PutRefused, SettingsError
-from postroom.external import Replicating, check_message, unsupported
-from postroom.limits import Limits
-from postroom.message import Message
+from postroom.message import Limits, Message
 from postroom.route import Routes
 from postroom.statement import Statement
 from postroom.store import Addressed, Local, Writer, driver_of
@@ -45,6 +45,30 @@ def put_count(outbox: str | None) -> int:
     """Return a number that changes whenever this process may have written to this outbox."""
     # An outbox without a name may reach any tables through the search path.
     return sum(_puts.copy().values()) if outbox is None else _puts[outbox] + _puts[None]
+
+
+class SyncOutboxPort(Protocol):
+    """Puts events into the current unit of work.
+
+    Satisfied by `SyncOutbox.bind(connection)`, a handler's `Context`,
+    `SessionOutbox.for_session(session)` and `SyncRecordingOutbox`.
+    """
+
+    def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Put the events, in this order; they commit or roll back with the unit of work."""
+        ...
+
+
+class OutboxPort(Protocol):
+    """Puts events into the current unit of work, for async code.
+
+    Satisfied by `Outbox.bind(connection)`, a handler's `AsyncContext`,
+    `SessionOutbox.for_session(async_session)` and `RecordingOutbox`.
+    """
+
+    async def put(self, *events: object, **options: Unpack[PutOptions]) -> tuple[Message, ...]:
+        """Put the events, in this order; they commit or roll back with the unit of work."""
+        ...
 
 
 class SyncOutbox:

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import cast
 
-from postroom._fast_init import draft_of
+from postroom._internal.fast_init import draft_of
 from postroom.message import Entry
 
 

@@ -5,8 +5,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from postroom._arguments import check_fields
-from postroom._clock import check_span
+from postroom._internal.arguments import check_fields
+from postroom._internal.clock import check_span
 from postroom.outcome import Dead, Retry
 
 

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import Literal
 
-from postroom._arguments import check_arguments, check_fields
-from postroom.cloudevents import is_source
+from postroom._internal.arguments import check_arguments, check_fields
+from postroom._internal.cloudevents import is_source
 from postroom.message import Message
 from postroom.retry import RetryPolicy
 from postroom.store import consumer_of, inbox_route

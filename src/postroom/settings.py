@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Any, Literal
 from urllib.parse import quote, unquote
 
-from postroom._arguments import check_fields
-from postroom._clock import check_span
-from postroom._redact import redacted
-from postroom._settings_reader import (
+from postroom._internal.arguments import check_fields
+from postroom._internal.clock import check_span
+from postroom._internal.redact import redacted
+from postroom._internal.settings_reader import (
     COUNT,
     FLAG,
     GRACE,
@@ -33,7 +33,7 @@ from postroom._settings_reader import (
     table_of,
 )
 from postroom.errors import SettingsError
-from postroom.limits import Limits
+from postroom.message import Limits
 from postroom.relay import RelayOptions
 from postroom.retry import RetryPolicy
 from postroom.route import DEFAULT_BROKER, Route, Routes

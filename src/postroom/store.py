@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from types import MappingProxyType
 from typing import Any, Literal, NamedTuple, Protocol, runtime_checkable
 
-from postroom._arguments import check_fields
+from postroom._internal.arguments import check_fields
 from postroom.lane import Lane
 from postroom.message import Entry, Message, State
 from postroom.outcome import Dead, Retry, Settled

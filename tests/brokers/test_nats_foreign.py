@@ -5,7 +5,7 @@ import pytest
 from postroom.brokers.nats import NatsBroker
 from postroom.desk import Desk
 from postroom.operations import Selection
-from postroom.operations.dead_letters import BrokerSource
+from postroom.operations.dead.letters import BrokerSource
 from postroom.stores.memory import MemoryStore
 from tests.brokers.stream import broker, client, message, outcome, receive, topic
 from tests.nats import Ground

@@ -11,7 +11,7 @@ from postroom.brokers.rabbitmq.frames import number_value, short, text_value
 from postroom.desk import Desk
 from postroom.errors import BrokerUnavailable
 from postroom.operations import Selection
-from postroom.operations.dead_letters import BrokerSource
+from postroom.operations.dead.letters import BrokerSource
 from postroom.stores.memory import MemoryStore
 from tests.brokers.rabbit import (
     SOON,

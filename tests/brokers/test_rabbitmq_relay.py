@@ -13,8 +13,7 @@ from pamqp import commands
 
 from postroom import events
 from postroom.brokers.rabbitmq import RabbitmqBroker
-from postroom.limits import Limits
-from postroom.message import Message, State
+from postroom.message import Limits, Message, State
 from postroom.outbox import SyncOutbox
 from postroom.relay import Relay
 from postroom.route import Route, Routes

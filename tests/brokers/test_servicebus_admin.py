@@ -32,9 +32,9 @@ from postroom.errors import (
 )
 from postroom.lab.servers.servicebus import BEARER_TOKEN, ServiceBusServer, installed
 from postroom.lab.servers.servicebus.access import POLICIES
-from postroom.limits import Limits
+from postroom.message import Limits
 from postroom.operations import Operations, Selection
-from postroom.operations.snapshot import monitored_broker
+from postroom.operations.status.snapshot import monitored_broker
 from postroom.settings import Retention
 from tests.servers import missing
 from tests.servicebus import bus_on, publish

@@ -7,7 +7,7 @@ import traceback
 import pytest
 from azure.core.credentials import AccessToken, AzureNamedKeyCredential, AzureSasCredential
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.brokers.servicebus import ServiceBusBroker, credentials
 from postroom.drivers import open_broker
 from postroom.errors import BrokerUnavailable, SettingsError

@@ -19,7 +19,7 @@ import pytest
 
 from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.connections import aiosqlite_transactions, sqlite3_transactions
-from postroom.connections.dbapi import SqliteTransactions
+from postroom.connections.sqlite import SqliteTransactions
 from postroom.message import Message
 from postroom.outbox import SyncOutbox
 from postroom.stores.sqlite import SqliteStore
@@ -179,7 +179,7 @@ def test_a_fork_within_a_transaction_is_told(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The child could only fail, or lose what it commits; the parent goes on."""
-    monkeypatch.setattr("postroom._forks._TIMEOUT", 3600)  # waiting for it would hang
+    monkeypatch.setattr("postroom._internal.forks._TIMEOUT", 3600)  # waiting for it would hang
     begin, other = (sqlite3_transactions(tmp_path / name) for name in ("shop.db", "other.db"))
     insert(begin)
 

@@ -10,8 +10,8 @@ from pymssql import _mssql
 from postroom import Inbox, Message, SyncOutbox
 from postroom.connections import conflict, mssql, mssql_errors, outage, require_transaction, run
 from postroom.connections.at_once import at_once
-from postroom.connections.clients import client_name
 from postroom.connections.commit_guard import guard_transaction
+from postroom.connections.detect import client_name
 from postroom.connections.outages import disk_full, read_only
 from postroom.connections.redaction import error_text
 from postroom.connections.sqlstates import is_transient

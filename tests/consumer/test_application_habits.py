@@ -15,7 +15,7 @@ from opentelemetry.instrumentation.sqlite3 import SQLite3Instrumentor
 from postroom import Message, Outbox, Postroom, Settings, SyncOutbox, events
 from postroom.connections import aiosqlite_transactions
 from postroom.errors import NoTransaction
-from postroom.limits import Limits
+from postroom.message import Limits
 from tests.consumer.conftest import OrderPlaced, billing_on
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing
 from tests.waiting import until

@@ -7,13 +7,13 @@ from datetime import timedelta
 from typing import Any
 
 from postroom import events
+from postroom._internal.observers import Observers
 from postroom.consumer.ack import Acknowledger
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.delivery import StoreFirstWriter
 from postroom.consumer.ordering import ActiveTasks
 from postroom.errors import StoreUnavailable
 from postroom.message import Entry, State
-from postroom.observers import Observers
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Query
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers

@@ -10,9 +10,9 @@ import psycopg
 import pytest
 
 from postroom import Message, Postroom, Settings
+from postroom.cli.debezium_setup import connector, setup_sql, wait_until_published
 from postroom.errors import OperationError
 from postroom.lab.servers import postgresql
-from postroom.operations.debezium import connector, setup_sql, wait_until_published
 from tests import debezium, kafka
 from tests.crash.test_debezium import SERVERS, SETTINGS, Shop
 from tests.servers import missing

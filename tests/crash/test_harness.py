@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from postroom import _forks
+from postroom._internal import forks
 from postroom.connections import sqlite3_transactions
 from postroom.lab import harness, runner
 from postroom.lab.faults.kill_points import KillPoint, Trigger
@@ -30,7 +30,7 @@ def freeze_beside_a_writer(path):
         with sqlite3_transactions(path)() as connection:
             connection.execute("create table written (n)")
             locked.set()
-            wait_until(lambda: _forks._gate._forks)  # the trap waits for this transaction
+            wait_until(lambda: forks._gate.forks)  # the trap waits for this transaction
 
     threading.Thread(target=write).start()
     locked.wait()

@@ -1,6 +1,6 @@
 """Redaction takes any text, and no text around a URL exposes its secrets."""
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 
 SEEDS = [b"nats://u:p@a,nats://t@b?token=a@b;c", b"password='a b", b"://" * 500, b"a=b://c%40d"]
 

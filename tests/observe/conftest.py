@@ -10,8 +10,8 @@ __all__ = ["system"]
 
 @pytest.fixture(autouse=True)
 def _no_reuse(monkeypatch):
-    monkeypatch.setattr("postroom.operations.monitor._REUSE", 0)
-    monkeypatch.setattr("postroom.operations.monitor._INTERVAL", 3600)
+    monkeypatch.setattr("postroom.operations.status.monitor._REUSE", 0)
+    monkeypatch.setattr("postroom.operations.status.monitor._INTERVAL", 3600)
 
 
 @pytest.fixture

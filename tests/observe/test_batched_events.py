@@ -7,13 +7,13 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from postroom import Message, events
+from postroom._internal.observers import Observers, Subscribers, naming
 from postroom.cli.counters import EventCounter
 from postroom.message import Entry, State
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
 from postroom.observe.metrics import BUCKETS, COMMIT_TO_SENT, EventMetrics
 from postroom.observe.prometheus import PrometheusExporter
-from postroom.observers import Observers, Subscribers, naming
 
 MESSAGES = [Message(type="t", payload=b"", id=str(number)) for number in range(5)]
 

@@ -8,7 +8,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from postroom import Message, Postroom, Settings
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from postroom.errors import BrokerUnavailable, InvalidOperation, SettingsError, StoreUnavailable
 from postroom.operations import Monitor
 from postroom.settings import HealthOptions
@@ -120,7 +120,7 @@ async def test_a_slow_reading_is_shared_and_answers_later_requests(system, monke
         return await read()
 
     monkeypatch.setattr(store, "quick_stats", slow)
-    monkeypatch.setattr("postroom.operations.monitor._TIMEOUT", 0.01)
+    monkeypatch.setattr("postroom.operations.status.monitor._TIMEOUT", 0.01)
     async with monitored(system.postroom) as endpoint:
         first, second = await asyncio.gather(endpoint.health(), endpoint.health())
         assert first == second == (503, "unhealthy", ["the database did not answer in 0.01 s"])
@@ -131,7 +131,7 @@ async def test_a_slow_reading_is_shared_and_answers_later_requests(system, monke
             return await endpoint.health() == (200, "healthy", [])
 
         await until(healthy)
-        monkeypatch.setattr("postroom.operations.readings.STALE", 0)
+        monkeypatch.setattr("postroom.operations.status.readings.STALE", 0)
         await until(lambda: not finish.is_set())
         assert (await endpoint.health())[:2] == (503, "unhealthy")
 
@@ -143,7 +143,7 @@ async def test_a_broker_that_fails_leaves_the_other_gauges(system, endpoint, mon
 
     await system.dead()
     monkeypatch.setattr(system.postroom.broker, "queues", never if hangs else refuse)
-    monkeypatch.setattr("postroom.operations.snapshot._TIMEOUT", 0.05 if hangs else 60)
+    monkeypatch.setattr("postroom.operations.status.snapshot._TIMEOUT", 0.05 if hangs else 60)
 
     code, status, reasons = await endpoint.health()
     found = await endpoint.metrics()
@@ -202,7 +202,7 @@ async def test_misuse_is_explained():
 
 
 async def test_without_the_extra_only_the_metrics_are_missing(system, monkeypatch):
-    monkeypatch.setattr("postroom.operations.monitor.find_spec", lambda _: None)
+    monkeypatch.setattr("postroom.operations.status.monitor.find_spec", lambda _: None)
 
     async with monitored(system.postroom) as endpoint:
         code, answer = await probing.probe(endpoint.url, "metrics")
@@ -217,7 +217,7 @@ async def test_a_busy_consumer_database_is_not_down(system, tmp_path, monkeypatc
 
     async with monitored(system.postroom, billing) as endpoint:
         monkeypatch.setattr(billing.store, "quick_stats", never)
-        monkeypatch.setattr("postroom.operations.snapshot._DATABASE_TIMEOUT", 0.01)
+        monkeypatch.setattr("postroom.operations.status.snapshot._DATABASE_TIMEOUT", 0.01)
 
         assert await endpoint.health() == (200, "healthy", [])
         assert (await endpoint.metrics())["database_up{consumer=billing}"] == 1

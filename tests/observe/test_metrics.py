@@ -14,10 +14,10 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from prometheus_client import REGISTRY, CollectorRegistry, Counter
 
 from postroom import Backoff, Message, RetryPolicy
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from postroom.observe.metrics import BUCKETS, METRICS
 from postroom.operations import Monitor, Selection
-from postroom.operations.gauges import MAX_NAMES
+from postroom.operations.status.gauges import MAX_NAMES
 from tests.observe.monitored import Endpoint, consumer_in, monitored, samples
 from tests.operations.system import ACTOR, DAY, recent
 from tests.waiting import until

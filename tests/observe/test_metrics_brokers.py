@@ -25,8 +25,8 @@ def broker(request, tmp_path):
 
 
 async def test_lag_and_dead_letters(broker, tmp_path, monkeypatch):
-    monkeypatch.setattr("postroom.operations.snapshot._TIMEOUT", 60)
-    monkeypatch.setattr("postroom.operations.monitor._TIMEOUT", 60)
+    monkeypatch.setattr("postroom.operations.status.snapshot._TIMEOUT", 60)
+    monkeypatch.setattr("postroom.operations.status.monitor._TIMEOUT", 60)
     kind, made = broker
     group, path = GROUPS[0], tmp_path / "shop.db"
     consumer = consumer_in(path, group)

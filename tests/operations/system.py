@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing, contextmanager
 from datetime import UTC, datetime, timedelta
 
 from postroom import Message
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from postroom.connections import run, sqlite3_transactions
 from postroom.operations import Operations, Selection
 from postroom.outcome import Dead, Retry

@@ -6,7 +6,8 @@ import pytest
 
 from postroom.errors import AmbiguousPosition, ConsumerNotFound, InvalidOperation, MessageNotFound
 from postroom.events import DeskActed
-from postroom.operations import Selection, changes
+from postroom.operations import Selection
+from postroom.operations.changes import change as changes
 from postroom.outcome import Retry
 from postroom.store import Query
 from tests.operations.system import ACTOR, CHANGES, DAY

@@ -75,7 +75,7 @@ async def test_groups_cover_the_outbox_the_inboxes_and_the_brokers(system, monke
 
 
 async def test_the_number_of_groups_is_bounded(system, monkeypatch):
-    monkeypatch.setattr("postroom.operations.dead_groups._MAX_GROUPS", 2)
+    monkeypatch.setattr("postroom.operations.dead.groups._MAX_GROUPS", 2)
     for error in "abca":
         dead(system, error)
 

@@ -5,7 +5,7 @@ from uuid import UUID
 
 import pytest
 
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from postroom.errors import DuplicateRisk, InvalidOperation
 from postroom.operations import Selection
 from postroom.outcome import Dead

@@ -12,7 +12,7 @@ from postroom import Consumer, Message
 from postroom.connections import sqlite3_transactions
 from postroom.errors import InvalidOperation, StoreUnavailable
 from postroom.operations import Selection
-from postroom.operations.causes import CauseCache, cause_of
+from postroom.operations.dead.causes import CauseCache, cause_of
 from postroom.operations.lists import Lists
 from postroom.outcome import Dead
 from postroom.store import Addressed, Kept
@@ -41,7 +41,7 @@ def reads(system, monkeypatch):
         return rows
 
     monkeypatch.setattr(system.postroom.store, "dead_rows", counting)
-    monkeypatch.setattr("postroom.operations.dead_index._READ", 10)
+    monkeypatch.setattr("postroom.operations.dead.index._READ", 10)
     return counts
 
 
@@ -107,7 +107,7 @@ async def test_a_change_in_sql_is_noticed_without_an_audit_record(system, monkey
     await lists.dead()
 
     system.sql("update postroom_outbox set error = 'after', settled_at = settled_at + 1")
-    monkeypatch.setattr("postroom.operations.dead_index._VERIFY_AFTER", 0)
+    monkeypatch.setattr("postroom.operations.dead.index._VERIFY_AFTER", 0)
 
     assert [one.cause for one in (await lists.dead()).groups.groups] == ["after"]
 
@@ -226,7 +226,7 @@ PIECES = (
 
 @pytest.mark.parametrize("templates", [300, pytest.param(50_000, marks=pytest.mark.soak)])
 def test_the_cache_gives_the_causes_of_cause_of(templates, monkeypatch):
-    monkeypatch.setattr("postroom.operations.causes._COMPILE_AT", 3)
+    monkeypatch.setattr("postroom.operations.dead.causes._COMPILE_AT", 3)
     chance = random.Random(1)  # noqa: S311
 
     def uuid():

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from postroom import Backoff, Consumer, Message, Postroom, RetryPolicy, Route, Settings, events, ids
-from postroom.cli.workers import _check_routes
+from postroom.cli.commands.workers import _check_routes
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Result
 from postroom.doctor import implicit_broker

@@ -16,8 +16,8 @@ from postroom.brokers.rabbitmq import frames
 from postroom.connections import sqlite3_transactions
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.operations import Operations, Selection
-from postroom.operations.previews import Outcome
-from postroom.operations.snapshot import Snapshots
+from postroom.operations.changes.model import Outcome
+from postroom.operations.status.snapshot import Snapshots
 from postroom.stores.sqlite import SqliteStore
 from tests import kafka, nats, rabbitmq, servers
 from tests.brokers import rabbit, streams
@@ -149,7 +149,7 @@ async def test_a_timeline_reads_no_dead_letters_that_cannot_have_the_message(sys
     write(system, system.postroom.store.mark("billing", handled))
     broker = system.postroom.broker
     monkeypatch.setattr(broker, "name", "unknown")
-    monkeypatch.setattr("postroom.operations.evidence.DeadLetterLookup", UnknownBroker)
+    monkeypatch.setattr("postroom.operations.timeline.evidence.DeadLetterLookup", UnknownBroker)
     operations = Operations(system.postroom, passive=True)
 
     found = [(await operations.timeline(one)).warnings for one in (unsent, handled, sent)]

@@ -10,11 +10,11 @@ from uuid import uuid4
 import pytest
 
 from postroom import Message, Postroom
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from postroom.errors import DuplicateRisk, InvalidOperation, StoreUnavailable
 from postroom.message import State
 from postroom.operations import Operations, Selection
-from postroom.operations.previews import Outcome
+from postroom.operations.changes.model import Outcome
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept, Query
 from tests.operations.system import ACTOR, DAY
@@ -336,7 +336,7 @@ async def test_a_damaged_or_foreign_token_is_refused(system):
 
 
 async def test_a_preview_is_cut_to_fit_into_a_token(system, monkeypatch):
-    monkeypatch.setattr("postroom.operations.tokens.MAX_TOKEN", 1000)
+    monkeypatch.setattr("postroom.operations.changes.token.MAX_TOKEN", 1000)
     keep(system, Dead("broken", blocks=False), 100)
 
     preview = await system.operations.preview("replay")

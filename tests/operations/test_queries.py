@@ -8,7 +8,7 @@ from postroom import Consumer, Message, Postroom, State
 from postroom.connections import sqlite3_transactions
 from postroom.errors import BrokerUnavailable, MessageNotFound, StoreUnavailable
 from postroom.operations import Operations, Selection
-from postroom.operations.draining import outbox_empty
+from postroom.operations.status.draining import outbox_empty
 from postroom.outcome import Dead
 from postroom.store import Kept
 from postroom.stores.sqlite import SqliteStore

@@ -6,8 +6,8 @@ from datetime import UTC, datetime
 import pytest
 
 from postroom import Consumer
-from postroom._clock import to_micros
-from postroom.operations.checks import run_checks
+from postroom._internal.clock import to_micros
+from postroom.operations.status.checks import run_checks
 from tests.operations.system import DAY
 
 

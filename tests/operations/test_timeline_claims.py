@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from postroom.errors import InvalidOperation, StoreError
 from postroom.operations import Selection
 from postroom.outcome import Dead

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import httpx
 import pytest
 
-from postroom.cli import console
+from postroom.cli.commands import console
 
 TOKEN = "t" * 32
 

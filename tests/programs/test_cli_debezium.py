@@ -13,7 +13,7 @@ from postroom.brokers.kafka.mapping import message_of, record_of
 from postroom.errors import InvalidMessage, PutRefused, SettingsError
 from postroom.observe import metrics
 from postroom.operations import Operations
-from postroom.operations.gauges import gauges_of
+from postroom.operations.status.gauges import gauges_of
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.recording import SyncRecordingOutbox

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from postroom.cli.output import build_table
-from postroom.operations import changes
+from postroom.operations.changes import change as changes
 from tests.programs.shop import Shop
 
 # dead

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from postroom.cli.lab_run import PLANTS
+from postroom.cli.commands.lab_run import PLANTS
 
 SCRIPT = """
 import sys

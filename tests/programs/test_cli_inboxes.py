@@ -10,7 +10,7 @@ from textwrap import dedent
 import pytest
 
 from postroom.message import Message
-from postroom.operations import changes
+from postroom.operations.changes import change as changes
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept
 from tests.programs.shop import Shop

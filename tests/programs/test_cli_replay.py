@@ -11,12 +11,12 @@ from importlib import import_module
 import pytest
 
 from postroom import Message, Postroom
-from postroom.cli import replay_view
 from postroom.cli.filters import parse_rate
+from postroom.cli.views import replay as replay_view
 from postroom.connections import run
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.operations import Change, api
-from postroom.operations.replay_outcomes import RowWatcher
+from postroom.operations.changes.replay_outcomes import RowWatcher
 from postroom.outcome import Dead
 from postroom.store import Kept
 
@@ -230,7 +230,7 @@ def test_watch_needs_no_value(shop, monkeypatch, args, seconds):
     async def watch(_context, consumers, **options):
         seen.append((len(consumers), options["seconds"]))
 
-    monkeypatch.setattr("postroom.cli.status.watch_status", watch)
+    monkeypatch.setattr("postroom.cli.commands.status.watch_status", watch)
 
     assert shop.cli("status", *args).code == 0
     assert seen == [("mailer:consumer" in args, seconds)]

@@ -216,10 +216,10 @@ def test_two_signals_at_once_are_one(shop: Shop) -> None:
 
 AGAIN = dedent("""
     import asyncio, signal, sys, threading
-    from postroom import _signals
+    from postroom._internal import signals
     from postroom.cli import runtime
 
-    kind, _signals._DUPLICATE_WINDOW = signal.Signals[sys.argv[1]], float(sys.argv[2])
+    kind, signals._DUPLICATE_WINDOW = signal.Signals[sys.argv[1]], float(sys.argv[2])
 
     async def main() -> None:
         stop, release = asyncio.Event(), threading.Event()

@@ -8,7 +8,7 @@ import pytest
 import typer.main
 
 import postroom
-from postroom._settings_reader import dotted_keys
+from postroom._internal.settings_reader import dotted_keys
 from postroom.cli.exit_codes import MEANINGS
 from postroom.cli.main import app
 from postroom.codecs import PutOptions

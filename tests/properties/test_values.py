@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom._clock import from_micros, to_micros
+from postroom._internal.clock import from_micros, to_micros
 from postroom.message import NO_HEADERS, Entry, Message, State, message, message_type
 from postroom.store import Addressed, Query
 from postroom.stores.memory import MemoryStore

@@ -10,7 +10,7 @@ from typing import Any
 
 import asyncpg
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
 from postroom.connections.paramstyle import bind
 from postroom.lane import Lane
 from postroom.message import Entry, Message

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
 from postroom.statement import Statement
 from postroom.store import Store
 from postroom.stores.memory import MemoryStore

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from postroom.message import State
 from postroom.store import Query
 from postroom.testing.conformance.stage import dead, message, retry, sent

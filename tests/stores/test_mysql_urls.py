@@ -2,7 +2,7 @@
 
 import pytest
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.drivers import open_store
 from postroom.errors import SettingsError
 from postroom.stores.mysql.url import parse

@@ -10,7 +10,7 @@ from asyncmy.constants.CLIENT import FOUND_ROWS
 from postroom.connections.redaction import error_text
 from postroom.lane import lane_of
 from postroom.message import Message, State
-from postroom.operations.causes import cause_of
+from postroom.operations.dead.causes import cause_of
 from postroom.store import Kept, Query
 from postroom.stores.mysql import MysqlStore
 from postroom.testing.conformance.stage import ALL, dead, message

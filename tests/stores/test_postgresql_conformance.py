@@ -9,7 +9,7 @@ from uuid import uuid4
 import asyncpg
 import pytest
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
 from postroom.store import Store
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.testing.conformance.stage import Run

@@ -12,10 +12,10 @@ import pytest
 from psycopg2.extras import LogicalReplicationConnection
 
 from postroom import Message, Route, Routes, SyncOutbox
+from postroom._internal.external import RESTORED
+from postroom.cli.debezium_setup import connector, setup_sql, wait_until_published
 from postroom.errors import OperationError
-from postroom.external import RESTORED
 from postroom.lab.servers import postgresql
-from postroom.operations.debezium import connector, setup_sql, wait_until_published
 from postroom.stores.postgresql import PostgresqlStore
 from tests.servers import Server, needed
 from tests.waiting import until

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from tests.stores.explaining import Seen, buffers, seen
 from tests.stores.postgresql import SECOND, Ground, exhausted, lease, message, run, unhurried
 

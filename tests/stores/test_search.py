@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from postroom._clock import from_micros
+from postroom._internal.clock import from_micros
 from postroom.drivers import open_store
 from postroom.errors import SchemaMismatch
 from postroom.message import State

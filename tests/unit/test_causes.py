@@ -2,7 +2,7 @@
 
 import pytest
 
-from postroom.operations.causes import cause_id, cause_of
+from postroom.operations.dead.causes import cause_id, cause_of
 
 
 @pytest.mark.parametrize(

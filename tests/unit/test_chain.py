@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from postroom import Message
+from postroom._internal.cloudevents import event_of
 from postroom.chain import caused_by, chained
-from postroom.cloudevents import event_of
 
 PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 OTHER = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"

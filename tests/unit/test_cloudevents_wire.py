@@ -4,12 +4,12 @@ from typing import Any
 
 import pytest
 
+from postroom._internal.cloudevents import event_of
 from postroom.brokers.kafka import mapping as kafka
 from postroom.brokers.nats import mapping as nats
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq import mapping as rabbitmq
 from postroom.brokers.redis import mapping as redis
-from postroom.cloudevents import event_of
 from postroom.errors import SettingsError
 from postroom.message import Message
 from postroom.route import Route

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from postroom import _commit_poller
-from postroom._commit_poller import CommitPoller
+from postroom._internal import commit_poller
+from postroom._internal.commit_poller import CommitPoller
 
 needs_inotify = pytest.mark.skipif(sys.platform != "linux", reason="inotify is Linux's own")
 
@@ -42,9 +42,9 @@ class SimulatedTime:
 @pytest.fixture(autouse=True)
 def _simulated_time(monkeypatch):
     clock = SimulatedTime()
-    monkeypatch.setattr(_commit_poller, "time", clock)
+    monkeypatch.setattr(commit_poller, "time", clock)
     monkeypatch.setattr(
-        _commit_poller, "select", SimpleNamespace(poll=clock.poller, POLLIN=select.POLLIN)
+        commit_poller, "select", SimpleNamespace(poll=clock.poller, POLLIN=select.POLLIN)
     )
 
 
@@ -66,8 +66,8 @@ def database(tmp_path: Path) -> Iterator[sqlite3.Connection]:
 
 def _waits(poller: CommitPoller, seconds: float) -> int:
     """Return how often it was time to ask."""
-    count, until = 0, _commit_poller.time.monotonic() + seconds
-    while _commit_poller.time.monotonic() < until:
+    count, until = 0, commit_poller.time.monotonic() + seconds
+    while commit_poller.time.monotonic() < until:
         poller.wait()
         count += 1
     return count
@@ -102,8 +102,8 @@ def test_a_wait_is_ended(
     by: str,
 ) -> None:
     _learn(poller, database, tmp_path / "shop.db")
-    monkeypatch.setattr(_commit_poller, "_LONG_INTERVAL", 3600.0)
-    monkeypatch.setattr(_commit_poller, "select", select)
+    monkeypatch.setattr(commit_poller, "_LONG_INTERVAL", 3600.0)
+    monkeypatch.setattr(commit_poller, "select", select)
     path = tmp_path / "shop.db"
     timer = threading.Timer(0.1, poller.interrupt if by == "a ring" else lambda: _insert(path))
     timer.start()
@@ -124,7 +124,7 @@ def test_a_commit_that_came_unannounced_makes_it_ask_often_again(
 def test_without_inotify_it_asks_often(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, database: sqlite3.Connection
 ) -> None:
-    monkeypatch.setattr(_commit_poller, "_libc", object())
+    monkeypatch.setattr(commit_poller, "_libc", object())
     poller = CommitPoller()
     poller.follow(tmp_path / "shop.db")
     database.execute("insert into orders values (1)")

@@ -9,7 +9,7 @@ from textwrap import dedent
 
 import pytest
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.drivers import open_broker, open_store, store_of
 from postroom.errors import SettingsError
 from postroom.message import Message

@@ -2,7 +2,7 @@ from dataclasses import FrozenInstanceError, fields
 
 import pytest
 
-from postroom._fast_init import draft_of
+from postroom._internal.fast_init import draft_of
 from postroom.message import Entry, Message
 from postroom.outcome import Settled, sent
 from postroom.stores.rows import entry_of

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.rabbitmq.url import parse
 from postroom.drivers import open_broker

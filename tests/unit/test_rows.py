@@ -3,7 +3,7 @@
 from dataclasses import fields
 from datetime import timedelta
 
-from postroom._clock import from_micros
+from postroom._internal.clock import from_micros
 from postroom.message import Entry, Message, State
 from postroom.stores.rows import entry_of
 

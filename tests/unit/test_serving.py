@@ -86,11 +86,12 @@ async def test_serve_gives_the_signals_back_where_none_came(settings: Settings) 
 
 SERVING = dedent("""
     import asyncio, signal, sys
-    from postroom import _signals, events
+    from postroom._internal import signals
+    from postroom import events
     from postroom.app import Postroom
     from postroom.settings import Settings
 
-    _signals._DUPLICATE_WINDOW = float(sys.argv[1])
+    signals._DUPLICATE_WINDOW = float(sys.argv[1])
 
     def interrupt(event: events.Event) -> None:
         if isinstance(event, events.RelayStarted):

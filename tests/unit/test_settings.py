@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from postroom.brokers.sqlite import EmbeddedBroker
-from postroom.cli.template import template
+from postroom.cli.views.template import template
 from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError
 from postroom.relay import RelayOptions

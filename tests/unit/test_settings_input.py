@@ -5,8 +5,8 @@ from datetime import timedelta
 
 import pytest
 
-from postroom._settings_reader import duration, size
-from postroom.cli.template import template
+from postroom._internal.settings_reader import duration, size
+from postroom.cli.views.template import template
 from postroom.errors import SettingsError
 from postroom.settings import Settings
 from tests.unit.settings_file import HUSH, load, refusal

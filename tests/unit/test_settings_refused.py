@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from postroom._clock import LONGEST
+from postroom._internal.clock import LONGEST
 from postroom.errors import SettingsError
 from postroom.retry import Backoff
 from postroom.settings import Retention, Settings, redacted

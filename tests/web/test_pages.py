@@ -8,10 +8,11 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from postroom import Message, Postroom, Settings
+from postroom._internal.payloads import Payload
 from postroom.connections import run
 from postroom.errors import StoreUnavailable
-from postroom.operations import Selection, history, snapshot
-from postroom.operations.payloads import Payload
+from postroom.operations import Selection
+from postroom.operations.status import history, snapshot
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept
 from postroom.web import charts

@@ -7,7 +7,7 @@ import pytest
 from postroom import Message
 from postroom.brokers.rabbitmq import frames
 from postroom.operations import Operations
-from postroom.operations.totals import ages
+from postroom.operations.status.totals import ages
 from postroom.web.pages import actions
 from tests import rabbitmq
 from tests.brokers import rabbit

@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import timedelta
 from typing import Any, Generic, Protocol, TypeVar
 
-from postroom._clock import LONGEST_TIMEOUT, check_span
+from postroom._internal.clock import LONGEST_TIMEOUT, check_span
 from postroom.broker import DeadLetter
 from postroom.errors import BrokerUnavailable
 

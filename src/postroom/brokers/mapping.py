@@ -3,7 +3,7 @@
 import re
 from datetime import datetime
 
-from postroom._clock import nearest_moment
+from postroom._internal.clock import nearest_moment
 from postroom.chain import OUTBOX
 from postroom.errors import RefusedForGood
 from postroom.message import Message

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Generic, TypeVar
 
-from postroom._clock import SystemClock
+from postroom._internal.clock import SystemClock
 from postroom.brokers.client import StorageFull
 from postroom.brokers.membership import Member, MemberStore, assignment, encode
 from postroom.brokers.partitions import fair_share

@@ -9,7 +9,7 @@ import typer
 
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import echo, eprint, err, out, print_json, print_notices
-from postroom.cli.replay_view import print_forecast, progress_counts, progress_document
+from postroom.cli.views.replay import print_forecast, progress_counts, progress_document
 from postroom.errors import StoreError
 from postroom.operations import Change, ConsumerForecast, ReplayProgress
 from postroom.operations.notices import counted

@@ -7,10 +7,11 @@ from typing import Annotated
 
 import typer
 
+from postroom._internal import times
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import format_time
 from postroom.errors import InvalidOperation
-from postroom.operations import Selection, times
+from postroom.operations import Selection
 from postroom.settings import duration
 
 _MAX_LIMIT = 2**31 - 1

@@ -7,12 +7,12 @@ from typing import Any
 import typer
 from typer.core import TyperGroup
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.output import eprint
 from postroom.cli.runtime import GlobalOptions
 from postroom.errors import OperationError, PostroomError, StoreUnavailable
-from postroom.operations.checks import fix_for
+from postroom.operations.status.checks import fix_for
 
 _WITH_VALUE = ("--config", "--outbox")
 _FLAGS = ("--debug",)

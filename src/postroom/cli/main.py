@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from postroom.cli import (
+from postroom.cli.commands import (
     audit,
     console,
     dead,

@@ -12,13 +12,13 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from postroom._clock import span
-from postroom.external import error_of
+from postroom._internal.clock import span
+from postroom._internal.external import error_of
+from postroom._internal.payloads import MAX_INDENTED, Payload
 from postroom.message import Entry, Message
 from postroom.operations import Notice
 from postroom.operations.notices import with_outbox_option
-from postroom.operations.payloads import MAX_INDENTED, Payload
-from postroom.operations.steps import place_of as place_of  # noqa: PLC0414 - re-exported
+from postroom.operations.timeline.steps import place_of as place_of  # noqa: PLC0414 - re-exported
 
 _UNLIMITED_WIDTH = 100_000
 """The width when the output is not a terminal, so that piped lines are not wrapped."""

@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from postroom._tasks import task_group
+from postroom._internal.tasks import task_group
 from postroom.cli.counters import EventCounter
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.filters import parse_duration
 from postroom.errors import StoreError
-from postroom.operations.draining import POLL_INTERVAL, Empty
+from postroom.operations.status.draining import POLL_INTERVAL, Empty
 
 Runner = Callable[[asyncio.Event], Awaitable[None]]
 

@@ -18,7 +18,7 @@ from typing import Annotated, TypeVar
 
 import typer
 
-from postroom import _signals
+from postroom._internal import signals
 from postroom.app import Postroom
 from postroom.cli.confirmation import confirm
 from postroom.cli.event_loop import LoopFactory
@@ -32,7 +32,7 @@ from postroom.errors import SchemaMismatch, SettingsError
 from postroom.events import Event, Observer
 from postroom.observe.logs import LogObserver, handler
 from postroom.operations.members import AnyConsumer
-from postroom.operations.monitor import Monitor, configured_meter_provider
+from postroom.operations.status.monitor import Monitor, configured_meter_provider
 from postroom.outboxes import Outboxes
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import Settings
@@ -248,7 +248,7 @@ def stopped_by_signals(
         if postroom is not None:
             postroom.stopping()
 
-    with _signals.stopped_by_signals(stop, notify, kill_on_repeat=True):
+    with signals.stopped_by_signals(stop, notify, kill_on_repeat=True):
         yield
 
 

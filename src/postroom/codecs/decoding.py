@@ -4,6 +4,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, TypeVar, cast
 
+from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import (
     MAX_DECOMPRESSED,
     candidates,
@@ -12,7 +13,7 @@ from postroom.codecs.foreign import (
     without_rounding,
 )
 from postroom.codecs.revisions import known_revision, revision_of, upcast_payload
-from postroom.codecs.serializers import JSON_ERRORS, reader
+from postroom.codecs.serializers import reader
 from postroom.errors import Undecodable, UnknownType
 from postroom.message import Message
 

@@ -8,7 +8,7 @@ from types import MappingProxyType
 from typing import Any, TypedDict, Unpack, cast
 from uuid import UUID
 
-from postroom._fast_init import draft_of
+from postroom._internal.fast_init import draft_of
 from postroom.codecs.revisions import REVISION
 from postroom.codecs.roundtrip import payload_of
 from postroom.codecs.validation import check_fields

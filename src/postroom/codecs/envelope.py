@@ -7,7 +7,8 @@ from dataclasses import replace
 
 import msgspec
 
-from postroom.cloudevents import understood
+from postroom._internal.cloudevents import understood
+from postroom.codecs.errors import JSON_ERRORS
 from postroom.codecs.foreign import (
     CHARSET,
     CONTENT_ENCODING,
@@ -16,7 +17,6 @@ from postroom.codecs.foreign import (
     media_type,
     plain_json,
 )
-from postroom.codecs.serializers import JSON_ERRORS
 from postroom.message import Message
 
 ENVELOPE = "application/cloudevents+json"

@@ -10,9 +10,8 @@ from typing import Any
 import msgspec
 from msgspec import inspect as types
 
-from postroom.codecs.serializers import JSON_ERRORS
-from postroom.limits import Limits
-from postroom.message import Message
+from postroom.codecs.errors import JSON_ERRORS
+from postroom.message import Limits, Message
 
 MAX_DECOMPRESSED = Limits().max_payload_bytes
 CONTENT_ENCODING = "content-encoding"

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from postroom.codecs.serializers import JSON_ERRORS
+from postroom.codecs.errors import JSON_ERRORS
 
 _Schema = Mapping[str, Any]
 

@@ -10,7 +10,8 @@ from uuid import UUID
 
 import msgspec
 
-from postroom.codecs.serializers import JSON_ERRORS, plain, reader, to_json, writer
+from postroom.codecs.errors import JSON_ERRORS
+from postroom.codecs.serializers import plain, reader, to_json, writer
 from postroom.errors import InvalidMessage
 
 

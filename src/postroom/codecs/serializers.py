@@ -8,9 +8,6 @@ from typing import Any
 
 import msgspec
 
-JSON_ERRORS = (msgspec.MsgspecError, TypeError, ValueError, OverflowError, RecursionError)
-"""The exceptions raised for a value that cannot be encoded or bytes that cannot be decoded."""
-
 _MICROSECOND = timedelta(microseconds=1)
 _COPIERS: dict[type, Callable[[Any, Any], object]] = {
     str: lambda cls, value: cls(str.__str__(value)),

@@ -5,15 +5,9 @@ from typing import Protocol
 
 from postroom.connections.aiosqlite import AsyncSqliteConnection, aiosqlite_transactions
 from postroom.connections.asyncpg import AsyncpgConnection, asyncpg_transactions
-from postroom.connections.clients import (
-    OwnTransaction,
-    async_client,
-    require_database,
-    sync_client,
-    unwrapped,
-)
+from postroom.connections.clients import OwnTransaction, async_client, require_database, sync_client
 from postroom.connections.conflicts import persistently, persistently_async
-from postroom.connections.dbapi import SqliteConnection, sqlite3_transactions
+from postroom.connections.detect import unwrapped
 from postroom.connections.django import DjangoConnection, django_transactions
 from postroom.connections.mssql import PymssqlConnection, PyodbcConnection
 from postroom.connections.mysql import AsyncMysqlConnection, MysqlConnection
@@ -25,6 +19,7 @@ from postroom.connections.psycopg import (
     psycopg_transactions,
 )
 from postroom.connections.psycopg2 import Psycopg2Connection, psycopg2_transactions
+from postroom.connections.sqlite import SqliteConnection, sqlite3_transactions
 from postroom.statement import Statement
 
 __all__ = [

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakKeyDictionary
 
-from postroom._forks import Forkable, check
-from postroom.connections.dbapi import BATCH, BEGIN, CLOSED, NOT_BEGUN, Cursor
+from postroom._internal.forks import Forkable, check
+from postroom.connections.sqlite import BATCH, BEGIN, CLOSED, NOT_BEGUN, Cursor
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 

@@ -7,9 +7,9 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakKeyDictionary
 
-from postroom.connections.dbapi import CLOSED
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
+from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.statement import Statement
 

@@ -1,4 +1,4 @@
-"""Identify a connection's client library, and select the functions that run statements on it.
+"""Select the functions that run statements on a connection.
 
 A client library is imported only when one of its connections is first used.
 """
@@ -6,14 +6,13 @@ A client library is imported only when one of its connections is first used.
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from functools import cache
-from typing import Any, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, NamedTuple, Protocol
 
 from postroom.connections.at_once import AtOnce, Awaited
+from postroom.connections.detect import client_name
 from postroom.connections.savepoints import savepoint
 from postroom.errors import NoTransaction, PutRefused
 from postroom.statement import Statement
-
-T = TypeVar("T")
 
 
 class OwnTransaction(Protocol):
@@ -120,9 +119,9 @@ class AsyncClient(NamedTuple):
 
 
 def _sqlite3(_cls: type) -> SyncClient:
-    from postroom.connections import dbapi
+    from postroom.connections import sqlite
 
-    return SyncClient(dbapi.run, dbapi.require, database=_sqlite)
+    return SyncClient(sqlite.run, sqlite.require, database=_sqlite)
 
 
 def _aiosqlite(_cls: type) -> AsyncClient:
@@ -223,33 +222,24 @@ def _django(_cls: type) -> SyncClient:
     )
 
 
-class _Library(NamedTuple):
-    """How to recognize the connections of a client library, and how to load its client."""
-
-    package: str
-    attributes: str
-    """Attributes, separated by spaces, that its connections have but its pools do not all have."""
-    load: Callable[[type], SyncClient | AsyncClient]
-
-
-_CLIENTS = {
-    "sqlalchemy.ext.asyncio": _Library("sqlalchemy.ext.asyncio", "begin_nested", _sqlalchemy_async),
-    "sqlalchemy": _Library("sqlalchemy", "begin_nested", _sqlalchemy),
-    "django": _Library("django.db", "on_commit", _django),
-    "sqlite3": _Library("sqlite3", "in_transaction", _sqlite3),
-    "aiosqlite": _Library("aiosqlite", "in_transaction", _aiosqlite),
-    "asyncpg": _Library("asyncpg", "is_in_transaction", _asyncpg),
-    "psycopg, awaited": _Library("psycopg", "transaction __aenter__", _psycopg_async),
-    "psycopg": _Library("psycopg", "transaction", _psycopg),
-    "psycopg2": _Library("psycopg2", "get_transaction_status", _psycopg2),
-    "pymysql": _Library("pymysql", "get_autocommit", _mysql_sync),
-    "mysqlclient": _Library("MySQLdb", "get_autocommit", _mysql_sync),
-    "asyncmy": _Library("asyncmy", "get_autocommit", _mysql_async),
-    "aiomysql": _Library("aiomysql", "get_autocommit", _mysql_async),
-    "pymssql": _Library("pymssql", "autocommit_state", _mssql_sync),
-    "pyodbc": _Library("pyodbc", "getinfo", _mssql_sync),
+_LOADERS: dict[str, Callable[[type], SyncClient | AsyncClient]] = {
+    "sqlalchemy.ext.asyncio": _sqlalchemy_async,
+    "sqlalchemy": _sqlalchemy,
+    "django": _django,
+    "sqlite3": _sqlite3,
+    "aiosqlite": _aiosqlite,
+    "asyncpg": _asyncpg,
+    "psycopg, awaited": _psycopg_async,
+    "psycopg": _psycopg,
+    "psycopg2": _psycopg2,
+    "pymysql": _mysql_sync,
+    "mysqlclient": _mysql_sync,
+    "asyncmy": _mysql_async,
+    "aiomysql": _mysql_async,
+    "pymssql": _mssql_sync,
+    "pyodbc": _mssql_sync,
 }
-"""The supported clients by name; a class belongs to the first that matches."""
+"""By `client_name`."""
 
 
 def _client(cls: type) -> SyncClient | AsyncClient:
@@ -258,7 +248,7 @@ def _client(cls: type) -> SyncClient | AsyncClient:
         return SyncClient(_run_own, _require_own, _savepoint_own)
     if not name:
         raise _unsupported(cls)
-    return _CLIENTS[name].load(cls)
+    return _LOADERS[name](cls)
 
 
 @cache
@@ -305,41 +295,6 @@ def require_database(client: SyncClient | AsyncClient, connection: object, store
             f"{_DATABASES[store]}: connect to the database of the store, or point the store "
             "(`store` in postroom.toml, or POSTROOM_STORE) at the connection's database"
         )
-
-
-def unwrapped(connection: T) -> T:
-    """Return the connection behind transparent proxies, such as those of tracing libraries."""
-    inner: Any = connection
-    for _ in range(_MAX_PROXIES):
-        cls: type = type(inner)
-        if client_name(cls):
-            return cast("T", inner)
-        inner = _target(inner)
-    return connection
-
-
-_MAX_PROXIES = 8
-_METHODS = ("rollback", "commit", "begin_nested", "is_in_transaction", "interrupt", "fileno")
-
-
-def _target(proxy: object) -> object:
-    """Return a proxy's `__wrapped__`, or else the owner of a method that it forwards."""
-    if (wrapped := getattr(proxy, "__wrapped__", None)) is not None:
-        return wrapped
-    owners = (getattr(getattr(proxy, name, None), "__self__", proxy) for name in _METHODS)
-    return next((owner for owner in owners if owner is not proxy), None)
-
-
-@cache
-def client_name(cls: type) -> str:
-    """Return which client library a connection's class, or a base of it, comes from."""
-    modules = [f"{base.__module__}." for base in cls.__mro__]
-    for name, (package, attributes, _) in _CLIENTS.items():
-        inherits = any(module.startswith(f"{package}.") for module in modules)
-        if inherits and all(hasattr(cls, one) for one in attributes.split()):
-            return name
-    own = hasattr(cls, "in_transaction") and hasattr(cls, "execute")
-    return "own" if own and not hasattr(cls, "executemany") else ""
 
 
 def _unsupported(cls: type) -> PutRefused:

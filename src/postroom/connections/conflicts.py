@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from datetime import timedelta
 from typing import TypeVar
 
-from postroom._clock import Clock, SystemClock
+from postroom._internal.clock import Clock, SystemClock
 from postroom.connections.outages import conflict
 from postroom.retry import Backoff
 

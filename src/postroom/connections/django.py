@@ -13,11 +13,11 @@ from typing import Any, Protocol
 
 from postroom.connections import mysql, mysql_errors, psycopg, psycopg2
 from postroom.connections.at_once import at_once
-from postroom.connections.clients import unwrapped
-from postroom.connections.dbapi import CLOSED, WriterQueue, releasing
+from postroom.connections.detect import unwrapped
 from postroom.connections.outages import ROLLED_BACK, FailedTransaction, read_only
 from postroom.connections.paramstyle import bind, positional
 from postroom.connections.redaction import redact_error
+from postroom.connections.sqlite import CLOSED, WriterQueue, releasing
 from postroom.connections.steps import Result, Steps
 from postroom.errors import NoTransaction, PutRefused, SettingsError, StoreUnavailable
 from postroom.statement import Row, Statement

@@ -13,9 +13,10 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from postroom.connections import mysql
-from postroom.connections.clients import client_name, sync_client, unwrapped
-from postroom.connections.dbapi import release_writer_lock
+from postroom.connections.clients import sync_client
+from postroom.connections.detect import client_name, unwrapped
 from postroom.connections.outages import read_only
+from postroom.connections.sqlite import release_writer_lock
 from postroom.connections.transaction import JoinedTransaction
 from postroom.statement import Statement
 

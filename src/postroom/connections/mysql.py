@@ -8,9 +8,9 @@ from typing import Any, Protocol
 
 from postroom.connections import mysql_errors
 from postroom.connections.at_once import at_once
-from postroom.connections.dbapi import CLOSED
 from postroom.connections.outages import ROLLED_BACK, FailedTransaction, mysql_number
 from postroom.connections.paramstyle import positional
+from postroom.connections.sqlite import CLOSED
 from postroom.connections.steps import Execute, Result, SavepointSql, Steps
 from postroom.errors import NoTransaction, PutRefused
 from postroom.statement import Row, Statement

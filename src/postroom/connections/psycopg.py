@@ -9,9 +9,9 @@ from contextlib import (
 )
 from typing import Any, Protocol, TypeVar, cast, overload
 
-from postroom.connections.dbapi import CLOSED
 from postroom.connections.outages import FAILED, FailedTransaction
 from postroom.connections.paramstyle import bind
+from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction, StoreUnavailable
 from postroom.statement import Statement
 

@@ -4,10 +4,10 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
 
-from postroom.connections.dbapi import CLOSED
 from postroom.connections.outages import FAILED, FailedTransaction, read_only
 from postroom.connections.paramstyle import bind
 from postroom.connections.psycopg import IN_ERROR, IN_TRANSACTION, UNKNOWN
+from postroom.connections.sqlite import CLOSED
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 

@@ -11,7 +11,7 @@ from sqlalchemy.exc import DBAPIError
 
 from postroom.connections import mssql, mysql
 from postroom.connections.at_once import at_once
-from postroom.connections.clients import unwrapped
+from postroom.connections.detect import unwrapped
 from postroom.connections.outages import ROLLED_BACK, FailedTransaction, rolled_back
 from postroom.connections.paramstyle import positional
 from postroom.connections.sqlalchemy_sessions import INTERNAL

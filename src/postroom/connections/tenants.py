@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qs, unquote, urlsplit
 from weakref import WeakKeyDictionary
 
-from postroom.connections.clients import client_name, unwrapped
+from postroom.connections.detect import client_name, unwrapped
 
 _log = logging.getLogger("postroom.outbox")
 

@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from functools import partial
 
 from postroom import events
+from postroom._internal.observers import Observers
 from postroom.connections import outage, persistently_async
 from postroom.connections.outages import (
     caused_by_data,
@@ -32,7 +33,6 @@ from postroom.consumer.result import AttemptOutcome, Failed, Locked, Result, Una
 from postroom.consumer.versions import VersionGapError, VersionTracker
 from postroom.errors import SettingsError, printable
 from postroom.message import Message
-from postroom.observers import Observers
 from postroom.tracing import ProcessSpan, tracer
 
 

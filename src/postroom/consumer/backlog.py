@@ -10,6 +10,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from postroom import events
+from postroom._internal.observers import Observers
 from postroom.consumer.attempt import AttemptRunner
 from postroom.consumer.catch_up import CatchUp
 from postroom.consumer.database import ConsumerDatabase
@@ -28,7 +29,6 @@ from postroom.errors import (
 )
 from postroom.events import Event, Observer
 from postroom.message import State
-from postroom.observers import Observers
 from postroom.outcome import Retry
 from postroom.relay import Relay, RelayOptions
 from postroom.store import Query, Store, inbox_route

@@ -5,7 +5,8 @@ from collections.abc import Iterator
 from datetime import timedelta
 from itertools import combinations
 
-from postroom._cache import BoundedCache
+from postroom._internal.cache import BoundedCache
+from postroom._internal.observers import Observers
 from postroom.broker import Subscriber
 from postroom.connections import outage
 from postroom.connections.outages import caused_by_server
@@ -20,7 +21,6 @@ from postroom.consumer.options import ConsumerOptions
 from postroom.diagnostics import Problem, SubscriptionChecker
 from postroom.errors import StoreUnavailable
 from postroom.message import Message
-from postroom.observers import Observers
 from postroom.route import Routes
 from postroom.statement import Statement
 from postroom.store import Local, Located, Query, SnapshotCheck, Store, driver_of

@@ -4,7 +4,8 @@ import asyncio
 from contextlib import nullcontext
 
 from postroom import events
-from postroom._tasks import task_group
+from postroom._internal.observers import Observers
+from postroom._internal.tasks import task_group
 from postroom.broker import Delivery, Subscriber
 from postroom.consumer.ack import Acknowledger
 from postroom.consumer.attempt import AttemptRunner
@@ -19,7 +20,6 @@ from postroom.consumer.ordering import ActiveTasks
 from postroom.consumer.result import Result
 from postroom.consumer.subscription import Subscription
 from postroom.consumer.versions import VersionTracker
-from postroom.observers import Observers
 from postroom.tracing import tracer
 
 

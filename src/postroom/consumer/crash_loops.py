@@ -21,7 +21,7 @@ from contextlib import asynccontextmanager, suppress
 from enum import Enum, auto
 from typing import TypeVar
 
-from postroom._cache import BoundedCache
+from postroom._internal.cache import BoundedCache
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import pause_reason
 from postroom.consumer.options import ConsumerOptions

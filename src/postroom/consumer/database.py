@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from datetime import UTC, datetime
 from typing import TypeVar
 
+from postroom._internal.observers import Observers
 from postroom.connections import outage
 from postroom.connections.outages import (
     caused_by_data,
@@ -24,7 +25,6 @@ from postroom.consumer.retention import record_retention
 from postroom.errors import SettingsError, StoreUnavailable, printable
 from postroom.inbox import Inbox
 from postroom.message import Message
-from postroom.observers import Observers
 from postroom.statement import Statement
 from postroom.store import Addressed, Kept, Writer, inbox_route
 from postroom.tracing import NO_SPAN, ProcessSpan

@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
-from postroom._cache import BoundedCache
-from postroom._tasks import to_its_end
+from postroom._internal.cache import BoundedCache
+from postroom._internal.observers import Observers
+from postroom._internal.tasks import to_its_end
 from postroom.chain import caused_by
 from postroom.connections.commit_guard import CommitGuard, commits_blocked
 from postroom.connections.transaction import JoinedTransaction
@@ -27,7 +28,6 @@ from postroom.errors import StoreUnavailable
 from postroom.events import Handled, Handling, RolledBack
 from postroom.inbox import SeenBefore
 from postroom.message import Message
-from postroom.observers import Observers
 from postroom.statement import Statement
 from postroom.tracing import NO_SPAN, ProcessSpan
 

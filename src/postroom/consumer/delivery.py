@@ -8,7 +8,7 @@ from itertools import islice
 from typing import assert_never
 
 from postroom import events
-from postroom._cache import BoundedCache
+from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.connections import outage
 from postroom.consumer.ack import Acknowledger

@@ -7,8 +7,8 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Literal
 
-from postroom._cache import BoundedCache
-from postroom._clock import Clock
+from postroom._internal.cache import BoundedCache
+from postroom._internal.clock import Clock
 from postroom.connections import outage
 from postroom.connections.redaction import error_text
 from postroom.consumer.versions import VersionGapError

@@ -7,7 +7,8 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 
 from postroom import events
-from postroom._tasks import task_group
+from postroom._internal.observers import Observers
+from postroom._internal.tasks import task_group
 from postroom.consumer.catch_up import CatchUp
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.versions import (
@@ -18,7 +19,6 @@ from postroom.consumer.versions import (
     waits_for_version,
 )
 from postroom.message import Entry, Message, State
-from postroom.observers import Observers
 from postroom.outcome import Retry
 from postroom.store import Query, Store
 

@@ -10,8 +10,8 @@ from datetime import timedelta
 from functools import update_wrapper
 from typing import Any, Generic, NamedTuple, TypeVar, Unpack
 
-from postroom._arguments import check_arguments, check_run
-from postroom._clock import check_span
+from postroom._internal.arguments import check_arguments, check_run
+from postroom._internal.clock import check_span
 from postroom.chain import OUTBOX, caused_by
 from postroom.codecs import PutOptions, decode
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types

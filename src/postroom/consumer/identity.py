@@ -5,7 +5,7 @@ from dataclasses import replace
 from datetime import timedelta
 from hashlib import sha256
 
-from postroom._cache import BoundedCache
+from postroom._internal.cache import BoundedCache
 from postroom.broker import Delivery
 from postroom.codecs import (
     MAX_CONTENT_TYPE_BYTES,

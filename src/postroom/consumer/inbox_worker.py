@@ -12,6 +12,7 @@ from collections import Counter, deque
 from collections.abc import Sequence
 
 from postroom import events
+from postroom._internal.observers import Observers
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.options import ConsumerOptions
@@ -23,7 +24,6 @@ from postroom.consumer.takeovers import Takeovers
 from postroom.errors import printable
 from postroom.lane import LANES, Lane
 from postroom.message import Entry
-from postroom.observers import Observers
 from postroom.outcome import Outcome, Sent, Settled, sent
 from postroom.relay import RelayOptions, Step
 from postroom.relay.in_flight import assumed_busy

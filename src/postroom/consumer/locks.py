@@ -7,12 +7,12 @@ from datetime import timedelta
 from typing import TypeVar
 
 from postroom import events
-from postroom._cache import BoundedCache
+from postroom._internal.cache import BoundedCache
+from postroom._internal.observers import Observers
 from postroom.consumer.executor import Timeout
 from postroom.consumer.options import ConsumerOptions
 from postroom.errors import HandlerTimeout
 from postroom.message import Message
-from postroom.observers import Observers
 from postroom.store import driver_of
 
 T = TypeVar("T")

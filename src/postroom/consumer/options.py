@@ -6,16 +6,15 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any, Literal, Self, TypeVar
 
-from postroom._arguments import check_fields
-from postroom._clock import Clock, SystemClock, check_span
+from postroom._internal.arguments import check_fields
+from postroom._internal.clock import Clock, SystemClock, check_span
 from postroom.consumer.failures import BEGIN_HINT, Action, FailurePolicy
 from postroom.consumer.handlers import SHORTEST_TIMEOUT, BatchHandler, Handlers, require_types
 from postroom.consumer.versions import IgnoreStale, ParkGaps
 from postroom.errors import SettingsError
 from postroom.events import Observer
 from postroom.ids import Ids, native, own
-from postroom.limits import Limits
-from postroom.message import Message
+from postroom.message import Limits, Message
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import Writer

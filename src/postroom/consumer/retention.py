@@ -2,11 +2,11 @@
 
 from collections.abc import Awaitable, Callable
 
+from postroom._internal.observers import Observers
 from postroom.connections import outage, persistently_async
 from postroom.connections.outages import caused_by_server
 from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.options import ConsumerOptions
-from postroom.observers import Observers
 from postroom.statement import Statement
 from postroom.store import Retaining
 

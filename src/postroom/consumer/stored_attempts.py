@@ -2,7 +2,8 @@
 
 from collections.abc import Sequence
 
-from postroom._cache import BoundedCache
+from postroom._internal.cache import BoundedCache
+from postroom._internal.observers import Observers
 from postroom.consumer.attempt import AttemptRunner
 from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.failures import AmbiguousError, pause_reason, retry_event
@@ -14,7 +15,6 @@ from postroom.consumer.result import Locked, Result, Unavailable
 from postroom.consumer.versions import VersionGapError
 from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.observers import Observers
 from postroom.outcome import Dead, Outcome, Retry, Sent
 
 HANDLED = Sent()

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import NamedTuple
 
-from postroom._arguments import check_fields
-from postroom._cache import BoundedCache
-from postroom._clock import check_span
+from postroom._internal.arguments import check_fields
+from postroom._internal.cache import BoundedCache
+from postroom._internal.clock import check_span
 from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import printable
 from postroom.message import Message

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from postroom._tasks import task_group
+from postroom._internal.tasks import task_group
 from postroom.lab import brokers, inspection, verification
 from postroom.lab.brokers.base import CLUSTER, EMBEDDED, SKIP_REASONS, BrokerProvider
 from postroom.lab.brokers.provider import ManagedServerProvider, broker_provider

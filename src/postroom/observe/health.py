@@ -10,7 +10,7 @@ from threading import Lock
 from typing import Any
 
 from postroom import events
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.observe.probe_server import Response, Routes, json_response, served
 
 _HUNG_FACTOR = 3

@@ -12,7 +12,7 @@ from threading import Lock
 from typing import Literal, TextIO
 
 from postroom import events
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.chain import trace_of
 from postroom.connections.redaction import redact_error
 from postroom.lane import Lane

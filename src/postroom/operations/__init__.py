@@ -5,26 +5,26 @@ Start with `Operations(postroom)`.
 
 from postroom.doctor import Finding
 from postroom.operations.api import Operations
-from postroom.operations.changes import Change, ChangeResult
-from postroom.operations.checks import CheckReport
-from postroom.operations.controlled_replay import ReplayControl
-from postroom.operations.dead_groups import DeadGroup, DeadGroups
-from postroom.operations.dead_letters import DeadMessages
-from postroom.operations.dead_sources import DeadMessage
-from postroom.operations.forecast import ConsumerForecast
+from postroom.operations.changes.change import Change, ChangeResult
+from postroom.operations.changes.forecast import ConsumerForecast
+from postroom.operations.changes.model import Applied, Outcome, Preview, PreviewedMessage
+from postroom.operations.changes.pacing import ReplayControl
+from postroom.operations.changes.prune import Prune, PruneResult
+from postroom.operations.changes.replay_progress import ReplayProgress
+from postroom.operations.dead.groups import DeadGroup, DeadGroups
+from postroom.operations.dead.letters import DeadMessages
+from postroom.operations.dead.sources import DeadMessage
 from postroom.operations.held import BlockedKey
-from postroom.operations.monitor import HealthReport, Monitor
 from postroom.operations.notices import Notice
-from postroom.operations.outcomes import ConsumerOutcome
-from postroom.operations.previews import Applied, Outcome, Preview, PreviewedMessage
-from postroom.operations.replay_progress import ReplayProgress
-from postroom.operations.retention import Prune, PruneResult
 from postroom.operations.search import Search, SearchResult
 from postroom.operations.selection import Selection
-from postroom.operations.status import BrokerStatus, ConsumerStatus, RouteStatus, Status
-from postroom.operations.steps import TimelineStep
-from postroom.operations.timeline import Timeline
-from postroom.operations.waits import Repair, Wait
+from postroom.operations.status.checks import CheckReport
+from postroom.operations.status.model import BrokerStatus, ConsumerStatus, RouteStatus, Status
+from postroom.operations.status.monitor import HealthReport, Monitor
+from postroom.operations.timeline.build import Timeline
+from postroom.operations.timeline.outcomes import ConsumerOutcome
+from postroom.operations.timeline.steps import TimelineStep
+from postroom.operations.timeline.waits import Repair, Wait
 
 __all__ = [
     "Applied",

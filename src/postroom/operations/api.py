@@ -5,32 +5,30 @@ from datetime import timedelta
 from functools import partial
 
 from postroom import doctor
-from postroom._arguments import check_arguments
+from postroom._internal.arguments import check_arguments
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, StoreUnavailable
 from postroom.message import Entry
-from postroom.operations import (
-    dead_groups,
-    dead_letters,
-    exact_changes,
-    held,
-    preview_outcomes,
-    replay,
-)
-from postroom.operations.changes import Change, checked_limit
-from postroom.operations.checks import CheckReport, run_checks
-from postroom.operations.controlled_replay import ReplayControl
-from postroom.operations.dead_groups import DeadGroups
-from postroom.operations.dead_letters import DeadMessages
-from postroom.operations.dead_search import Scope
+from postroom.operations import held
+from postroom.operations.changes import exact as exact_changes
+from postroom.operations.changes import sent as replay
+from postroom.operations.changes import track as preview_outcomes
+from postroom.operations.changes.change import Change, checked_limit
+from postroom.operations.changes.model import MAX_PREVIEWED, Action, Applied, Outcome, Preview
+from postroom.operations.changes.pacing import ReplayControl
+from postroom.operations.changes.prune import Prune
+from postroom.operations.dead import groups as dead_groups
+from postroom.operations.dead import letters as dead_letters
+from postroom.operations.dead.groups import DeadGroups
+from postroom.operations.dead.letters import DeadMessages
+from postroom.operations.dead.scan import Scope
 from postroom.operations.held import BlockedKey
-from postroom.operations.previews import MAX_PREVIEWED, Action, Applied, Outcome, Preview
-from postroom.operations.retention import Prune
 from postroom.operations.search import Search, SearchResult, find_messages
 from postroom.operations.selection import Selection, find_message
-from postroom.operations.status import Status, collect_status
-from postroom.operations.timeline import Timeline, build_timeline
+from postroom.operations.status.checks import CheckReport, run_checks
+from postroom.operations.status.model import Status, collect_status
+from postroom.operations.timeline.build import Timeline, build_timeline
 from postroom.store import AuditRecord
 
 

@@ -7,9 +7,9 @@ from postroom.app import Postroom
 from postroom.broker import Keeper
 from postroom.consumer import Consumer
 from postroom.errors import BrokerError
-from postroom.operations.databases import open_databases
 from postroom.operations.groups import consumer_of_group, own_queues
 from postroom.operations.selection import known_consumers, quick_stats
+from postroom.operations.sources import open_databases
 
 
 async def consumer_names(postroom: Postroom, consumers: Sequence[Consumer]) -> set[str]:

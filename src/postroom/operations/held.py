@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from postroom.app import Postroom
 from postroom.desk import Desk
 from postroom.message import Entry, State
-from postroom.operations.changes import Plan, discarded_states, require_filter, row_step
+from postroom.operations.changes.change import Plan, discarded_states, require_filter, row_step
 from postroom.operations.notices import Notice, counted
 from postroom.operations.selection import (
     ALL,

@@ -5,29 +5,29 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 
-from postroom._arguments import check_arguments
+from postroom._internal.arguments import check_arguments
+from postroom._internal.browsing import Browsable
 from postroom.app import Postroom
-from postroom.browsing import Browsable
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, StoreError
 from postroom.message import Entry
-from postroom.operations.changes import checked_limit
-from postroom.operations.databases import Database, Databases, open_databases
-from postroom.operations.dead_index import DeadIndex, Marks
-from postroom.operations.dead_pages import (
+from postroom.operations.changes.change import checked_limit
+from postroom.operations.dead.index import DeadIndex, Marks
+from postroom.operations.dead.pages import (
     DeadListing,
     Part,
     dead_listing,
     indexed_part,
     scanned_part,
 )
-from postroom.operations.dead_search import Scope, Search, search_for
-from postroom.operations.dead_sources import StoreSource
+from postroom.operations.dead.scan import Scope, Search, search_for
+from postroom.operations.dead.sources import StoreSource
 from postroom.operations.held import BlockedKey
 from postroom.operations.notices import Notice
 from postroom.operations.row_pages import blocked_page, scheduled_page
 from postroom.operations.search import UNSTORABLE
 from postroom.operations.selection import ALL, Selection, query_of, with_spellings
+from postroom.operations.sources import Database, Databases, open_databases
 from postroom.store import AuditRecord, Store
 
 __all__ = ["DeadListing", "Listing", "Lists"]

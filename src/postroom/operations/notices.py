@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Literal
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.route import DEFAULT_BROKER
 
 _COMMAND = re.compile(

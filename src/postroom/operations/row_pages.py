@@ -6,12 +6,12 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice
 
-from postroom._clock import to_micros
-from postroom.browsing import Browsable, Place
+from postroom._internal.browsing import Browsable, Place
+from postroom._internal.clock import to_micros
 from postroom.message import Entry, State
-from postroom.operations.databases import Database, Databases
 from postroom.operations.held import BlockedKey, count_held, is_head
 from postroom.operations.selection import scan_rows
+from postroom.operations.sources import Database, Databases
 from postroom.store import Query, Store
 
 _Rows = Mapping[Place, Entry | None]

@@ -8,15 +8,15 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 
-from postroom._arguments import check_fields
+from postroom._internal.arguments import check_fields
 from postroom.app import Postroom
 from postroom.chain import CORRELATION, header_of, trace_of
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, Message, State
-from postroom.operations.databases import Database, Databases, open_databases
 from postroom.operations.notices import Notice
 from postroom.operations.selection import Selection
+from postroom.operations.sources import Database, Databases, open_databases
 from postroom.store import Query, Searchable, Store, consumer_of
 
 UNSTORABLE = re.compile("[\0\ud800-\udfff]")

@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from uuid import UUID
 
-from postroom._arguments import check_fields
-from postroom._redact import redacted
+from postroom._internal.arguments import check_fields
+from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.errors import ConsumerNotFound, InvalidOperation, MessageNotFound
 from postroom.message import Entry, State

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.errors import PostroomError, SettingsError, printable
 
 Discover = Callable[[], Mapping[str, str] | Awaitable[Mapping[str, str]]]

@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Self
 
 from postroom import events
+from postroom._internal.observers import Observers
 from postroom.app import Postroom
 from postroom.broker import Broker
 from postroom.doctor import Finding
@@ -15,7 +16,6 @@ from postroom.drivers import MEMORY, open_store
 from postroom.errors import StoreError
 from postroom.message import State
 from postroom.observe.health import Report
-from postroom.observers import Observers
 from postroom.outboxes.discovery import reason_of
 from postroom.relay import Relay
 from postroom.route import DEFAULT_BROKER

@@ -18,9 +18,10 @@ from typing import Any, Self
 from weakref import WeakValueDictionary
 
 from postroom import events
-from postroom._arguments import check_arguments
-from postroom._signals import stopped_by_signals
-from postroom._tasks import task_group
+from postroom._internal.arguments import check_arguments
+from postroom._internal.observers import Observers, Subscribers
+from postroom._internal.signals import stopped_by_signals
+from postroom._internal.tasks import task_group
 from postroom.app import Postroom, in_background, require_unique_names
 from postroom.broker import Broker
 from postroom.consumer import Consumer
@@ -29,7 +30,6 @@ from postroom.drivers import broker_of, store_of
 from postroom.errors import PostroomError, SettingsError, StoreError
 from postroom.events import Event, Observer
 from postroom.observe.logs import LogObserver
-from postroom.observers import Observers, Subscribers
 from postroom.outboxes.discovery import Discover, Discoverer, reason_of
 from postroom.outboxes.health import CombinedHealth
 from postroom.outboxes.member import RELAY, Member, Work, consumer_part, location_of, unnamed_member

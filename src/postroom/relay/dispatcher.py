@@ -7,11 +7,11 @@ from itertools import groupby
 from typing import cast
 
 from postroom import events
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
+from postroom._internal.observers import Observers
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
 from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.observers import Observers
 from postroom.outcome import Dead, Retry, Sent, Settled
 from postroom.relay.batch_size import BatchSize
 from postroom.relay.in_flight import Batch, InFlight

@@ -5,10 +5,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
+from postroom._internal.observers import Observers
 from postroom.events import LanesGiven, LanesLost, LanesTaken, Renewed
 from postroom.lane import Lane, LeasedLanes
-from postroom.observers import Observers
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.store import Store

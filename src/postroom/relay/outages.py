@@ -6,10 +6,10 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import TypeVar
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
+from postroom._internal.observers import Observers
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.events import StoreBack, StoreLost
-from postroom.observers import Observers
 from postroom.retry import Backoff
 
 T = TypeVar("T")

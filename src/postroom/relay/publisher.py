@@ -11,10 +11,11 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Protocol, runtime_checkable
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
+from postroom._internal.cloudevents import event_of
+from postroom._internal.observers import Observers
 from postroom.broker import BrokerFeatures, Pipelining, Publisher
 from postroom.chain import OUTBOX
-from postroom.cloudevents import event_of
 from postroom.errors import (
     BrokerError,
     BrokerUnavailable,
@@ -25,7 +26,6 @@ from postroom.errors import (
 from postroom.events import Published, Publishing
 from postroom.lane import Lane
 from postroom.message import REPLAY, Entry, Message
-from postroom.observers import Observers
 from postroom.outcome import Dead, Retry
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions

@@ -10,13 +10,13 @@ from secrets import token_hex
 from typing import TypeVar
 
 from postroom import events
-from postroom._arguments import check_arguments
-from postroom._clock import Clock, SystemClock
-from postroom._tasks import task_group
+from postroom._internal.arguments import check_arguments
+from postroom._internal.clock import Clock, SystemClock
+from postroom._internal.observers import Observers
+from postroom._internal.tasks import task_group
 from postroom.errors import PostroomError, SettingsError, StoreError, printable
 from postroom.events import Observer
 from postroom.message import State
-from postroom.observers import Observers
 from postroom.relay.dispatcher import Dispatcher
 from postroom.relay.intervals import Intervals
 from postroom.relay.leases import LaneLeases

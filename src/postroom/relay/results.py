@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from postroom import events
+from postroom._internal.observers import Observers
 from postroom.errors import (
     BrokerError,
     NotAttempted,
@@ -12,7 +13,6 @@ from postroom.errors import (
     RefusedForNow,
 )
 from postroom.message import Entry
-from postroom.observers import Observers
 from postroom.outcome import Dead, Retry, Sent, Settled, sent
 from postroom.relay.outages import Outage
 from postroom.relay.publisher import EntryResult

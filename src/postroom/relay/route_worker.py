@@ -10,11 +10,11 @@ from datetime import timedelta
 from typing import assert_never
 
 from postroom import events
-from postroom._clock import Clock
-from postroom._tasks import to_its_end
+from postroom._internal.clock import Clock
+from postroom._internal.observers import Observers
+from postroom._internal.tasks import to_its_end
 from postroom.lane import Lane
 from postroom.message import Entry
-from postroom.observers import Observers
 from postroom.outcome import Dead, Outcome, Retry, Settled
 from postroom.relay.leases import LaneLeases
 from postroom.relay.options import RelayOptions

@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 
 from postroom import events
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
+from postroom._internal.observers import Observers
 from postroom.errors import StoreError
 from postroom.lane import Lane
-from postroom.observers import Observers
 from postroom.relay.intervals import Intervals
 from postroom.relay.options import RelayOptions
 from postroom.store import Store

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from postroom._clock import span_micros
+from postroom._internal.clock import span_micros
 from postroom.message import State
 from postroom.store import Query, consumer_of
 

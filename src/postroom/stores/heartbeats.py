@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from postroom._clock import nearest_moment
+from postroom._internal.clock import nearest_moment
 from postroom.store import RelayStatus
 
 

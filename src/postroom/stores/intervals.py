@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Self
 
-from postroom._clock import from_micros, span_micros, to_micros
+from postroom._internal.clock import from_micros, span_micros, to_micros
 from postroom.store import Activity
 
 

@@ -5,7 +5,7 @@ import inspect
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 
 Password = str | Callable[[], str | Awaitable[str]]
 """A password, or a function that returns one for each new connection."""

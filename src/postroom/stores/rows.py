@@ -8,9 +8,9 @@ from datetime import datetime
 from hashlib import sha256
 from typing import Any, cast
 
-from postroom._clock import from_micros, nearest_moment, to_micros
-from postroom._fast_init import draft_of
-from postroom.external import MARK
+from postroom._internal.clock import from_micros, nearest_moment, to_micros
+from postroom._internal.external import MARK
+from postroom._internal.fast_init import draft_of
 from postroom.lane import Lane, lane_of
 from postroom.message import NO_HEADERS, Entry, Message, State
 from postroom.statement import Scalar

@@ -7,11 +7,10 @@ from dataclasses import replace
 from datetime import datetime
 from typing import NamedTuple, TypeVar, Unpack
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
 from postroom.codecs import PutOptions
 from postroom.connections.await_check import must_await
-from postroom.limits import Limits
-from postroom.message import Message
+from postroom.message import Limits, Message
 from postroom.outbox import SyncOutbox
 from postroom.route import Routes
 from postroom.stores.memory import MemoryStore

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from enum import Enum, auto
 
-from postroom._clock import Clock, SystemClock
+from postroom._internal.clock import Clock, SystemClock
 from postroom.broker import BrokerFeatures, Delivery
 from postroom.brokers.memory import MemoryBroker
 from postroom.errors import (

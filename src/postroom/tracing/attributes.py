@@ -6,7 +6,7 @@ Foreign text goes through `printable`: one lone surrogate would fail the export 
 import traceback
 from collections.abc import Sequence
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.chain import CORRELATION
 from postroom.connections.redaction import error_text, redact_error
 from postroom.errors import Undecodable, UnknownType, printable

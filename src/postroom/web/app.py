@@ -13,8 +13,8 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import Router
 
-from postroom._arguments import check_arguments
-from postroom._asgi_paths import path_below_mount, slash_redirect
+from postroom._internal.arguments import check_arguments
+from postroom._internal.asgi_paths import path_below_mount, slash_redirect
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError

@@ -2,7 +2,7 @@
 
 import logging
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.connections.redaction import redact_error
 from postroom.errors import (
     BrokerError,

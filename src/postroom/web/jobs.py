@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from postroom.operations.changes.model import Applied
 from postroom.operations.notices import has_outage
-from postroom.operations.previews import Applied
 from postroom.web.errors import PageError, page_error
 
 _KEPT = 50

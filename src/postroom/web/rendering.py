@@ -10,8 +10,8 @@ from importlib.resources import files
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from starlette.responses import HTMLResponse, Response
 
-from postroom._clock import span
-from postroom._redact import redacted
+from postroom._internal.clock import span
+from postroom._internal.redact import redacted
 from postroom.operations.notices import first_line, has_outage
 from postroom.store import consumer_of, inbox_route
 

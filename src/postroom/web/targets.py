@@ -9,9 +9,9 @@ from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound
 from postroom.operations.consumer_names import consumer_names
-from postroom.operations.history import History
 from postroom.operations.lists import Lists
 from postroom.operations.members import AnyConsumer, belonging_to, for_reading
+from postroom.operations.status.history import History
 from postroom.outboxes import Outboxes
 from postroom.web.errors import PageError
 

@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from urllib.parse import parse_qsl
 
-from postroom._clock import check_span
+from postroom._internal.clock import check_span
 from postroom.broker import APPLY, BrokerFeatures, Delivery, TopologyPart
 from postroom.brokers.client import (
     CLOSED,

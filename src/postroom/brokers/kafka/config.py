@@ -9,7 +9,7 @@ from typing import Any
 
 from confluent_kafka import KafkaException, Producer
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.brokers.kafka.errors import error_of
 from postroom.brokers.kafka.url import PASSWORD, USERNAME, KafkaUrl
 from postroom.brokers.tls import Tls

@@ -2,7 +2,7 @@
 
 from confluent_kafka import KafkaError, KafkaException
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.brokers.kafka import codes
 from postroom.errors import BrokerError, BrokerUnavailable, OutcomeUnknown, RefusedForNow
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
 from typing import Any, Self
 
-from postroom._clock import LONGEST
+from postroom._internal.clock import LONGEST
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.poller import Poller
 from postroom.errors import BrokerUnavailable, DeliveryLost, printable

@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import count
 
-from postroom._clock import Clock, SystemClock
+from postroom._internal.clock import Clock, SystemClock
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
 from postroom.brokers.client import check_positive, oldest_first, selection
 from postroom.brokers.mapping import too_large

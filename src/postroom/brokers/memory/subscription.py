@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Collection
 from datetime import timedelta
 from typing import Self
 
-from postroom._clock import LONGEST, Clock, to_micros
+from postroom._internal.clock import LONGEST, Clock, to_micros
 from postroom.brokers.memory.group import Group, Pending
 from postroom.codecs import received
 from postroom.errors import BrokerUnavailable, DeliveryLost

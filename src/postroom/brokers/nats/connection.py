@@ -15,8 +15,8 @@ from uuid import uuid4
 from nats import errors
 from nats.aio.client import RawCredentials
 
-from postroom._clock import check_span
-from postroom._redact import redacted
+from postroom._internal.clock import check_span
+from postroom._internal.redact import redacted
 from postroom.brokers.client import check_connect_timeout, check_version, respond_within
 from postroom.brokers.nats.mapping import EncodedMessage, is_subject
 from postroom.brokers.nats.transport import NO_TLS, RawClient, RawMessage, SocketTransport

@@ -4,7 +4,7 @@ import json
 from collections.abc import Awaitable, Callable, Iterator
 from datetime import UTC, datetime
 
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from postroom.brokers.nats import mapping
 from postroom.brokers.nats.headers import Lines, line, quoted
 from postroom.brokers.nats.jetstream import JetStream

@@ -8,8 +8,8 @@ import re
 from functools import lru_cache
 from urllib.parse import quote, unquote_to_bytes
 
+from postroom._internal.cloudevents import Binding
 from postroom.brokers.mapping import decode_text
-from postroom.cloudevents import Binding
 from postroom.errors import RefusedForGood
 
 VERSION_LINE = b"NATS/1.0\r\n"

@@ -7,7 +7,8 @@ from functools import lru_cache
 from hashlib import sha256
 from typing import NamedTuple
 
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
+from postroom._internal.cloudevents import SPECVERSION
 from postroom.brokers.mapping import (
     INT64,
     decode_text,
@@ -18,7 +19,6 @@ from postroom.brokers.mapping import (
 )
 from postroom.brokers.nats import headers
 from postroom.brokers.nats.headers import Lines, block, line, quoted, unquoted, user_line
-from postroom.cloudevents import SPECVERSION
 from postroom.codecs import ENVELOPE, received
 from postroom.errors import RefusedForGood
 from postroom.message import NO_HEADERS, REPLAY, Message

@@ -5,7 +5,7 @@ import random
 from collections.abc import Sequence
 from contextlib import suppress
 
-from postroom._clock import SystemClock, to_micros
+from postroom._internal.clock import SystemClock, to_micros
 from postroom.broker import APPLY
 from postroom.brokers.membership import Snapshot
 from postroom.brokers.nats.client import Client

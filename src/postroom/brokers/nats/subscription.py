@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 from uuid import uuid4
 
-from postroom._clock import LONGEST, SystemClock
+from postroom._internal.clock import LONGEST, SystemClock
 from postroom.broker import APPLY
 from postroom.brokers.client import StorageFull
 from postroom.brokers.nats.client import Client

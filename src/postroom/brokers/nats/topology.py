@@ -10,7 +10,7 @@ from datetime import timedelta
 from typing import Any
 from urllib.parse import quote, unquote
 
-from postroom._clock import check_span
+from postroom._internal.clock import check_span
 from postroom.broker import TopologyPart
 from postroom.brokers.client import check_positive
 from postroom.brokers.nats.jetstream import MAX_BYTES_REQUIRED, ApiError, JetStream, any_covers

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 
 from pamqp import commands
 
-from postroom._tasks import to_its_end
+from postroom._internal.tasks import to_its_end
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.partitions import partition_of
 from postroom.brokers.rabbitmq import mapping

@@ -5,7 +5,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppres
 from dataclasses import replace
 from datetime import timedelta
 
-from postroom._clock import check_span
+from postroom._internal.clock import check_span
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
     CLOSED,

@@ -14,8 +14,8 @@ from hashlib import sha256
 
 from pamqp import commands
 
-from postroom._clock import nearest_moment, to_micros
-from postroom._tasks import to_its_end
+from postroom._internal.clock import nearest_moment, to_micros
+from postroom._internal.tasks import to_its_end
 from postroom.broker import DeadLetter
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.channel import Channel, ChannelLost, GetOk, RawMessage

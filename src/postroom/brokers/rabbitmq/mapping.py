@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import lru_cache
 
-from postroom._clock import nearest_moment, to_micros
+from postroom._internal.clock import nearest_moment, to_micros
+from postroom._internal.cloudevents import Binding
 from postroom.brokers.mapping import decode_text, invalid_unicode
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.frames import Properties, Table, number_value, text_value
-from postroom.cloudevents import Binding
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.lane import LANES, lane_of

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import count
 from typing import Any, Self
 
-from postroom._clock import LONGEST, to_micros
+from postroom._internal.clock import LONGEST, to_micros
 from postroom.brokers.rabbitmq import frames, mapping
 from postroom.brokers.rabbitmq.acks import AckBuffer
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage

@@ -7,7 +7,7 @@ from typing import Any
 
 from redis.exceptions import ResponseError
 
-from postroom._clock import nearest_moment
+from postroom._internal.clock import nearest_moment
 from postroom.broker import ALL_TOPICS, DeadLetter, QueueStatus
 from postroom.brokers.client import selection, take
 from postroom.brokers.mapping import decode_text

@@ -10,7 +10,7 @@ from itertools import count
 from secrets import token_hex
 from typing import Literal
 
-from postroom._clock import check_span
+from postroom._internal.clock import check_span
 from postroom.broker import APPLY, BrokerFeatures, DeadLetter, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
     CLOSED,

@@ -4,10 +4,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import lru_cache
 
-from postroom._clock import nearest_moment, to_micros
+from postroom._internal.clock import nearest_moment, to_micros
+from postroom._internal.cloudevents import SPECVERSION, Binding
 from postroom.brokers.mapping import decode_text, invalid_unicode
 from postroom.brokers.redis.protocol import bulk
-from postroom.cloudevents import SPECVERSION, Binding
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.message import NO_HEADERS, Message

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Self
 
-from postroom._clock import LONGEST, SystemClock
+from postroom._internal.clock import LONGEST, SystemClock
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.redis import mapping
 from postroom.brokers.redis.client import Client

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
 from postroom.brokers.servicebus.buffer import Locked
 from postroom.brokers.servicebus.receiver import Receiver, lost
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Any
 
-from postroom._clock import span
+from postroom._internal.clock import span
 from postroom.brokers.partitions import MOVE, mismatch
 from postroom.brokers.servicebus.catalog import Catalog, Known
 from postroom.brokers.servicebus.management import BASIC, Entity, Management, for_each

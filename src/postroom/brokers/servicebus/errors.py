@@ -8,7 +8,7 @@ from azure.servicebus.exceptions import (
     SessionLockLostError,
 )
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.broker import APPLY
 from postroom.errors import BrokerUnavailable, TopologyMissing
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from azure.core.exceptions import ResourceNotFoundError
 
-from postroom._tasks import task_group
+from postroom._internal.tasks import task_group
 from postroom.brokers.client import CLOSED
 from postroom.brokers.servicebus.client import Namespace
 from postroom.brokers.servicebus.errors import text_of

@@ -10,9 +10,9 @@ from typing import Any
 from azure.servicebus import ServiceBusMessage, ServiceBusReceivedMessage
 from azure.servicebus.amqp import AmqpAnnotatedMessage, AmqpMessageBodyType, AmqpMessageProperties
 
-from postroom._clock import to_micros
+from postroom._internal.clock import to_micros
+from postroom._internal.cloudevents import Binding
 from postroom.brokers.mapping import INT64, decode_text, invalid_unicode, parse_int64, parse_moment
-from postroom.cloudevents import Binding
 from postroom.codecs import received
 from postroom.errors import RefusedForGood
 from postroom.lane import lane_of

@@ -18,7 +18,7 @@ from azure.servicebus.exceptions import (
     ServiceBusQuotaExceededError,
 )
 
-from postroom._tasks import task_group
+from postroom._internal.tasks import task_group
 from postroom.broker import APPLY
 from postroom.brokers.client import retrieve_exception
 from postroom.brokers.servicebus import errors

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 from azure.servicebus import ServiceBusReceivedMessage
 
-from postroom._cache import BoundedCache
+from postroom._internal.cache import BoundedCache
 from postroom.brokers.servicebus.names import Source
 
 _SUSPECT_AFTER = timedelta(seconds=30)

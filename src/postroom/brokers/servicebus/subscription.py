@@ -11,7 +11,7 @@ from azure.servicebus.exceptions import (
     SessionLockLostError,
 )
 
-from postroom._tasks import task_group
+from postroom._internal.tasks import task_group
 from postroom.brokers.servicebus import errors, mapping
 from postroom.brokers.servicebus.buffer import Locked
 from postroom.brokers.servicebus.client import Namespace

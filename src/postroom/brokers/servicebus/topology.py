@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
-from postroom._clock import check_span, span
+from postroom._internal.clock import check_span, span
 from postroom.broker import TopologyPart
 from postroom.brokers.partitions import Move, check_partitions, unfinished
 from postroom.brokers.servicebus.management import BASIC, Entity, Management, for_each

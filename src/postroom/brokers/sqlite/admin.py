@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from datetime import datetime
 from sqlite3 import Connection
 
-from postroom._clock import from_micros
+from postroom._internal.clock import from_micros
 from postroom.broker import DeadLetter, QueueStatus
 from postroom.brokers.client import selection
 from postroom.brokers.sqlite.deliveries import free_keys

@@ -13,7 +13,7 @@ from sqlite3 import Connection
 from typing import TypeVar
 from uuid import uuid4
 
-from postroom._clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
+from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
 from postroom.broker import BrokerFeatures, DeadLetter, Delivery, QueueStatus
 from postroom.brokers.client import check_positive, retrieve_exception
 from postroom.brokers.sqlite import admin, deliveries, publisher

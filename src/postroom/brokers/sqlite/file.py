@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from importlib.resources import files
 from pathlib import Path
 
-from postroom._forks import FileId, Forkable, InheritedTransaction, check, file_id_of
+from postroom._internal.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
 from postroom.brokers.client import check_version
 from postroom.errors import BrokerUnavailable, OutcomeUnknown
 

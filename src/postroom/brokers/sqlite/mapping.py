@@ -4,7 +4,7 @@ import json
 from datetime import datetime
 from typing import Any
 
-from postroom._clock import from_micros, to_micros
+from postroom._internal.clock import from_micros, to_micros
 from postroom.brokers.mapping import invalid_unicode, too_large
 from postroom.codecs import received
 from postroom.errors import RefusedForGood

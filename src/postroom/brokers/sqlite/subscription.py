@@ -9,7 +9,7 @@ from functools import partial
 from sqlite3 import Connection
 from typing import Self
 
-from postroom._clock import LONGEST, Clock, to_micros
+from postroom._internal.clock import LONGEST, Clock, to_micros
 from postroom.brokers.sqlite import deliveries
 from postroom.brokers.sqlite.deliveries import Consumer, DeliveryRow, PollResult
 from postroom.brokers.sqlite.worker import Worker

@@ -5,7 +5,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
-from postroom._asgi_paths import path_below_mount
+from postroom._internal.asgi_paths import path_below_mount
 from postroom.errors import SettingsError
 from postroom.integrations.asgi.service import Service
 from postroom.observe.probe_server import Response, json_response

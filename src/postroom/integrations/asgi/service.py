@@ -9,7 +9,7 @@ from datetime import timedelta
 from functools import partial
 from itertools import count
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.connections.redaction import redact_error
 from postroom.connections.sqlstates import is_transient

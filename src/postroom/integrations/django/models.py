@@ -7,7 +7,7 @@ from django.db import models
 from postroom.errors import printable
 
 if TYPE_CHECKING:
-    from postroom.operations.dead_sources import DeadMessage
+    from postroom.operations.dead.sources import DeadMessage
 
 
 class _NoRows(models.Manager["DeadLetter"]):

@@ -20,10 +20,8 @@ from postroom.integrations.sqlalchemy.pending import (
     current,
 )
 from postroom.integrations.sqlalchemy.sessions import AnySession, Sessions, sync_session, target_of
-from postroom.limits import Limits
-from postroom.message import Message
-from postroom.outbox import SyncOutbox
-from postroom.port import OutboxPort, SyncOutboxPort
+from postroom.message import Limits, Message
+from postroom.outbox import OutboxPort, SyncOutbox, SyncOutboxPort
 from postroom.route import Routes
 from postroom.store import Writer, driver_of
 

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.lab.async_helpers import run_shielded
 from postroom.lab.brokers import BROKERS, load_backend, name_of
 from postroom.lab.brokers.base import (

@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
-from postroom import _forks
+from postroom._internal import forks
 from postroom.events import Event
 from postroom.lane import Lane
 from postroom.stores.balancing import LaneId
@@ -54,7 +54,7 @@ class Trigger:
         self._remaining -= 1
         if self._remaining == 0:
             # Another thread frozen with SQLite's write lock would block every other process.
-            with _forks.paused() if point.signal == signal.SIGSTOP else nullcontext():
+            with forks.paused() if point.signal == signal.SIGSTOP else nullcontext():
                 signal.raise_signal(point.signal)
 
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, cast
 
-from postroom._clock import SystemClock, to_micros
+from postroom._internal.clock import SystemClock, to_micros
 from postroom.broker import BrokerFeatures
 from postroom.errors import BrokerError
 from postroom.lab.databases.base import Database

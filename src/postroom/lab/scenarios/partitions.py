@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from itertools import count
 from typing import Literal
 
-from postroom._tasks import task_group
+from postroom._internal.tasks import task_group
 from postroom.lab import inspection
 from postroom.lab.brokers.base import PARTITIONS
 from postroom.lab.harness import MAX_WAIT, Harness

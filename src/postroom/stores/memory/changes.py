@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 
-from postroom._clock import Clock, from_micros, to_micros
+from postroom._internal.clock import Clock, from_micros, to_micros
 from postroom.errors import InvalidMessage
 from postroom.lane import lane_of
 from postroom.message import Entry, Message, State

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from datetime import timedelta
 
-from postroom._clock import span_micros
+from postroom._internal.clock import span_micros
 from postroom.lane import LANES, Lane
 from postroom.stores.balancing import LaneId, Shares, share
 from postroom.stores.heartbeats import Heartbeat, classify

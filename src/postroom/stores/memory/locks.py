@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from datetime import timedelta
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
 from postroom.errors import StoreError
 
 

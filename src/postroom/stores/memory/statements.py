@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from postroom._clock import span_micros
+from postroom._internal.clock import span_micros
 from postroom.statement import Statement
 from postroom.store import NO_KEYS, Addressed, Kept
 from postroom.stores.memory.changes import Changes

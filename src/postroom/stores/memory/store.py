@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from postroom._clock import Clock, SystemClock, to_micros
+from postroom._internal.clock import Clock, SystemClock, to_micros
 from postroom.lane import Lane, LeasedLanes
 from postroom.message import Entry, State
 from postroom.outcome import Settled

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from types import TracebackType
 from typing import Self
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
 from postroom.errors import NoTransaction
 from postroom.statement import Statement
 from postroom.stores.memory.changes import Changes

@@ -6,7 +6,7 @@ from functools import partial
 
 from pymssql import _mssql
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.connections import mssql_errors
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.mssql.connection import MssqlConnection

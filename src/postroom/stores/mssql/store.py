@@ -4,7 +4,7 @@ import logging
 from collections.abc import Sequence
 from datetime import timedelta
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
 from postroom.diagnostics import Problem
 from postroom.stores.mssql.caller import MssqlCaller
 from postroom.stores.mssql.drift import find_drift

@@ -8,7 +8,7 @@ from typing import Any
 from asyncmy.constants.CLIENT import FOUND_ROWS, MULTI_STATEMENTS, SSL
 from asyncmy.errors import MySQLError
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.connections import mysql_errors
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.mysql.connection import MysqlConnection, log_in

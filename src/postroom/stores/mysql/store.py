@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from datetime import timedelta
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
 from postroom.diagnostics import Problem
 from postroom.errors import MessageTooLarge, SchemaMismatch
 from postroom.statement import Executor, Row, Scalar, Statement

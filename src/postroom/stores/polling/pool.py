@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TypeVar
 
-from postroom._tasks import to_its_end
+from postroom._internal.tasks import to_its_end
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.stores.polling.server import Cause, Connection, Mode, Server, Timeouts
 from postroom.stores.polling.transaction import Transaction

@@ -10,7 +10,7 @@ from datetime import timedelta
 from enum import Enum, auto
 from typing import Any, NamedTuple, Protocol
 
-from postroom._clock import LONGEST_TIMEOUT, check_span
+from postroom._internal.clock import LONGEST_TIMEOUT, check_span
 from postroom.errors import StoreError
 
 

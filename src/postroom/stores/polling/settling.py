@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import takewhile
 from typing import NamedTuple, assert_never
 
-from postroom._clock import span_micros
+from postroom._internal.clock import span_micros
 from postroom.lane import Lane
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Retry, Sent, Settled

@@ -7,7 +7,14 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
-from postroom._clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, from_micros, to_micros
+from postroom._internal.clock import (
+    LONGEST_TIMEOUT,
+    Clock,
+    SystemClock,
+    check_span,
+    from_micros,
+    to_micros,
+)
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled

@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 
-from postroom._clock import nearest_moment
+from postroom._internal.clock import nearest_moment
 from postroom.lane import Lane
 from postroom.message import State
 from postroom.store import Swept, consumer_of

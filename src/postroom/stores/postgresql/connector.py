@@ -10,7 +10,7 @@ from typing import Any
 
 import asyncpg
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.errors import SettingsError
 from postroom.stores.passwords import Login, LoginSource, Password, resolve
 from postroom.stores.postgresql.url import ParsedUrl, parse_url, variable_of

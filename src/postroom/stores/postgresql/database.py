@@ -10,8 +10,8 @@ from typing import Any, TypeVar
 
 import asyncpg
 
-from postroom._redact import redacted
-from postroom._tasks import to_its_end
+from postroom._internal.redact import redacted
+from postroom._internal.tasks import to_its_end
 from postroom.errors import SchemaMismatch, StoreError
 from postroom.stores.passwords import Password
 from postroom.stores.postgresql.connector import Connector

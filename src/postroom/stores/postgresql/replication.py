@@ -4,8 +4,8 @@ import os
 import re
 from typing import Any
 
-from postroom._clock import span, span_micros
-from postroom.external import (
+from postroom._internal.clock import span, span_micros
+from postroom._internal.external import (
     LOG_RECORD_HEADER,
     RESTORED,
     STALL,

@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
-from postroom._clock import span_micros
+from postroom._internal.clock import span_micros
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Dead, Retry, Sent, Settled

@@ -11,11 +11,11 @@ from urllib.parse import quote, urlencode
 
 from asyncpg import QueryCanceledError
 
-from postroom._clock import Clock, SystemClock, from_micros, to_micros
+from postroom._internal.clock import Clock, SystemClock, from_micros, to_micros
+from postroom._internal.external import RESTORED, ReplicationSource, ReplicationStatus
 from postroom.connections.sqlstates import sqlstate
 from postroom.diagnostics import Problem
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.external import RESTORED, ReplicationSource, ReplicationStatus
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.outcome import Settled

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any
 
-from postroom._clock import nearest_moment
+from postroom._internal.clock import nearest_moment
 from postroom.lane import Lane
 from postroom.message import State
 from postroom.store import Swept

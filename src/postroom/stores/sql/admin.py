@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from datetime import datetime, timedelta
 from typing import Any
 
-from postroom._clock import nearest_moment
+from postroom._internal.clock import nearest_moment
 from postroom.message import Entry, State
 from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats
 from postroom.stores.actions import IDLE_INTERVALS, Action, audit_detail, idle_interval

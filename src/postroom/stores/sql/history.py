@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Sequence
 from datetime import datetime
 
-from postroom._clock import nearest_moment
+from postroom._internal.clock import nearest_moment
 from postroom.errors import SchemaMismatch
 from postroom.store import KEPT_FAILURES, Activity, Failure, consumer_of
 from postroom.stores.intervals import Intervals

@@ -4,7 +4,7 @@ import json
 from collections.abc import Collection, Iterable, Mapping
 from datetime import timedelta
 
-from postroom._clock import span_micros
+from postroom._internal.clock import span_micros
 from postroom.lane import LANES, Lane, LeasedLanes
 from postroom.stores.balancing import LaneId, share
 from postroom.stores.heartbeats import Heartbeat, classify

@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import cast
 
-from postroom._clock import span_micros, to_micros
+from postroom._internal.clock import span_micros, to_micros
 from postroom.outcome import Dead, Retry
 from postroom.statement import Scalar, Statement
 from postroom.store import NO_KEYS, Addressed, Kept, inbox_route

@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 
-from postroom.browsing import Checksum, DeadRows, Place
+from postroom._internal.browsing import Checksum, DeadRows, Place
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.store import Activity, AuditRecord, Failure, InboxStatus, Query, Stats

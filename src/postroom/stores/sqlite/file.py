@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import TypeVar
 from weakref import WeakKeyDictionary
 
-from postroom._commit_poller import VERSION
-from postroom._forks import check
+from postroom._internal.commit_poller import VERSION
+from postroom._internal.forks import check
 from postroom.errors import SchemaMismatch, StoreError, StoreUnavailable
 from postroom.stores.sqlite.errors import code_of, needs_reconnect, translate
 from postroom.stores.sqlite.session import Session

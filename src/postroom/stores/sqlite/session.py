@@ -6,8 +6,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from postroom._clock import Clock, to_micros
-from postroom.connections.dbapi import begin_writing
+from postroom._internal.clock import Clock, to_micros
+from postroom.connections.sqlite import begin_writing
 from postroom.stores.sqlite.errors import code_of
 
 

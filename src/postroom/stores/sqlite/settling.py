@@ -4,7 +4,7 @@ import json
 from collections.abc import Collection, Iterable, Sequence
 from typing import assert_never
 
-from postroom._clock import span_micros
+from postroom._internal.clock import span_micros
 from postroom.lane import Lane
 from postroom.message import Entry, State
 from postroom.outcome import Dead, Retry, Sent, Settled

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 from urllib.parse import quote
 
-from postroom._clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
+from postroom._internal.clock import LONGEST_TIMEOUT, Clock, SystemClock, check_span, to_micros
 from postroom.diagnostics import Problem
 from postroom.lane import Lane
 from postroom.message import Entry

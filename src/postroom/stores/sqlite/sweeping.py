@@ -5,7 +5,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from postroom._clock import nearest_moment
+from postroom._internal.clock import nearest_moment
 from postroom.lane import Lane
 from postroom.message import State
 from postroom.store import Swept, consumer_of

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from postroom._commit_poller import VERSION, CommitPoller
+from postroom._internal.commit_poller import VERSION, CommitPoller
 from postroom.errors import StoreError
 from postroom.stores.sqlite.thread import ConnectionThread
 

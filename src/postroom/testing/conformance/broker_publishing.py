@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from postroom._internal.cloudevents import event_of
 from postroom.broker import Broker
-from postroom.cloudevents import event_of
 from postroom.errors import BrokerUnavailable, NotAttempted, RefusedForGood, RefusedForNow
 from postroom.message import Message
 from postroom.testing.conformance._deadline import answered_within

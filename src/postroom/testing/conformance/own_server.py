@@ -19,7 +19,7 @@ import pytest
 import pytest_asyncio
 
 from postroom import connections
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
 from postroom.drivers import open_store
 from postroom.errors import SettingsError, StoreError
 from postroom.statement import Statement

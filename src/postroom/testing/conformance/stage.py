@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import pytest_asyncio
 
-from postroom._clock import Clock
+from postroom._internal.clock import Clock
 from postroom.lane import Lane
 from postroom.message import Entry, Message, State
 from postroom.outcome import Dead, Retry, Sent, Settled

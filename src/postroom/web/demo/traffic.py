@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import count
 from random import Random
 
-from postroom._tasks import task_group
+from postroom._internal.tasks import task_group
 from postroom.errors import StoreUnavailable
 from postroom.web.demo.consumers import BILLING_ATTEMPTS
 from postroom.web.demo.history import NUMBERS

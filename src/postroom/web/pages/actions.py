@@ -12,7 +12,7 @@ from starlette.responses import Response
 
 from postroom.errors import PostroomError
 from postroom.operations import Operations
-from postroom.operations.previews import Action, Applied
+from postroom.operations.changes.model import Action, Applied
 from postroom.store import consumer_of
 from postroom.web.context import Context
 from postroom.web.errors import PageError

@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 
 from starlette.responses import Response
 
+from postroom._internal.payloads import Payload
 from postroom.broker import Keeper
 from postroom.connections.redaction import redact_error
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message, State
 from postroom.operations import Search, Timeline
 from postroom.operations.passive import can_browse
-from postroom.operations.payloads import Payload
 from postroom.web.access import User
 from postroom.web.context import Context
 from postroom.web.errors import page_error

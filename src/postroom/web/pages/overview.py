@@ -6,16 +6,16 @@ from dataclasses import dataclass, replace
 
 from starlette.responses import Response
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.errors import StoreError
 from postroom.message import State
 from postroom.operations import ConsumerStatus, RouteStatus, Status
 from postroom.operations.groups import consumer_of_group
-from postroom.operations.history import History, sample_of
 from postroom.operations.notices import broker_title
-from postroom.operations.overview import Overview
-from postroom.operations.totals import totals
+from postroom.operations.status.history import History, sample_of
+from postroom.operations.status.overview import Overview
+from postroom.operations.status.totals import totals
 from postroom.store import consumer_of, inbox_route
 from postroom.web.charts import Chart, chart, round_count, round_seconds
 from postroom.web.context import Context

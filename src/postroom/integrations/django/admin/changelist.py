@@ -22,7 +22,7 @@ from postroom.integrations.django.admin.queries import (
 )
 from postroom.integrations.django.admin.references import instance_of
 from postroom.integrations.django.admin.text import explanation, place_of
-from postroom.operations.dead_groups import DeadGroup
+from postroom.operations.dead.groups import DeadGroup
 from postroom.operations.notices import Notice
 from postroom.store import inbox_route
 

@@ -5,12 +5,12 @@ from django.utils import formats, timezone
 from django.utils.html import format_html
 from django.utils.text import Truncator
 
-from postroom._redact import redacted
+from postroom._internal.payloads import Payload
+from postroom._internal.redact import redacted
 from postroom.errors import encodable
 from postroom.integrations.django.admin.text import place_of
 from postroom.integrations.django.models import DeadLetter
 from postroom.operations.notices import first_line
-from postroom.operations.payloads import Payload
 
 _ERROR_CHARACTERS = 140
 _ID_CHARACTERS = 12

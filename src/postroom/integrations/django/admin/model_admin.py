@@ -34,8 +34,8 @@ from postroom.integrations.django.admin.text import explanation, place_of
 from postroom.integrations.django.models import DeadLetter
 from postroom.message import Message
 from postroom.operations import Operations
+from postroom.operations.changes.model import MAX_PREVIEWED, Applied, Preview
 from postroom.operations.notices import counted, has_outage
-from postroom.operations.previews import MAX_PREVIEWED, Applied, Preview
 
 if TYPE_CHECKING:
     _ModelAdmin = admin.ModelAdmin[DeadLetter]

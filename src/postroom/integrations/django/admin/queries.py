@@ -11,10 +11,10 @@ from postroom.app import Postroom
 from postroom.errors import AmbiguousPosition, ConsumerNotFound, MessageNotFound, encodable
 from postroom.integrations.django.admin.references import Reference
 from postroom.operations import Operations, Selection
-from postroom.operations.dead_groups import DeadGroup, DeadGroups
-from postroom.operations.dead_sources import DeadMessage
+from postroom.operations.changes.model import Preview
+from postroom.operations.dead.groups import DeadGroup, DeadGroups
+from postroom.operations.dead.sources import DeadMessage
 from postroom.operations.lists import DeadListing, Lists
-from postroom.operations.previews import Preview
 from postroom.operations.selection import in_route, spellings
 
 OUTBOX, ROUTE, CAUSE = "outbox", "route", "cause"

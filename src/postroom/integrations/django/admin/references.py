@@ -6,7 +6,7 @@ from typing import NamedTuple, Self
 
 from postroom.errors import InvalidOperation
 from postroom.integrations.django.models import DeadLetter
-from postroom.operations.dead_sources import DeadMessage
+from postroom.operations.dead.sources import DeadMessage
 
 
 class Reference(NamedTuple):

@@ -2,7 +2,7 @@
 
 import re
 
-from postroom._redact import redacted
+from postroom._internal.redact import redacted
 from postroom.errors import PostroomError, encodable
 from postroom.store import consumer_of
 

@@ -1,0 +1,55 @@
+"""Keep the import paths of earlier releases working."""
+
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from importlib.abc import Loader, MetaPathFinder
+from importlib.machinery import ModuleSpec
+from types import ModuleType
+
+RETIRED = {
+    "browsing": "_internal.browsing",
+    "cloudevents": "_internal.cloudevents",
+    "connections.dbapi": "connections.sqlite",
+    "external": "_internal.external",
+    "limits": "message",
+    "observers": "_internal.observers",
+    "operations.checks": "operations",
+    "operations.controlled_replay": "operations",
+    "operations.dead_groups": "operations",
+    "operations.dead_letters": "operations",
+    "operations.dead_pages": "operations",
+    "operations.dead_sources": "operations",
+    "operations.forecast": "operations",
+    "operations.held": "operations",
+    "operations.monitor": "operations",
+    "operations.outcomes": "operations",
+    "operations.previews": "operations.changes.model",
+    "operations.replay_progress": "operations",
+    "operations.retention": "operations",
+    "operations.steps": "operations",
+    "operations.waits": "operations",
+    "port": "outbox",
+    "status": "store",
+    "whereabouts": "store",
+}
+"""Each retired module of the package, and the one that has its public names now."""
+
+
+class _RetiredModules(MetaPathFinder, Loader):
+    """Creates a retired module on its first import, so that `import postroom` loads no target."""
+
+    def find_spec(
+        self, fullname: str, _path: Sequence[str] | None, _target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        package, _, name = fullname.partition(".")
+        return ModuleSpec(fullname, self) if package == "postroom" and name in RETIRED else None
+
+    def exec_module(self, module: ModuleType) -> None:
+        target = import_module(f"postroom.{RETIRED[module.__name__.partition('.')[2]]}")
+        vars(module).update({name: value for name, value in vars(target).items() if name[0] != "_"})
+
+
+def register() -> None:
+    """Make the retired modules importable."""
+    sys.meta_path.append(_RetiredModules())

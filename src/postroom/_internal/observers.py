@@ -1,0 +1,124 @@
+"""Dispatch events to observers."""
+
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import TypeVar
+
+from postroom.events import Event, Observer
+
+T = TypeVar("T")
+
+
+class Observers:
+    """Passes every event to every observer; an observer's exception is logged and ignored."""
+
+    def __init__(self, observers: Iterable[Observer] = ()) -> None:
+        """Take the observers in the order in which they are called."""
+        self._observers = tuple(observers)
+        self._by_type: dict[type[Event], list[Observer]] = {}
+
+    def emit(self, event: Event) -> None:
+        """Call each observer with the event, in order.
+
+        An observer can define `_ignores(kind)` to never get the events of some types.
+        """
+        kind, by_type = type(event), self._by_type
+        if (observers := by_type.get(kind)) is None:
+            observers = [observer for observer in self._observers if not _ignores(observer, kind)]
+            by_type[kind] = observers
+        for observer in observers:
+            try:
+                observer(event)
+            except Exception:
+                _log.exception("observer %r failed on %s", observer, type(event).__name__)
+
+    def emit_each(self, make: Callable[[T], Event], items: Sequence[T]) -> None:
+        """Emit an event for each item. All must share a type, and a route or consumer.
+
+        An observer that only counts can define `_tally(first, count)` and return True from it; it
+        then gets no individual events. If every observer does so, only the first event is built.
+        One that defines `_observe_batch(events)` gets them in one call, after the other observers.
+        """
+        if len(items) <= 1:
+            for item in items:
+                self.emit(make(item))
+            return
+        first = make(items[0])
+        others = [one for one in self._flattened() if not _tallied(one, first, len(items))]
+        if all(isinstance(one, _Naming) for one in others):
+            return
+        events = list(map(make, items))
+        methods = [(observer, vars(type(observer)).get("_observe_batch")) for observer in others]
+        if individual := [observer for observer, observe_batch in methods if observe_batch is None]:
+            emit = Observers(individual).emit
+            for event in events:
+                emit(event)
+        for observer, observe_batch in methods:
+            if observe_batch is not None:
+                try:
+                    observe_batch(observer, events)
+                except Exception:
+                    _log.exception("observer %r failed on %s", observer, type(first).__name__)
+
+    def _flattened(self) -> Iterator[Observer]:
+        for observer in self._observers:
+            if type(observer) is Subscribers:
+                yield from observer._flattened()  # noqa: SLF001 - the same class
+            else:
+                yield observer
+
+
+def _ignores(observer: Observer, kind: type[Event]) -> bool:
+    # Not inherited: a subclass may override `__call__`, and expect every event.
+    ignores = vars(type(observer)).get("_ignores")
+    return ignores is not None and bool(ignores(observer, kind))
+
+
+def _tallied(observer: Observer, first: Event, count: int) -> bool:
+    if _ignores(observer, type(first)):
+        return True
+    tally = vars(type(observer)).get("_tally")
+    try:
+        return tally is not None and bool(tally(observer, first, count))
+    except Exception:
+        _log.exception("observer %r failed on %s", observer, type(first).__name__)
+        return True
+
+
+class Subscribers(Observers):
+    """An observer that passes events to observers that are added and removed at run time."""
+
+    __call__ = Observers.emit
+
+    @contextmanager
+    def added(self, observer: Observer) -> Iterator[None]:
+        """Pass events to the observer during the block."""
+        self._observers, self._by_type = (*self._observers, observer), {}
+        try:
+            yield
+        finally:
+            remaining = list(self._observers)
+            remaining.remove(observer)
+            self._observers, self._by_type = tuple(remaining), {}
+
+
+def naming(outbox: str) -> Observer:
+    """Return an observer that sets `Event.outbox` for the observers after it."""
+    return _Naming(outbox)
+
+
+class _Naming:
+    def __init__(self, outbox: str) -> None:
+        self._outbox = outbox
+
+    def __call__(self, event: Event) -> None:
+        # Nobody has seen the event yet, and a copy would slow down every message.
+        object.__setattr__(event, "outbox", self._outbox)
+
+    def _tally(self, first: Event, _count: int) -> bool:
+        self(first)
+        return False
+
+
+_log = logging.getLogger("postroom.observers")

@@ -1,0 +1,468 @@
+"""The `dead` commands: list, group, show, replay and discard dead messages."""
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from typing import Annotated, Any
+
+import typer
+
+from postroom.cli.confirmation import Dialog
+from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for, suggesting
+from postroom.cli.filters import (
+    Causes,
+    ChangeLimit,
+    DeadIds,
+    Key,
+    Limit,
+    NamedConsumers,
+    RouteName,
+    Since,
+    Type,
+    parse_duration,
+    parse_rate,
+    parse_selection,
+)
+from postroom.cli.loader import Consumers, load_consumers
+from postroom.cli.output import (
+    echo,
+    entry_document,
+    eprint,
+    format_time,
+    message_document,
+    place_of,
+    print_fields,
+    print_json,
+    print_notices,
+    print_table,
+)
+from postroom.cli.runtime import DryRun, Json, Yes, examples, global_options, opened, run
+from postroom.cli.views.dead_groups import group_document, print_groups, print_next_commands
+from postroom.cli.views.replay import ProgressPrinter, after_error
+from postroom.errors import (
+    AmbiguousPosition,
+    BrokerError,
+    CauseNotFound,
+    ConsumerNotFound,
+    DuplicateRisk,
+    InboxUnknown,
+    MessageNotFound,
+    OperationError,
+    StoreError,
+)
+from postroom.operations import (
+    Change,
+    DeadGroups,
+    DeadMessage,
+    DeadMessages,
+    Operations,
+    ReplayControl,
+    Selection,
+)
+from postroom.operations.members import for_outbox
+from postroom.operations.notices import broker_title, first_line
+from postroom.operations.selection import ALL
+
+app = typer.Typer(
+    no_args_is_help=True,
+    help="List, group, show, replay or discard dead messages.",
+)
+
+_BROKER_POSITION = "postroom-broker-position"
+_NAME_CONSUMER = "--consumer MODULE:CONSUMER adds a consumer's own database"
+_HINTS = {
+    "inbox_not_found": "or name it with --consumer MODULE:CONSUMER",
+    "overtakes_dead": "to keep the order, add each with --cause",
+}
+
+From = Annotated[
+    str | None,
+    typer.Option(
+        "--from", metavar="GROUP", help="Only this consumer's, including those in a broker."
+    ),
+]
+
+
+@app.command(
+    "list",
+    epilog=examples(
+        "postroom dead list",
+        "postroom dead list --type shop.order-placed --since 2h",
+        "postroom dead list --from shipping --json",
+        "postroom dead list --cause 5b62174e",
+    ),
+)
+def list_dead(  # noqa: PLR0913 - its parameters are its options
+    context: typer.Context,
+    *,
+    group: From = None,
+    type_name: Type = None,
+    key: Key = None,
+    route: RouteName = None,
+    since: Since = None,
+    causes: Causes = None,
+    paths: NamedConsumers = None,
+    limit: Limit = 100,
+    as_json: Json = False,
+) -> None:
+    """List dead messages with their errors, oldest first."""
+    selection = parse_selection(
+        consumer=group, type_name=type_name, key=key, route=route, since=since
+    )
+    dead = _find(context, selection, limit, causes, paths)
+    found = [_document(one, inbox=group is not None) for one in dead.messages]
+    if as_json:
+        print_json({"count": len(found), "total": dead.total, "messages": found})
+    elif not found:
+        echo(_none_found(group, dead.unsearched))
+        if group is None:
+            eprint("a consumer's dead letters in a broker are listed with --from GROUP")
+    else:
+        _print_list(found)
+        if len(found) < dead.total:
+            eprint(f"the first {len(found)} of {dead.total}; more with --limit")
+    if dead.incomplete:
+        raise typer.Exit(int(Exit.UNREACHABLE))
+
+
+@app.command(
+    "groups",
+    epilog=examples(
+        "postroom dead groups",
+        "postroom dead groups --from shipping --since 2h --json",
+        "postroom dead groups shop.billing:consumer  # its database too",
+    ),
+)
+def list_groups(  # noqa: PLR0913 - one parameter per option
+    context: typer.Context,
+    arguments: Consumers = None,
+    *,
+    group: From = None,
+    type_name: Type = None,
+    key: Key = None,
+    route: RouteName = None,
+    since: Since = None,
+    paths: NamedConsumers = None,
+    limit: Limit = 20,
+    as_json: Json = False,
+) -> None:
+    """Group the dead messages of the database and the brokers by cause, largest group first."""
+    selection = parse_selection(
+        consumer=group, type_name=type_name, key=key, route=route, since=since
+    )
+    paths = [*(arguments or ()), *(paths or ())]
+    consumers = load_consumers(paths)
+
+    async def work() -> DeadGroups:
+        async with opened(context) as postroom:
+            with _from_option(context, selection) as (selected, broker):
+                return await Operations(postroom).dead_groups(
+                    selected, broker=broker, limit=limit, consumers=for_outbox(postroom, consumers)
+                )
+
+    found = run(work())
+    print_notices(found.warnings, _HINTS)
+    if as_json:
+        groups = [group_document(one) for one in found.groups]
+        counts = {"count": len(groups), "total": found.total, "messages": found.messages}
+        print_json({**counts, "groups": groups})
+    elif not found.groups:
+        echo(_none_found(group, found.unsearched))
+        if not paths:
+            eprint(_NAME_CONSUMER)
+    else:
+        print_groups(found)
+        given = {"--from": group, "--type": type_name, "--key": key, "--since": since}
+        named = [("--consumer", one) for one in paths]
+        print_next_commands(context, found.groups[0], [*given.items(), *named])
+    if found.incomplete:
+        raise typer.Exit(int(Exit.UNREACHABLE))
+
+
+@app.command(
+    "show",
+    epilog=examples(
+        "postroom dead show 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
+        "postroom dead show 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e --from mail --json",
+    ),
+)
+def show_dead(
+    context: typer.Context,
+    message_id: Annotated[str, typer.Argument(metavar="ID", help="The message's id.")],
+    *,
+    group: From = None,
+    paths: NamedConsumers = None,
+    as_json: Json = False,
+) -> None:
+    """Show one dead message with its payload, its error and the handler's traceback."""
+    dead = _find(context, parse_selection([message_id], consumer=group), ALL, None, paths)
+    if not dead.messages:
+        raise CommandFailed(Exit.NOT_FOUND, f"{message_id} is no longer dead")
+    first, *others = (_document(one, inbox=group is not None) for one in dead.messages)
+    if as_json:
+        print_json(first)
+    else:
+        print_fields(first)
+    if others:
+        eprint(
+            f"also dead: {', '.join(each['where'] for each in others)}; --from shows one of them"
+        )
+
+
+@app.command(
+    "replay",
+    epilog=examples(
+        "postroom dead replay --dry-run",
+        "postroom dead replay --type shop.order-placed --since 2h --yes",
+        "postroom dead replay 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
+        "postroom dead replay --from shipping --key order-7",
+        "postroom dead replay --cause 5b62174e --canary 5 --rate 50/s",
+        "postroom dead replay --consumer shop.billing:consumer --dry-run",
+        "postroom dead replay --force  # also those older than retention.inbox",
+    ),
+)
+def replay(  # noqa: PLR0913 - its parameters are its options
+    context: typer.Context,
+    ids: DeadIds = None,
+    *,
+    group: From = None,
+    type_name: Type = None,
+    key: Key = None,
+    route: RouteName = None,
+    since: Since = None,
+    causes: Causes = None,
+    paths: NamedConsumers = None,
+    limit: ChangeLimit = None,
+    force: Annotated[
+        bool,
+        typer.Option("--force", help="Also replay messages older than retention.inbox."),
+    ] = False,
+    canary: Annotated[
+        int | None,
+        typer.Option("--canary", min=1, help="Replay so many first; continue if all succeed."),
+    ] = None,
+    rate: Annotated[
+        str | None, typer.Option("--rate", help="The maximum rate: 50, 50/s or 600/m.")
+    ] = None,
+    max_failures: Annotated[
+        int | None,
+        typer.Option("--max-failures", min=0, help="Stop when more fail again; default: 0."),
+    ] = None,
+    timeout: Annotated[
+        str | None,
+        typer.Option("--timeout", help="The longest wait for an outcome; default: 30s."),
+    ] = None,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    as_json: Json = False,
+) -> None:
+    """Queue dead messages again with the same ids, so that consumers drop duplicates.
+
+    With --canary, --rate, --max-failures or --timeout, it waits for the outcome of each batch,
+    and stops with exit code 1 when messages fail again. Without them, it only queues the messages.
+    """
+    selection = parse_selection(
+        ids, consumer=group, type_name=type_name, key=key, route=route, since=since
+    )
+    dialog = Dialog(
+        action="replay",
+        noun="dead message",
+        suffix=_of(group),
+        question="Replay {what}?",
+        outcome="replayed",
+        hints=_HINTS,
+        forecasts=True,
+        dry_run=dry_run,
+        yes=yes,
+        as_json=as_json,
+    )
+    printer = ProgressPrinter()
+    control = None
+    if (canary, rate, max_failures, timeout) != (None, None, None, None):
+        control = ReplayControl(
+            canary=canary or 0,
+            rate=None if rate is None else parse_rate(rate),
+            max_failures=max_failures or 0,
+            on_progress=printer,
+        )
+        if timeout is not None:
+            control = replace(control, timeout=parse_duration(timeout, "--timeout"))
+    change = partial(
+        Operations.replay_dead,
+        limit=limit,
+        allow_duplicates=force or dry_run,
+        causes=causes or None,
+        control=control,
+    )
+    try:
+        _change(context, selection, dialog, change, paths)
+    except (StoreError, BrokerError) as error:
+        if printer.last is None:
+            raise
+        # The usual fix says that nothing was changed.
+        raise CommandFailed(
+            exit_code_for(error), error.reason, fix=after_error(printer.last)
+        ) from error
+    except typer.Exit:
+        if printer.last is not None and printer.last.stopped == "cancelled":
+            dialog.report(printer.last.replayed, printer.last)
+        raise
+
+
+@app.command(
+    "discard",
+    epilog=examples(
+        "postroom dead discard 0197a0b2-7c1e-7d55-8f0e-2f1f5b6c7d8e",
+        "postroom dead discard --type shop.test --dry-run --json",
+        "postroom dead discard --from shipping --since 1d --yes",
+        "postroom dead discard --from shipping 17  # one dead letter, by its position",
+    ),
+)
+def discard(  # noqa: PLR0913 - its parameters are its options
+    context: typer.Context,
+    ids: DeadIds = None,
+    *,
+    group: From = None,
+    type_name: Type = None,
+    key: Key = None,
+    route: RouteName = None,
+    since: Since = None,
+    causes: Causes = None,
+    paths: NamedConsumers = None,
+    limit: ChangeLimit = None,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    as_json: Json = False,
+) -> None:
+    """Delete dead messages permanently."""
+    selection = parse_selection(
+        ids, consumer=group, type_name=type_name, key=key, route=route, since=since
+    )
+    dialog = Dialog(
+        action="discard",
+        noun="dead message",
+        suffix=_of(group),
+        question="Delete {what} permanently?",
+        outcome="deleted",
+        hints=_HINTS,
+        dry_run=dry_run,
+        yes=yes,
+        as_json=as_json,
+    )
+    change = partial(Operations.discard_dead, limit=limit, causes=causes or None)
+    _change(context, selection, dialog, change, paths)
+
+
+def _find(
+    context: typer.Context,
+    selection: Selection,
+    limit: int,
+    causes: Sequence[str] | None,
+    paths: Sequence[str] | None,
+) -> DeadMessages:
+    consumers = load_consumers(paths)
+
+    async def work() -> DeadMessages:
+        async with opened(context) as postroom:
+            with _from_option(context, selection) as (selected, broker):
+                return await Operations(postroom).dead_letters(
+                    selected,
+                    broker=broker,
+                    limit=limit,
+                    causes=causes or None,
+                    consumers=for_outbox(postroom, consumers),
+                )
+
+    dead = run(work())
+    print_notices(dead.warnings, _HINTS)
+    return dead
+
+
+def _change(
+    context: typer.Context,
+    selection: Selection,
+    dialog: Dialog,
+    change: Callable[..., Change],
+    paths: Sequence[str] | None,
+) -> None:
+    consumers = load_consumers(paths)
+
+    async def work() -> None:
+        async with opened(context) as postroom:
+            with _from_option(context, selection) as (selected, broker):
+                operations, own = Operations(postroom), for_outbox(postroom, consumers)
+                await dialog.run(change(operations, selected, broker=broker, consumers=own))
+
+    run(work())
+
+
+@contextmanager
+def _from_option(
+    context: typer.Context, selection: Selection
+) -> Iterator[tuple[Selection, str | None]]:
+    """Split `--from BROKER:GROUP` into a selection and a broker, and word errors with flags."""
+    group = selection.consumer
+    broker, _, consumer = (group or "").rpartition(":")
+    named = broker in global_options(context).settings().by_broker
+    fixes: dict[type[OperationError], str] = {
+        MessageNotFound: "`postroom dead list` lists them; --from GROUP adds those in a broker"
+        if group is None
+        else f"`postroom dead list --from {group}` lists them",
+        DuplicateRisk: "`postroom dead list` shows them; --force replays them anyway",
+        CauseNotFound: f"`postroom dead groups` lists the causes; {_NAME_CONSUMER}",
+        InboxUnknown: "name it with --consumer MODULE:CONSUMER, or replay without --canary, "
+        "--rate, --max-failures and --timeout",
+    }
+    try:
+        with suggesting(fixes):
+            yield (replace(selection, consumer=consumer), broker) if named else (selection, None)
+    except ConsumerNotFound as error:
+        raise CommandFailed(
+            Exit.NOT_FOUND, error.problem, fix=f"{_NAME_CONSUMER}; {error.fix}"
+        ) from error
+    except AmbiguousPosition as error:
+        options = " or ".join(f"--from {name}:{group}" for name in error.brokers)
+        raise CommandFailed(
+            Exit.USAGE, error.problem, fix=f"name one of them: {options}"
+        ) from error
+
+
+def _none_found(group: str | None, unsearched: Sequence[str]) -> str:
+    drivers = f" (not searched: {', '.join(unsearched)})" if unsearched else ""
+    return f"no dead messages{_of(group)}{drivers}"
+
+
+def _of(group: str | None) -> str:
+    return "" if group is None else f" of {group}"
+
+
+def _document(dead: DeadMessage, *, inbox: bool) -> dict[str, Any]:
+    if dead.entry is not None:
+        where = "inbox" if inbox else place_of(dead.entry.route)
+        return {"where": where, **entry_document(dead.entry)}
+    return {
+        "where": broker_title(dead.broker or ""),
+        **message_document(dead.message),
+        "group": dead.consumer,
+        "position": dead.position,
+        "attempts": dead.attempts,
+        "error": dead.error,
+        "settled_at": dead.dead_at,
+    }
+
+
+def _print_list(found: Sequence[dict[str, Any]]) -> None:
+    # Two dead letters can share an id; the position identifies one.
+    numbered = any("position" in each for each in found)
+    fields = [*(["position"] if numbered else []), "id", "type", "key", "where", "attempts"]
+    found = [{**each, "broker position": each["headers"].get(_BROKER_POSITION)} for each in found]
+    if any(each["broker position"] for each in found):
+        fields.insert(-1, "broker position")
+    print_table(
+        (*fields, "dead since", "reason"),
+        (
+            (*map(each.get, fields), format_time(each["settled_at"]), first_line(each["error"]))
+            for each in found
+        ),
+    )

@@ -1,0 +1,121 @@
+"""The `debezium` command: print what the connector of external routes needs, or wait for it."""
+
+import asyncio
+from datetime import timedelta
+from typing import Annotated
+
+import typer
+
+from postroom._internal.clock import span
+from postroom._internal.external import Replicating
+from postroom.cli.debezium_setup import (
+    connector,
+    removal_sql,
+    replicating,
+    setup_sql,
+    wait_until_published,
+)
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.filters import parse_duration
+from postroom.cli.output import echo, eprint, print_json
+from postroom.cli.runtime import examples, opened, run
+from postroom.doctor import external_broker
+from postroom.errors import OperationError
+
+app = typer.Typer()
+
+_REMOVAL_WAIT = timedelta(minutes=5)
+_NO_ROUTE = "note: no route has external = true, so the connector has nothing to publish yet"
+
+
+@app.command(
+    epilog=examples(
+        "postroom debezium --sql | psql shop",
+        "postroom debezium > connector.json",
+        "postroom debezium --wait 5m",
+    )
+)
+def debezium(
+    context: typer.Context,
+    *,
+    sql: Annotated[
+        bool, typer.Option("--sql", help="Print the SQL that creates the publication.")
+    ] = False,
+    remove_sql: Annotated[
+        bool,
+        typer.Option(
+            "--remove-sql",
+            help="Wait for the connector, then print the SQL that removes its slot.",
+        ),
+    ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="With --remove-sql: do not wait for the connector.")
+    ] = False,
+    wait: Annotated[
+        str | None,
+        typer.Option(
+            "--wait",
+            metavar="DURATION",
+            help="Wait at most this long until all committed messages are in Kafka.",
+        ),
+    ] = None,
+) -> None:
+    """Print the configuration of the Debezium connector that publishes the external routes.
+
+    It is JSON for the REST API of Kafka Connect, and has no password. Changes nothing.
+    """
+    if sql and (remove_sql or wait is not None):
+        raise CommandFailed(Exit.USAGE, "pass only one of --sql, --remove-sql and --wait")
+    if force and not remove_sql:
+        raise CommandFailed(Exit.USAGE, "--force applies only to --remove-sql")
+    limit = None if wait is None else parse_duration(wait, "--wait")
+
+    async def work() -> None:
+        async with opened(context) as postroom:
+            store = replicating(postroom)
+            source = await store.replication_source()
+            if remove_sql:
+                last = await store.last_external()
+                if last is not None and not force:
+                    await _require_published(store, limit or _REMOVAL_WAIT)
+                typer.echo(removal_sql(source, last or 0))
+                return
+            if limit is not None:
+                await _wait(store, limit)
+                echo("all committed messages of external routes are in Kafka")
+                return
+        if sql:
+            typer.echo(setup_sql(source))
+            return
+        if wrong := external_broker(postroom.settings, postroom.brokers):
+            raise CommandFailed(Exit.USAGE, f"{wrong.about}: {wrong.problem}", fix=wrong.fix)
+        print_json(connector(source, postroom.name))
+        if not postroom.routes.external:
+            eprint(_NO_ROUTE)
+
+    run(work())
+
+
+async def _wait(store: Replicating, limit: timedelta) -> None:
+    try:
+        async with asyncio.timeout(limit.total_seconds()):
+            await wait_until_published(store)
+    except OperationError as error:
+        raise CommandFailed(Exit.PROBLEM, error.problem, fix=error.fix) from error
+    except TimeoutError:
+        status = await store.replication_status()
+        why = status.problem or f"it is {status.lag_bytes} bytes of write-ahead log behind"
+        fix = (
+            status.fix
+            or "check that it is not paused; it confirms once per offset.flush.interval.ms"
+        )
+        reason = f"the connector has not confirmed all messages after {span(limit)}: {why}"
+        raise CommandFailed(Exit.PROBLEM, reason, fix=fix) from None
+
+
+async def _require_published(store: Replicating, limit: timedelta) -> None:
+    if problem := (await store.replication_status()).problem:
+        reason = f"messages of external routes may not be in Kafka: {problem}"
+        fix = "start the connector; or send them again with `postroom replay`, and pass --force"
+        raise CommandFailed(Exit.PROBLEM, reason, fix=fix)
+    await _wait(store, limit)

@@ -1,0 +1,110 @@
+"""The `replay` command: send or handle finished messages again."""
+
+from typing import Annotated
+
+import typer
+
+from postroom._internal.clock import span
+from postroom.cli.confirmation import Dialog
+from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
+from postroom.cli.filters import (
+    ChangeLimit,
+    Ids,
+    Key,
+    NamedConsumers,
+    RouteName,
+    Type,
+    parse_selection,
+)
+from postroom.cli.loader import load_consumers
+from postroom.cli.runtime import DryRun, Json, Yes, examples, opened, run
+from postroom.errors import DuplicateRisk, MessageNotFound
+from postroom.operations import Operations
+from postroom.operations.changes.sent import KEEP_HANDLED
+from postroom.operations.members import for_outbox
+
+app = typer.Typer()
+
+_REPEATED = "all their effects happen a second time"
+
+
+@app.command(
+    epilog=examples(
+        "postroom replay --since 2h  # the broker has lost a queue",
+        "postroom replay --since 2h --consumer shop.billing:consumer --dry-run",
+        "postroom replay --from billing --since 3h --until 2h --dry-run",
+        "postroom replay --from billing --since 2h --type shop.order-placed",
+    )
+)
+def replay(  # noqa: PLR0913 - its parameters are its options
+    context: typer.Context,
+    ids: Ids = None,
+    *,
+    consumer: Annotated[
+        str | None,
+        typer.Option("--from", metavar="GROUP", help="Reprocess this consumer's messages."),
+    ] = None,
+    since: Annotated[
+        str | None, typer.Option("--since", help="Sent or handled since: 2h ago, or a date.")
+    ] = None,
+    until: Annotated[
+        str | None, typer.Option("--until", help="Sent or handled before: 1h ago, or a date.")
+    ] = None,
+    type_name: Type = None,
+    key: Key = None,
+    route: RouteName = None,
+    limit: ChangeLimit = None,
+    paths: NamedConsumers = None,
+    dry_run: DryRun = False,
+    yes: Yes = False,
+    as_json: Json = False,
+) -> None:
+    """Publish sent messages again, or let a consumer reprocess handled ones.
+
+    Consumers drop the published messages that they have already handled. With --from, the
+    consumer's inbox ids are deleted instead, and every effect happens a second time.
+    """
+    if not ids and since is None:
+        raise CommandFailed(
+            Exit.USAGE, "no messages are selected", fix="give ids or --since, as in --since 2h"
+        )
+    if consumer is not None and paths:
+        raise CommandFailed(
+            Exit.USAGE,
+            "--consumer is for the preview of sent messages and does not go with --from",
+            fix="if the consumer has its own database, set POSTROOM_STORE to that",
+        )
+    selection = parse_selection(
+        ids, consumer=consumer, type_name=type_name, key=key, route=route, since=since, until=until
+    )
+    dialog = Dialog(
+        action="replay",
+        noun="message",
+        question="Send {what} again?"
+        if consumer is None
+        else f"Reprocess {{what}}, so that {_REPEATED}?",
+        outcome="made ready to be sent again"
+        if consumer is None
+        else f"queued for {consumer} again: {_REPEATED}",
+        dry_run=dry_run,
+        yes=yes,
+        as_json=as_json,
+        forecasts=consumer is None,
+    )
+    consumers = load_consumers(paths)
+
+    async def work() -> None:
+        async with opened(context) as postroom:
+            operations = Operations(postroom)
+            if consumer is None:
+                change = operations.replay_sent(
+                    selection, limit=limit, consumers=for_outbox(postroom, consumers)
+                )
+            else:
+                change = operations.reprocess(selection, limit=limit)
+            recent = f"--since {span(postroom.settings.retention.inbox)} leaves them out"
+            recent += ", unless they were replayed since; then select by id, type or key"
+            with suggesting({MessageNotFound: KEEP_HANDLED, DuplicateRisk: recent}):
+                await dialog.run(change)
+
+    run(work())

@@ -1,0 +1,208 @@
+"""The `init` and `schema` commands: create the settings file and the tables."""
+
+import os
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+
+import typer
+
+from postroom._internal.redact import redacted
+from postroom.app import Postroom
+from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
+from postroom.cli.outboxes import on_each
+from postroom.cli.output import echo, eprint, print_json
+from postroom.cli.runtime import (
+    Json,
+    chosen_settings,
+    covers_all,
+    examples,
+    global_options,
+    opened,
+    opened_all,
+    run,
+)
+from postroom.cli.views.template import SECRETS_OMITTED, template
+from postroom.doctor import alembic
+from postroom.drivers import broker_of, store_of
+from postroom.errors import BrokerError, TopologyMissing
+from postroom.operations.status.checks import fix_for
+from postroom.outboxes import Outboxes
+from postroom.route import DEFAULT_BROKER
+from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url
+from postroom.store import Upgradable
+
+app = typer.Typer()
+
+_OUTBOX_VARIABLES = (f"{PREFIX}OUTBOXES__", f"{PREFIX}DISCOVERY__CALLBACK")
+_STORE_NOT_NAMED = (
+    "The store has to be the database of your application, and none was named: if that is not "
+    "{store}, set its URL as `store` in {config}, and run this again."
+)
+
+
+@app.command(
+    epilog=examples(
+        "postroom init",
+        "POSTROOM_STORE=sqlite:////srv/shop.db postroom init --json",
+        "postroom --config /etc/postroom.toml init",
+    )
+)
+def init(context: typer.Context, *, as_json: Json = False) -> None:
+    """Write postroom.toml, create the tables, and check the broker.
+
+    The store has to be the database of your application: name it in POSTROOM_STORE the first time,
+    or in postroom.toml. It is idempotent, so it can run before every start of a program.
+    Exchanges, queues and streams are created by `postroom topology --apply`, before or after this.
+    """
+    if _has_many_outboxes(context):
+        run(_init_many(context, as_json=as_json))
+        return
+    config = global_options(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
+    chosen = global_options(context)
+    has_file = chosen.given is None or chosen.config is not None
+    written = has_file and _write_config(config)
+
+    # Report each step as it finishes, so that a broker failure still shows that the store is ready.
+    report = (lambda _: None) if as_json else echo
+    if has_file:
+        report(f"{config}: {'written' if written else 'exists, not changed'}")
+
+    async def work() -> dict[str, object]:
+        async with opened(context) as postroom:
+            return await _prepare(postroom, report)
+
+    try:
+        done = run(work())
+    except BaseException:
+        if written:
+            # The file contains the URL that failed, and a rerun would not overwrite it.
+            config.unlink(missing_ok=True)
+            report(f"{config}: removed again")
+        raise
+    if written and not os.environ.get(f"{PREFIX}STORE", "").strip():
+        report(_STORE_NOT_NAMED.format(store=done["store"], config=config))
+    if written and SECRETS_OMITTED in config.read_text(encoding="utf-8"):
+        report(f"{config} has no passwords: keep the full URLs in {PREFIX}STORE and {PREFIX}BROKER")
+    if as_json:
+        print_json(
+            {"config": {"path": str(config) if has_file else None, "written": written}, **done}
+        )
+
+
+@app.command(epilog=examples("postroom schema > schema.sql", "postroom schema --json"))
+def schema(context: typer.Context, *, as_json: Json = False) -> None:
+    """Print the SQL that `init` would run on an empty database; changes nothing."""
+    store = store_of(run(chosen_settings(context)))
+    if as_json:
+        print_json({"store": store.name, "sql": store.schema()})
+    else:
+        typer.echo(store.schema(), nl=False)
+
+
+def _has_many_outboxes(context: typer.Context) -> bool:
+    """Return whether there are named outboxes, so that no file with a `store` may be written."""
+    chosen = global_options(context)
+    file = chosen.config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
+    in_environment = any(name.startswith(_OUTBOX_VARIABLES) for name in os.environ)
+    if chosen.outbox is not None:
+        return True
+    return bool(chosen.given or file.exists() or in_environment) and covers_all(context)
+
+
+async def _init_many(context: typer.Context, *, as_json: bool) -> None:
+    """Prepare the outbox that `--outbox` names, or all of them."""
+    report = (lambda _: None) if as_json else echo
+    if not covers_all(context):
+        async with opened(context) as postroom:
+            done = await _prepare(postroom, report)
+        if as_json:
+            print_json(done)
+        return
+
+    async def migrate(postroom: Postroom) -> dict[str, object]:
+        return await _migrate(postroom, lambda line: report(f"outbox {postroom.name}: {line}"))
+
+    async with opened_all(context) as outboxes:
+        results = await on_each(outboxes, migrate)
+        try:
+            brokers = await _ping(outboxes, report)
+        except BrokerError as error:
+            brokers = {}
+            results.others.append(CommandFailed(exit_code_for(error), redacted(error.reason)))
+    if as_json:
+        print_json({"outboxes": results.document(dict), **brokers})
+    results.exit_if_failed()
+
+
+def _write_config(path: Path) -> bool:
+    if path.exists():
+        return False
+    text = template(*_urls(path))
+    try:
+        with path.open("x", encoding="utf-8") as file:
+            file.write(text)
+    except FileExistsError:
+        return False
+    except OSError as error:
+        raise CommandFailed(Exit.USAGE, f"{path}: cannot be written: {error.strerror}") from error
+    return True
+
+
+def _urls(file: Path) -> tuple[str, str]:
+    """Return the store and broker URLs from the environment or the defaults; reject invalid ones.
+
+    An invalid URL would stay in the file after the variable is corrected.
+    """
+    names = {name: f"{PREFIX}{name.upper()}" for name in ("store", "broker")}
+    given = {name: os.environ.get(variable, "").strip() for name, variable in names.items()}
+    found = {name: text for name, text in given.items() if text}
+    if file.parent.resolve() != Path.cwd():
+        # In the file, a relative path would resolve to another database.
+        found = {name: resolve_sqlite_url(text, Path.cwd()) for name, text in found.items()}
+    defaults = Settings(origins={name: names[name] for name in found})
+    settings = replace(
+        defaults,
+        store=found.get("store", defaults.store),
+        broker=found.get("broker", defaults.broker),
+    )
+    store_of(settings)
+    broker_of(settings)
+    return settings.store, settings.broker
+
+
+async def _prepare(postroom: Postroom, report: Callable[[str], None]) -> dict[str, object]:
+    return {**await _migrate(postroom, report), **await _ping(postroom, report)}
+
+
+async def _migrate(postroom: Postroom, report: Callable[[str], None]) -> dict[str, object]:
+    store = redacted(postroom.settings.store)
+    migrations = list(await postroom.store.migrate())
+    outcome = f"applied {', '.join(migrations)}" if migrations else "up to date"
+    if isinstance(postroom.store, Upgradable) and (
+        skipped := await postroom.store.pending_migrations()
+    ):
+        outcome = f"usable, but this role may not apply {', '.join(skipped)}"
+    report(f"{store}: {outcome}")
+    if note := await alembic(store, postroom.store):
+        eprint(f"note: {note.about}: {note.problem}; {note.fix}")
+    return {"store": store, "migrations": migrations}
+
+
+async def _ping(postroom: Postroom | Outboxes, report: Callable[[str], None]) -> dict[str, object]:
+    urls = {name: redacted(url) for name, url in postroom.settings.by_broker.items()}
+    missing = []
+    for name, broker in postroom.brokers.items():
+        try:
+            await broker.ping()
+        except TopologyMissing as error:
+            missing.append(name)
+            eprint(f"warning: {urls[name]} is reachable, but {error.reason}", "yellow")
+            eprint(fix_for(error, broker="the settings"))
+        else:
+            report(f"{urls[name]}: ready")
+    return {
+        "broker": urls.pop(DEFAULT_BROKER),
+        "brokers": urls,
+        "topology_missing": missing,
+    }

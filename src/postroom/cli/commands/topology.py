@@ -1,0 +1,214 @@
+"""The `topology` command: show or create what must exist in the brokers."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Annotated
+
+import typer
+
+from postroom._internal.redact import redacted
+from postroom.broker import Broker, Builder, TopologyPart
+from postroom.brokers.partitions import Move, Moving
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.loader import add_working_directory, load_consumer
+from postroom.cli.moves import require_stopped
+from postroom.cli.outboxes import Results, discovery_failures
+from postroom.cli.output import echo, eprint, print_json, print_table
+from postroom.cli.runtime import Json, chosen_settings, covers_all, examples, global_options, run
+from postroom.consumer import Consumer
+from postroom.drivers import broker_of
+from postroom.errors import SettingsError
+from postroom.operations.members import AnyConsumer
+from postroom.operations.notices import broker_title
+from postroom.outboxes import Outboxes, TenantConsumer
+from postroom.route import DEFAULT_BROKER, Routes
+from postroom.settings import Settings, require_broker
+
+app = typer.Typer()
+
+_NO_CONSUMER = (
+    "note: no consumer of the {} was named, so no queue receives messages: "
+    "`postroom topology MODULE:CONSUMER --apply` creates its queue"
+)
+Groups = Mapping[str, Sequence[str]]
+
+
+@dataclass(frozen=True, slots=True)
+class _BrokerTopology:
+    """A broker, and the topology that these groups need in it."""
+
+    name: str
+    url: str
+    broker: Broker
+    groups: Groups
+    parts: Sequence[TopologyPart]
+
+
+@app.command(
+    epilog=examples(
+        "postroom topology shop.billing:consumer shop.shipping:consumer",
+        "postroom topology --group billing=shop.order-placed,shop.order-paid --apply",
+        "postroom topology shop.billing:consumer --json",
+    )
+)
+def topology(
+    context: typer.Context,
+    *,
+    consumers: Annotated[
+        list[str] | None,
+        typer.Argument(metavar="MODULE:CONSUMER", help="The consumers that need queues."),
+    ] = None,
+    group: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--group",
+            metavar="NAME=TOPIC,...",
+            help="A group whose consumer cannot be imported here; repeatable.",
+        ),
+    ] = None,
+    broker: Annotated[
+        str, typer.Option("--broker", metavar="NAME", help="The broker of the --group groups.")
+    ] = DEFAULT_BROKER,
+    apply: Annotated[
+        bool,
+        typer.Option(
+            "--apply", help="Create missing resources, and move groups to the URL's partitions."
+        ),
+    ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Move a group although relays or consumers seem to run.")
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Show or create broker resources: exchanges, queues, bindings, streams and consumers.
+
+    A consumer adds missing topics to its existing group if it is permitted to. Nothing else is
+    created automatically, unless the broker's URL has declare=true.
+    """
+    settings = global_options(context).settings()
+    require_broker(broker, settings.by_broker, "--broker names")
+    named = {path: load_consumer(path) for path in consumers or ()}
+    per_tenant = any(isinstance(one, TenantConsumer) for one in named.values())
+    chosen = global_options(context).outbox is not None
+    tenants = run(_tenants(context)) if per_tenant or chosen else Results[None]()
+    runs = [(path, one) for path, given in named.items() for one in _for_each(given, tenants.done)]
+    topologies = _topologies(settings, _groups(settings, runs, group or (), broker))
+    moves = run(_apply(settings, topologies, force=force)) if apply else []
+    _print_topologies(topologies, applied=apply, as_json=as_json)
+    for move in moves:
+        eprint(f"moved {move}")
+    tenants.exit_if_failed()
+
+
+async def _tenants(context: typer.Context) -> Results[None]:
+    """List the outboxes that the command covers, without connecting to anything."""
+    if not covers_all(context):
+        if (name := (await chosen_settings(context)).outbox_name) is None:
+            fix = "list the tenants under [outboxes], or set discovery.callback"
+            raise CommandFailed(Exit.USAGE, "a TenantConsumer needs named outboxes", fix=fix)
+        return Results({name: None})
+    add_working_directory()
+    outboxes = Outboxes(global_options(context).settings(), observers=())
+    await outboxes.refresh()
+    return Results(dict.fromkeys(sorted(outboxes)), others=discovery_failures(outboxes))
+
+
+def _for_each(consumer: AnyConsumer, tenants: Iterable[str]) -> list[Consumer]:
+    if isinstance(consumer, Consumer):
+        return [consumer]
+    return [consumer.template(tenant) for tenant in tenants]
+
+
+def _topologies(settings: Settings, wanted: Mapping[str, Groups]) -> Sequence[_BrokerTopology]:
+    """Return the brokers that need a topology, each with its parts."""
+    topologies = []
+    for name, url in settings.by_broker.items():
+        broker = broker_of(settings, name)
+        if isinstance(broker, Builder):
+            groups = wanted.get(name, {})
+            try:
+                parts = broker.topology(groups)
+            except ValueError as error:
+                raise CommandFailed(Exit.USAGE, str(error)) from error
+            topologies.append(_BrokerTopology(name, redacted(url), broker, groups, parts))
+    return topologies
+
+
+async def _apply(
+    settings: Settings, topologies: Sequence[_BrokerTopology], *, force: bool
+) -> list[Move]:
+    """Apply the topologies; return the moves that this made."""
+    made: list[Move] = []
+    for needed in topologies:
+        broker = needed.broker
+        await broker.open()
+        try:
+            moves = await broker.moves(needed.groups) if isinstance(broker, Moving) else ()
+            if moves and not force:
+                await require_stopped(settings, needed.name, broker, moves)
+            try:
+                if isinstance(broker, Builder):
+                    await broker.apply_topology(needed.groups)
+            except SettingsError as error:
+                if not moves:
+                    raise
+                raise CommandFailed(Exit.USAGE, error.reason) from error  # it names its own fix
+            made += moves
+        finally:
+            await broker.close()
+    return made
+
+
+def _groups(
+    settings: Settings, consumers: Sequence[tuple[str, Consumer]], given: Sequence[str], broker: str
+) -> Mapping[str, Groups]:
+    """Return the groups by broker, each with its topics."""
+    found: dict[str, dict[str, tuple[str, ...]]] = {}
+
+    def add(broker_name: str, name: str, topics: Sequence[str]) -> None:
+        groups = found.setdefault(broker_name, {})
+        groups[name] = tuple(dict.fromkeys([*groups.get(name, ()), *topics]))
+
+    for path, named in consumers:
+        consumer = named.within(Routes(settings.routes))
+        if consumer.broker is None:
+            continue
+        require_broker(consumer.broker, settings.by_broker, f"{path} consumes from")
+        add(consumer.broker, consumer.group, consumer.topics)
+    for text in given:
+        name, _, topics = text.partition("=")
+        wanted = tuple(filter(None, topics.split(",")))
+        if not name or not wanted:
+            raise CommandFailed(
+                Exit.USAGE,
+                f"{text!r} is not NAME=TOPIC,...",
+                fix="for example --group billing=shop.order-placed,shop.order-paid",
+            )
+        add(broker, name, wanted)
+    return found
+
+
+def _print_topologies(
+    topologies: Sequence[_BrokerTopology], *, applied: bool, as_json: bool
+) -> None:
+    if as_json:
+        listed = [
+            {"broker": needed.name, "kind": one.kind, "name": one.name, "detail": one.detail}
+            for needed in topologies
+            for one in needed.parts
+        ]
+        urls = {needed.name: needed.url for needed in topologies}
+        print_json({"brokers": urls, "applied": applied, "parts": listed})
+        return
+    if not topologies:
+        echo("this broker needs no topology; `postroom init` prepares it")
+    for needed in topologies:
+        own = [one for one in needed.parts if not one.common]
+        print_table(("kind", "name", "settings"), [(one.kind, one.name, one.detail) for one in own])
+        if common := len(needed.parts) - len(own):
+            echo(f"and {common} resources for retry delays, which --json lists")
+        echo("")
+        end = "all resources exist" if applied else "nothing was changed; --apply creates them"
+        echo(f"{needed.url}: {end}")
+        if not needed.groups:
+            eprint(_NO_CONSUMER.format(broker_title(needed.name)), "yellow")

@@ -1,0 +1,63 @@
+"""Identify a connection's client library, without importing it."""
+
+from functools import cache
+from typing import Any, TypeVar, cast
+
+T = TypeVar("T")
+
+_LIBRARIES = {
+    "sqlalchemy.ext.asyncio": ("sqlalchemy.ext.asyncio", "begin_nested"),
+    "sqlalchemy": ("sqlalchemy", "begin_nested"),
+    "django": ("django.db", "on_commit"),
+    "sqlite3": ("sqlite3", "in_transaction"),
+    "aiosqlite": ("aiosqlite", "in_transaction"),
+    "asyncpg": ("asyncpg", "is_in_transaction"),
+    "psycopg, awaited": ("psycopg", "transaction __aenter__"),
+    "psycopg": ("psycopg", "transaction"),
+    "psycopg2": ("psycopg2", "get_transaction_status"),
+    "pymysql": ("pymysql", "get_autocommit"),
+    "mysqlclient": ("MySQLdb", "get_autocommit"),
+    "asyncmy": ("asyncmy", "get_autocommit"),
+    "aiomysql": ("aiomysql", "get_autocommit"),
+    "pymssql": ("pymssql", "autocommit_state"),
+    "pyodbc": ("pyodbc", "getinfo"),
+}
+"""By name: the package, and attributes that its connections have but its pools do not all have.
+
+A class belongs to the first that matches.
+"""
+
+
+def unwrapped(connection: T) -> T:
+    """Return the connection behind transparent proxies, such as those of tracing libraries."""
+    inner: Any = connection
+    for _ in range(_MAX_PROXIES):
+        cls: type = type(inner)
+        if client_name(cls):
+            return cast("T", inner)
+        inner = _target(inner)
+    return connection
+
+
+_MAX_PROXIES = 8
+_METHODS = ("rollback", "commit", "begin_nested", "is_in_transaction", "interrupt", "fileno")
+
+
+def _target(proxy: object) -> object:
+    """Return a proxy's `__wrapped__`, or else the owner of a method that it forwards."""
+    if (wrapped := getattr(proxy, "__wrapped__", None)) is not None:
+        return wrapped
+    owners = (getattr(getattr(proxy, name, None), "__self__", proxy) for name in _METHODS)
+    return next((owner for owner in owners if owner is not proxy), None)
+
+
+@cache
+def client_name(cls: type) -> str:
+    """Return which client library a connection's class, or a base of it, comes from."""
+    modules = [f"{base.__module__}." for base in cls.__mro__]
+    for name, (package, attributes) in _LIBRARIES.items():
+        inherits = any(module.startswith(f"{package}.") for module in modules)
+        if inherits and all(hasattr(cls, attribute) for attribute in attributes.split()):
+            return name
+    own = hasattr(cls, "in_transaction") and hasattr(cls, "execute")
+    return "own" if own and not hasattr(cls, "executemany") else ""

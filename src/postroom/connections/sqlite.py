@@ -1,0 +1,330 @@
+"""Run statements and open transactions on the standard library's sqlite3 connections."""
+
+import os
+import sqlite3
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from os import PathLike
+from typing import Any, Protocol
+
+from postroom._internal.forks import FileId, Forkable, InheritedTransaction, check, file_id_of
+from postroom.connections.detect import unwrapped
+from postroom.errors import NoTransaction
+from postroom.statement import Statement
+
+BATCH = "postroom_batch"
+"""The savepoint that makes a multi-row statement atomic."""
+
+BEGIN = 'connection.execute("BEGIN IMMEDIATE")'
+NOT_BEGUN = (
+    "the sqlite3 connection is not in a transaction, so the message would be committed alone; "
+    'begin one with connection.execute("BEGIN IMMEDIATE") before the first write, or (Python '
+    "3.12) connect with autocommit=False"
+)
+DEFAULT_TIMEOUT = 5.0
+"""The default lock timeout of `sqlite3.connect`, in seconds."""
+_PAUSE = 0.001
+CLOSED = "the connection is closed; put the message before closing it"
+
+
+class Cursor(Protocol):
+    """The result of executing a statement."""
+
+    @property
+    def rowcount(self) -> int:
+        """How many rows were affected."""
+        ...
+
+
+class SqliteConnection(Protocol):
+    """An open `sqlite3.Connection`."""
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        ...
+
+    def execute(self, sql: str, parameters: Any = ..., /) -> Cursor:
+        """Run a statement."""
+        ...
+
+    def executemany(self, sql: str, parameters: Any, /) -> Cursor:
+        """Run a statement once for each set of parameters."""
+        ...
+
+
+def run(connection: SqliteConnection, statement: Statement) -> int:
+    """Run the statement; sqlite3 supports `:name` parameters natively."""
+    rows = statement.rows
+    if len(rows) == 1:
+        return connection.execute(statement.sql, rows[0]).rowcount
+    if not rows:
+        return 0
+    connection.execute(f"SAVEPOINT {BATCH}")
+    try:
+        affected = connection.executemany(statement.sql, rows).rowcount
+    except BaseException:
+        # Some errors, such as a full disk, have already rolled back the whole transaction.
+        if connection.in_transaction:
+            connection.execute(f"ROLLBACK TO {BATCH}")
+            connection.execute(f"RELEASE {BATCH}")
+        raise
+    connection.execute(f"RELEASE {BATCH}")
+    return affected
+
+
+def begin_writing(connection: sqlite3.Connection, *, timeout: float, waited: float = 0.0) -> None:
+    """Run BEGIN IMMEDIATE, waiting up to `timeout - waited` seconds for the write lock.
+
+    SQLite's busy handler sleeps up to 100 ms between tries, so against a writer that rarely pauses
+    it takes seconds to get the lock. This function retries about every millisecond.
+    """
+    deadline = time.monotonic() + timeout - waited
+    connection.execute("PRAGMA busy_timeout = 0")
+    try:
+        while True:
+            try:
+                connection.execute("BEGIN IMMEDIATE")
+            except sqlite3.OperationalError as error:
+                if not _is_busy(error) or time.monotonic() >= deadline:
+                    raise
+            else:
+                return
+            time.sleep(_PAUSE)
+    finally:
+        connection.execute(f"PRAGMA busy_timeout = {int(timeout * 1000)}")
+
+
+def _is_busy(error: sqlite3.Error) -> bool:
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY
+
+
+def require(connection: SqliteConnection) -> None:
+    """Raise `NoTransaction` unless a transaction is open.
+
+    A transaction opened by a bare SAVEPOINT is accepted. Its RELEASE commits the message and the
+    business data together.
+    """
+    try:
+        begun = connection.in_transaction
+    except sqlite3.ProgrammingError as error:
+        raise NoTransaction(CLOSED) from error
+    if not begun:
+        raise NoTransaction(NOT_BEGUN, opening=BEGIN)
+
+
+_RELEASES: dict[int, Callable[[], None]] = {}
+"""Callbacks that let the next thread begin a transaction, by `id` of the connection in use."""
+
+
+def release_writer_lock(connection: sqlite3.Connection) -> None:
+    """Let other threads begin, after this transaction was rolled back from outside its thread."""
+    if (release := _RELEASES.get(id(connection))) is not None:
+        release()
+
+
+@contextmanager
+def releasing(connection: object, release: Callable[[], None]) -> Iterator[None]:
+    """Have `release_writer_lock` call `release` for this connection, during the block."""
+    key = id(unwrapped(connection))
+    _RELEASES[key] = release
+    try:
+        yield
+    finally:
+        del _RELEASES[key]
+
+
+class WriterQueue:
+    """Lets the threads of a process write to one database in turn.
+
+    SQLite allows one writer, and its busy handler sleeps up to 100 ms between tries. Threads queue
+    here instead, without a timeout, because a slow handler is not an outage. A nested call in one
+    thread skips the queue, so it gets SQLite's error instead of a deadlock.
+    """
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._owner = os.getpid(), 0
+        """The process and thread that hold the lock."""
+
+    @contextmanager
+    def turn(self) -> Iterator[Callable[[], None]]:
+        """Wait for this thread's turn; yield a function that ends it early."""
+        me = os.getpid(), threading.get_ident()
+        if self._owner[0] != me[0]:
+            self._lock, self._owner = threading.Lock(), (me[0], 0)
+        queued = self._owner != me
+        if queued:
+            self._lock.acquire()
+            self._owner = me
+
+        def release() -> None:
+            nonlocal queued
+            if queued:
+                queued, self._owner = False, (me[0], 0)
+                self._lock.release()
+
+        try:
+            yield release
+        finally:
+            release()
+
+
+class SqliteTransactions(Forkable):
+    """Opens transactions on one database file, and reuses the connections."""
+
+    def __init__(self, path: str | PathLike[str], **arguments: Any) -> None:
+        super().__init__(path)
+        self._path = path
+        self._arguments = arguments
+        self._idle: list[_Pooled] = []
+        self._file_id: FileId = None
+        self._timeout = max(float(arguments.get("timeout", DEFAULT_TIMEOUT)), 0.0)
+        self._locked_since: float | None = None
+        """When the current series of failed lock waits began; None after a successful one."""
+        self._writers = WriterQueue()
+        # This also runs at exit: Python 3.13 warns about every unclosed connection.
+        weakref.finalize(self, _close_all, self._idle)
+
+    @contextmanager
+    def __call__(self) -> Iterator[sqlite3.Connection]:
+        """Begin with BEGIN IMMEDIATE; commit at the end of the block, roll back on an error."""
+        asked = time.monotonic()
+        with (
+            self._writers.turn() as release,
+            self.using(),
+            self._transaction(asked) as connection,
+            releasing(connection, release),
+        ):
+            yield connection
+
+    @contextmanager
+    def _transaction(self, asked: float) -> Iterator[sqlite3.Connection]:
+        pooled = self._take()
+        connection = pooled.connection
+        healthy = False
+        try:
+            self._begin(connection, asked)
+            try:
+                yield connection
+                self._commit(pooled)
+                healthy = True
+            except BaseException as error:
+                failed = isinstance(error, sqlite3.Error)
+                healthy = pooled.ours and _rolled_back(connection) and not failed
+                raise
+        finally:
+            if healthy:
+                self._idle.append(pooled)
+            else:
+                pooled.close()
+
+    def _begin(self, connection: sqlite3.Connection, asked: float) -> None:
+        """Wait for SQLite's write lock, counting time queued behind failed waits as waited.
+
+        Otherwise the last of ten queued handlers would fail only after ten timeouts.
+        """
+        now = time.monotonic()
+        since = now if self._locked_since is None else max(self._locked_since, asked)
+        try:
+            begin_writing(connection, timeout=self._timeout, waited=now - since)
+        except sqlite3.OperationalError:
+            self._locked_since = self._locked_since or now
+            raise
+        self._locked_since = None
+
+    def _commit(self, pooled: "_Pooled") -> None:
+        if not pooled.ours:  # a forked child is leaving a block that its parent entered
+            raise InheritedTransaction(self._path)
+        pooled.connection.execute("COMMIT")
+
+    def close(self) -> None:
+        """Close the idle connections; new ones are opened on demand."""
+        _close_all(self._idle)
+
+    def close_before_fork(self) -> None:
+        """Close the idle connections to files, before a fork."""
+        for pooled in tuple(self._idle):
+            if pooled.has_file():
+                self._idle.remove(pooled)
+                pooled.close()
+
+    def _take(self) -> "_Pooled":
+        """Return an idle connection to the file currently at the path, or open a new one."""
+        file_id = file_id_of(self._path)
+        if file_id is None and self._file_id is not None:
+            raise _gone(self._path)
+        while self._idle:
+            pooled = self._idle.pop()
+            if pooled.ours and pooled.file_id == file_id:
+                return pooled
+            pooled.close()
+        check(self._path)
+        # One thread at a time uses a connection, not always the one that opened it.
+        connection = sqlite3.connect(
+            self._path, isolation_level=None, check_same_thread=False, **self._arguments
+        )
+        self._file_id = file_id_of(self._path)
+        return _Pooled(connection, os.getpid(), self._file_id)
+
+
+_INHERITED: list[sqlite3.Connection] = []
+
+
+@dataclass(frozen=True, slots=True)
+class _Pooled:
+    connection: sqlite3.Connection
+    pid: int
+    file_id: FileId
+
+    @property
+    def ours(self) -> bool:
+        return self.pid == os.getpid()
+
+    def has_file(self) -> bool:
+        """Return False for an in-memory database, whose data would be lost on close."""
+        return bool(self.connection.execute("PRAGMA database_list").fetchone()[2])
+
+    def close(self) -> None:
+        if self.ours:
+            self.connection.close()
+        else:
+            # Opened before a fork: closing it here could harm the parent's connection.
+            _INHERITED.append(self.connection)
+
+
+def _gone(path: str | PathLike[str]) -> sqlite3.OperationalError:
+    error = sqlite3.OperationalError(f"the database file {path} no longer exists")
+    error.sqlite_errorcode = sqlite3.SQLITE_CANTOPEN
+    error.sqlite_errorname = "SQLITE_CANTOPEN"
+    return error
+
+
+def _rolled_back(connection: sqlite3.Connection) -> bool:
+    """Roll back any open transaction; return whether the connection is reusable."""
+    try:
+        if connection.in_transaction:
+            connection.execute("ROLLBACK")
+    except sqlite3.Error:
+        return False
+    return True
+
+
+def _close_all(pooled: list[_Pooled]) -> None:
+    while pooled:
+        pooled.pop().close()
+
+
+def sqlite3_transactions(path: str | PathLike[str], **arguments: Any) -> SqliteTransactions:
+    """Return a function that opens a transaction on the database file, for use with `with`.
+
+    Each `with begin() as connection:` commits at the end and rolls back on an error. It uses BEGIN
+    IMMEDIATE, so that writers wait for the lock at the start instead of midway. Connections are
+    reused by later transactions in any thread; `close()` closes them. `arguments` are passed to
+    `sqlite3.connect`.
+    """
+    return SqliteTransactions(path, **arguments)

@@ -1,0 +1,1 @@
+"""The one pipeline of all changes: `select`, `guard`, `execute` and `track`."""

@@ -1,0 +1,143 @@
+"""Prune old sent messages and inbox ids."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+from postroom._internal.arguments import check_arguments
+from postroom._internal.clock import LONGEST, span
+from postroom._internal.external import Replicating
+from postroom.app import Postroom
+from postroom.desk import Desk, longer_retentions
+from postroom.errors import InvalidOperation
+from postroom.operations.changes.change import desk_for, enforce_guard
+from postroom.operations.notices import Notice
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PruneResult:
+    """What a prune deleted or, from `preview`, would delete."""
+
+    sent: int
+    """The number of sent messages."""
+    inbox: int
+    """The number of inbox ids."""
+    warnings: Sequence[Notice] = ()
+
+
+class Prune:
+    """A deletion of old rows, made by `Operations.prune`; nothing happens before `apply`.
+
+    `preview` and `apply` both raise DuplicateRisk before they change anything.
+    """
+
+    def __init__(
+        self,
+        postroom: Postroom,
+        *,
+        sent_older_than: timedelta | None,
+        inbox_older_than: timedelta | None,
+        allow_duplicates: bool,
+    ) -> None:
+        """Not for direct use: call `Operations.prune`."""
+        ages = {"sent_older_than": sent_older_than, "inbox_older_than": inbox_older_than}
+        check_arguments(Prune.__init__, InvalidOperation, **ages, allow_duplicates=allow_duplicates)
+        for name, age in ages.items():
+            if age is not None and not timedelta(0) <= age <= LONGEST:
+                raise InvalidOperation(f"{name} must be between 0 and {LONGEST.days} days")
+        self._postroom = postroom
+        self._sent = sent_older_than
+        self._inbox = inbox_older_than
+        self._allow_duplicates = allow_duplicates
+
+    async def preview(self) -> PruneResult:
+        """Count exactly what `apply` would delete now; changes nothing and takes no write lock."""
+        return await self._run(self._postroom.desk, dry_run=True)
+
+    async def apply(self, *, actor: str) -> PruneResult:
+        """Delete the rows in short transactions, and record it in the audit log under `actor`."""
+        return await self._run(desk_for(self._postroom, actor), dry_run=False)
+
+    async def _run(self, desk: Desk, *, dry_run: bool) -> PruneResult:
+        warnings = enforce_guard(self._duplicate_risk(), allow_duplicates=self._allow_duplicates)
+        began = datetime.now(UTC)
+        if self._sent is None and self._inbox is None:
+            kept = self._postroom.settings.retention
+            sent, inbox = await desk.prune_old(sent=kept.sent, inbox=kept.inbox, dry_run=dry_run)
+            warnings += await _idle_consumers(desk, kept.inbox)
+        else:
+            now = datetime.now(UTC)
+            inbox_before, notices = await self._inbox_cutoffs(desk, now)
+            warnings += notices
+            sent, inbox = await desk.prune(
+                sent_before=None if self._sent is None else now - self._sent,
+                inbox_before=inbox_before,
+                dry_run=dry_run,
+            )
+        if not dry_run:
+            warnings += await self._unconfirmed(began)
+        return PruneResult(sent=sent, inbox=inbox, warnings=tuple(warnings))
+
+    async def _inbox_cutoffs(
+        self, desk: Desk, now: datetime
+    ) -> tuple[datetime | Mapping[str, datetime] | None, list[Notice]]:
+        """Apply the given age, which overrides only the retention of these settings."""
+        if self._inbox is None:
+            return None, []
+        before = now - self._inbox
+        if self._allow_duplicates:
+            return before, []
+        own = max(self._inbox, self._postroom.settings.retention.inbox)
+        consumers = [status.consumer for status in await desk.inboxes(window=own)]
+        if not (longer := await longer_retentions(self._postroom.store, consumers, than=own)):
+            return before, []
+        return {name: before for name in consumers if name not in longer}, [
+            Notice(
+                code="longer_retention",
+                message=f"{name} has a retention of {span(period)}, so its ids are kept; to delete "
+                "them, prune with its settings",
+                level="note",
+            )
+            for name, period in longer.items()
+        ]
+
+    async def _unconfirmed(self, began: datetime) -> list[Notice]:
+        """Say so if old messages of external routes were kept."""
+        age = self._sent
+        if age is None and self._inbox is None:
+            age = self._postroom.settings.retention.sent
+        store = self._postroom.store
+        if age is None or not isinstance(store, Replicating):
+            return []
+        if not await store.has_external(before=began - age):
+            return []
+        message = (
+            "old messages of external routes were kept, until a later prune finds that the "
+            "connector has confirmed them; `postroom doctor` checks the connector"
+        )
+        return [Notice(code="not_confirmed", message=message, level="note")]
+
+    def _duplicate_risk(self) -> str | None:
+        """Guard against pruning the ids of messages that can still be replayed."""
+        kept = self._postroom.settings.retention.sent if self._sent is None else self._sent
+        if self._inbox is None or self._inbox >= kept:
+            return None
+        return (
+            f"inbox ids would be pruned after {span(self._inbox)}, but sent messages are kept for "
+            f"{span(kept)}: replayed, they would take effect twice"
+        )
+
+
+async def _idle_consumers(desk: Desk, retention: timedelta) -> list[Notice]:
+    """Name the idle consumers whose old ids are kept."""
+    now = datetime.now(UTC)
+    return [
+        Notice(
+            code="consumer_idle",
+            message=f"{one.consumer} has handled nothing for {span(now - one.last_at)}, so its ids "
+            "are kept",
+            level="note",
+        )
+        for one in await desk.inboxes(window=retention)
+        if one.last_at < now - retention
+    ]

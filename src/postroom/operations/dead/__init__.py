@@ -1,0 +1,1 @@
+"""Find dead messages in databases and brokers, and group them by cause."""

@@ -1,0 +1,1 @@
+"""Read the status, and decide on health."""

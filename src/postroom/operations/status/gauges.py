@@ -1,0 +1,171 @@
+"""Convert a status to the values of the gauges."""
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from datetime import datetime
+
+from postroom.message import State
+from postroom.observe import metrics
+from postroom.observe.metrics import Gauges, Labels, Metric, of_outbox
+from postroom.operations.groups import consumer_of_group
+from postroom.operations.selection import live_relays
+from postroom.operations.status.model import (
+    PENDING,
+    BrokerStatus,
+    ConsumerStatus,
+    RouteStatus,
+    Status,
+)
+from postroom.operations.status.overview import Overview
+
+MAX_NAMES = 100
+"""How many routes, and how many consumers, get series of their own without being configured."""
+OTHER = "_other"
+
+_NO_ROWS: Mapping[State, int] = dict.fromkeys(State, 0)
+
+
+def database_down(outbox: str | None) -> Gauges:
+    """Return the only known gauge: a zero backlog would resolve alerts falsely."""
+    return {metrics.DATABASE_UP: {of_outbox(("",), outbox): 0}}
+
+
+def gauges_of(
+    status: Status,
+    *,
+    routes: Collection[str],
+    consumers: Collection[str],
+    outbox: str | None = None,
+) -> Gauges:
+    """Return the gauges; the named routes and consumers are never merged into `OTHER`."""
+    values = _Values(status, routes, consumers, outbox)
+    _add_outbox(values, status, routes)
+    _add_consumers(values, status)
+    _add_brokers(values, status)
+    return dict(values.gauges)
+
+
+def gauges_of_all(
+    overview: Overview, *, routes: Collection[str], consumers: Collection[str]
+) -> Gauges:
+    """Return the gauges of many outboxes; what they share, such as a broker, has no `outbox`."""
+    shared = _Values(overview.shared, routes, consumers, None)
+    _add_consumers(shared, overview.shared)
+    _add_brokers(shared, overview.shared)
+    for name, status in overview.outboxes.items():
+        own = database_down(name)
+        if isinstance(status, Status):
+            values = _Values(status, routes, consumers, name)
+            _add_outbox(values, status, routes)
+            _add_consumers(values, status)
+            own = values.gauges
+        for metric, series in own.items():
+            shared.gauges[metric].update(series)
+    return dict(shared.gauges)
+
+
+def _add_outbox(values: "_Values", status: Status, routes: Collection[str]) -> None:
+    values.add(metrics.DATABASE_UP, ("",), 1)
+    with_rows = {one.name: one for one in status.routes}
+    served = (route for relay in status.relays if relay.alive for route in relay.routes)
+    for name in sorted({*routes, *with_rows, *served}):
+        empty = RouteStatus(name=name, counts=_NO_ROWS, oldest_at=None, errors=())
+        values.add_route(with_rows.get(name, empty))
+    if (connector := status.replication) is not None:
+        values.add(metrics.CONNECTOR_UP, (), connector.problem is None)
+        if connector.lag_bytes is not None:
+            values.add(metrics.CONNECTOR_LAG, (), connector.lag_bytes)
+
+
+def _add_consumers(values: "_Values", status: Status) -> None:
+    for consumer in status.consumers:
+        values.add_consumer(consumer)
+    for name, error in status.consumer_databases.items():
+        values.add(metrics.DATABASE_UP, (name,), error is None)
+    for broker in status.brokers:
+        values.add_queues(broker)
+
+
+def _add_brokers(values: "_Values", status: Status) -> None:
+    for broker in status.brokers:
+        values.add(metrics.BROKER_UP, (broker.name,), broker.error is None)
+
+
+class _Names:
+    """Bounds the label values that come from the database or a broker."""
+
+    def __init__(self, configured: Collection[str]) -> None:
+        self._known = set(configured)
+        self._limit = len(self._known) + MAX_NAMES
+
+    def __call__(self, name: str) -> str:
+        if len(self._known) < self._limit:
+            self._known.add(name)
+        return name if name in self._known else OTHER
+
+
+class _Values:
+    """Collects the values; under the same labels, counts add up and the longest wait is kept."""
+
+    def __init__(
+        self,
+        status: Status,
+        routes: Collection[str],
+        consumers: Collection[str],
+        outbox: str | None,
+    ) -> None:
+        self._outbox = outbox
+        self.gauges: dict[Metric, dict[Labels, float]] = defaultdict(dict)
+        self._status = status
+        self._route, self._consumer = _Names(routes), _Names(consumers)
+
+    def add(self, metric: Metric, labels: Labels, value: float) -> None:
+        labels = of_outbox(labels, self._outbox)
+        self.gauges[metric][labels] = self.gauges[metric].get(labels, 0) + value
+
+    def add_route(self, route: RouteStatus) -> None:
+        name = self._route(route.name)
+        relays = live_relays(self._status.relays, route.name)
+        paused = any(route.name in one.paused_routes for one in relays)
+        for state in PENDING:
+            self.add(metrics.OUTBOX_MESSAGES, (name, state.value), route.counts[state])
+        self._age(metrics.OUTBOX_AGE, (name,), route.oldest_at)
+        self._dead((name, "", ""), route.counts[State.DEAD], route.dead_since)
+        self.add(metrics.HELD_KEYS, (name, ""), route.blocked_keys)
+        self.add(metrics.RELAYS, (name,), len(relays))
+        self.add(metrics.ROUTE_PAUSED, (name,), paused)
+
+    def add_consumer(self, consumer: ConsumerStatus) -> None:
+        name = self._consumer(consumer.name)
+        for state in PENDING:
+            self.add(metrics.INBOX_MESSAGES, (name, state.value), consumer.counts[state])
+        self._age(metrics.INBOX_AGE, (name,), consumer.oldest_at)
+        self._dead(("", name, ""), consumer.counts[State.DEAD], consumer.dead_since)
+        self.add(metrics.HELD_KEYS, ("", name), consumer.blocked_keys)
+        self.add(metrics.CONSUMER_PAUSED, (name,), consumer.paused)
+
+    def add_queues(self, broker: BrokerStatus) -> None:
+        for group, lag in broker.lag.items():
+            self.add(metrics.CONSUMER_LAG, (self._group(group), broker.name), lag)
+        for queue in broker.queues or ():
+            if not queue.group:
+                continue
+            labels = self._group(queue.group), broker.name
+            lag = queue.ready + queue.out + (queue.delayed or 0)
+            self.add(metrics.CONSUMER_LAG, labels, lag)
+            if queue.oldest_at is not None or not lag:
+                self._age(metrics.CONSUMER_LAG_AGE, labels, queue.oldest_at)
+            self._dead(("", *labels), queue.dead, broker.dead_since.get(queue.group))
+
+    def _group(self, group: str) -> str:
+        return self._consumer(consumer_of_group(self._outbox, group))
+
+    def _dead(self, labels: Labels, count: int, since: datetime | None) -> None:
+        self.add(metrics.DEAD_LETTERS, labels, count)
+        if since is not None or not count:
+            self._age(metrics.DEAD_LETTERS_AGE, labels, since)
+
+    def _age(self, metric: Metric, labels: Labels, since: datetime | None) -> None:
+        labels = of_outbox(labels, self._outbox)
+        age = 0.0 if since is None else (self._status.at - since).total_seconds()
+        self.gauges[metric][labels] = max(self.gauges[metric].get(labels, 0.0), age)

@@ -1,0 +1,96 @@
+"""Keep the recent backlog, age and throughput in memory, for charts."""
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+from postroom.app import Postroom
+from postroom.operations.members import AnyConsumer
+from postroom.operations.status.model import Status
+from postroom.operations.status.monitor import snapshots_of
+from postroom.operations.status.overview import Overview
+from postroom.operations.status.readings import SharedReading
+from postroom.operations.status.throughput import Throughput
+from postroom.operations.status.totals import ages, blocked_keys, totals
+from postroom.outboxes import Outboxes
+from postroom.outboxes.discovery import reason_of
+
+WINDOW = timedelta(minutes=15)
+_REUSE = 1.0
+"""Seconds for which a reading answers further requests."""
+_SHORT_WAIT = 0.2
+"""Seconds that a request waits if it can show the previous reading instead."""
+_TIMEOUT = 8.0
+"""Seconds that it waits otherwise."""
+_STALE = 10.0
+"""Seconds for which the previous reading stands in for a database that does not answer."""
+_THROUGHPUT_TIMEOUT = 0.05
+"""Seconds that a request waits for the rates; a later request gets them otherwise."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Sample:
+    """The totals of one status, or of all outboxes."""
+
+    at: datetime
+    counts: Mapping[str, int]
+    """By `unsent`, `queued`, `stored`, `dead` and `blocked_keys`."""
+    ages: Mapping[str, float]
+    """Seconds, by `unsent`, `queued` and `stored`; an unknown age is missing."""
+
+
+class History:
+    """Takes a sample whenever it is read; concurrent readers share one."""
+
+    def __init__(self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+        """Also cover the databases and queues of these consumers."""
+        self._snapshots = snapshots_of(postroom, consumers, passive=True, stale=_STALE)
+        self._reading = SharedReading(self._take, _STALE)
+        self.throughput = Throughput(postroom, consumers, WINDOW)
+        self._counting = SharedReading(self.throughput.update)
+        self.samples: deque[Sample] = deque()
+        """Oldest first."""
+
+    async def read(self) -> Status | Overview | str:
+        """Return the status, or why the database cannot be read.
+
+        While a reading is slow, it returns the previous one if that is less than ten seconds old.
+        """
+        status, _ = await asyncio.gather(
+            self._reading.get(_SHORT_WAIT, reuse=_REUSE),
+            self._counting.get(_THROUGHPUT_TIMEOUT, reuse=_REUSE),
+        )
+        status = status or await self._reading.get(_TIMEOUT, reuse=_REUSE)
+        return status or f"the database did not answer in {_TIMEOUT:g} s"
+
+    async def close(self) -> None:
+        """Cancel the readings that are still running."""
+        await self._reading.close()
+        await self._counting.close()
+        await self._snapshots.close()
+
+    async def _take(self) -> Status | Overview | str:
+        try:
+            status = await self._snapshots.take()
+        except Exception as error:  # noqa: BLE001 - a driver may raise anything
+            return f"cannot read the database: {reason_of(error)}"
+        self.samples.append(sample := sample_of(status))
+        while self.samples[0].at < sample.at - WINDOW:
+            self.samples.popleft()
+        return status
+
+
+def sample_of(status: Status | Overview) -> Sample:
+    """Return the totals; an outbox that cannot be read adds nothing."""
+    parts = [status] if isinstance(status, Status) else [status.shared, *status.outboxes.values()]
+    counts: Counter[str] = Counter()
+    oldest: dict[str, float] = {"unsent": 0, "queued": 0, "stored": 0}
+    for one in parts:
+        if isinstance(one, Status):
+            counts.update(totals(one), blocked_keys=blocked_keys(one))
+            oldest = {
+                name: max(age, oldest[name]) for name, age in ages(one).items() if name in oldest
+            }
+    return Sample(at=datetime.now(UTC), counts=counts, ages=oldest)

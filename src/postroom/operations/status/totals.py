@@ -1,0 +1,48 @@
+"""Sum up a status over its routes, queues and consumers."""
+
+from collections.abc import Mapping
+
+from postroom.message import State
+from postroom.operations.status.model import UNSENT, Status
+
+
+def totals(status: Status) -> Mapping[str, int]:
+    """Return how many messages are unsent, queued in a broker, stored in an inbox, and dead."""
+    queues = [queue for broker in status.brokers for queue in broker.queues or ()]
+    return {
+        "unsent": status.unsent,
+        "queued": sum(one.ready + one.out + (one.delayed or 0) for one in queues)
+        + sum(lag for broker in status.brokers for lag in broker.lag.values()),
+        "stored": sum(one.counts[state] for one in status.consumers for state in UNSENT),
+        "dead": status.dead
+        + sum(one.counts[State.DEAD] for one in status.consumers)
+        + sum(one.dead for one in queues),
+    }
+
+
+def ages(status: Status) -> Mapping[str, float]:
+    """Return the seconds that the oldest unsent, queued and stored message have waited.
+
+    `queued` is missing if messages wait in a broker that does not tell their age.
+    """
+    times = {
+        "unsent": [one.oldest_at for one in status.routes],
+        "queued": [one.oldest_at for broker in status.brokers for one in broker.queues or ()],
+        "stored": [one.oldest_at for one in status.consumers],
+    }
+    for broker in status.brokers:
+        if any(broker.lag.values()) or any(
+            q.ready and not q.oldest_at for q in broker.queues or ()
+        ):
+            times.pop("queued", None)
+    return {
+        name: max([0, *((status.at - one).total_seconds() for one in found if one)])
+        for name, found in times.items()
+    }
+
+
+def blocked_keys(status: Status) -> int:
+    """Return the blocked keys, including those in the consumers' own databases."""
+    return sum(one.blocked_keys for one in status.routes) + sum(
+        one.blocked_keys for one in status.consumers
+    )

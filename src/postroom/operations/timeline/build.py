@@ -1,0 +1,89 @@
+"""The timeline of one message: what happened, what it waits for, and what frees it."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from postroom.app import Postroom
+from postroom.chain import CORRELATION, header_of
+from postroom.consumer import Consumer
+from postroom.errors import MessageNotFound, StoreError
+from postroom.message import Entry, Message
+from postroom.operations.notices import Notice, first_line
+from postroom.operations.search import UNSTORABLE, trace_id_of
+from postroom.operations.timeline.evidence import Evidence, collect
+from postroom.operations.timeline.outcomes import ConsumerOutcome, broker_waits, outcomes_of
+from postroom.operations.timeline.steps import TimelineStep, steps_of
+from postroom.operations.timeline.waits import Wait, row_waits
+from postroom.store import consumer_of
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Timeline:
+    """Everything that is known about one message."""
+
+    id: str
+    message: Message | None
+    """None if only inboxes know its id."""
+    entries: Sequence[Entry]
+    """Its rows: that of the outbox first, then those of the inboxes."""
+    trace_id: str | None
+    """From the header `traceparent`."""
+    correlation_id: str | None
+    steps: Sequence[TimelineStep]
+    """Oldest first."""
+    consumers: Sequence[ConsumerOutcome]
+    """Those that have a record of it or are known to subscribe to it, by name."""
+    waits: Sequence[Wait]
+    """Why it has not arrived everywhere."""
+    warnings: Sequence[Notice] = ()
+
+
+async def build_timeline(
+    postroom: Postroom, message_id: str, consumers: Sequence[Consumer], *, passive: bool = False
+) -> Timeline:
+    """Return the timeline; raises MessageNotFound."""
+    if UNSTORABLE.search(message_id):
+        raise MessageNotFound(f"no message can have the id {message_id!a:.80}", ids=[message_id])
+    evidence = await collect(postroom, message_id, consumers, passive=passive)
+    steps = steps_of(evidence)
+    if not evidence.found:
+        raise _not_found(evidence, message_id, steps)
+    waits = await _waits(postroom, evidence)
+    outcomes, message = outcomes_of(postroom, evidence), evidence.message
+    return Timeline(
+        id=evidence.id,
+        message=message,
+        entries=tuple(one for _, one in evidence.rows),
+        trace_id=None if message is None else trace_id_of(message),
+        correlation_id=None if message is None else header_of(message.headers, CORRELATION),
+        steps=tuple(steps),
+        consumers=tuple(outcomes),
+        waits=(*waits, *broker_waits(evidence, outcomes)),
+        warnings=tuple(dict.fromkeys(evidence.databases.warnings)),
+    )
+
+
+async def _waits(postroom: Postroom, evidence: Evidence) -> list[Wait]:
+    waits = []
+    for database, row in evidence.rows:
+        if consumer_of(row.route) in evidence.handled:
+            continue  # a duplicate took effect
+        try:
+            waits += await row_waits(postroom, evidence, database, row)
+        except StoreError as error:
+            if database.owner is None:
+                raise
+            evidence.databases.leave_out(database, error)
+    return waits
+
+
+def _not_found(evidence: Evidence, given: str, steps: Sequence[TimelineStep]) -> MessageNotFound:
+    problem = f"no message {given} in the outbox, an inbox or the dead letters"
+    if steps:
+        last = steps[-1]
+        reason = f": {first_line(last.error)}" if last.error else ""
+        problem += f"; its last record: {last.text}{reason}"
+    error = MessageNotFound(problem, ids=[given])
+    for warning in dict.fromkeys(evidence.databases.warnings):  # where it was not looked for
+        error.add_note(warning.message)
+    return error

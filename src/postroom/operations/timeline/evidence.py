@@ -1,0 +1,259 @@
+"""Collect what the databases and brokers know about one message."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+
+from postroom.app import Postroom
+from postroom.broker import DeadLetter, DeadLetterLookup, Keeper, QueueStatus
+from postroom.chain import CAUSATION, header_of
+from postroom.consumer import Consumer
+from postroom.errors import BrokerError, ListingUnavailable, printable
+from postroom.message import Entry, Message, State, made_at
+from postroom.operations.groups import (
+    by_consumer,
+    consumer_of_group,
+    introduce,
+    own_queues,
+    published_topic,
+)
+from postroom.operations.notices import Notice, broker_not_listed, broker_unreachable
+from postroom.operations.passive import broker_not_read, can_browse
+from postroom.operations.search import CLOCK_SKEW, newest, row_identity
+from postroom.operations.selection import ALL, known_consumers, quick_stats, spellings
+from postroom.operations.sources import Database, Databases, open_databases
+from postroom.store import (
+    AuditRecord,
+    Failure,
+    FailureLog,
+    InboxLookup,
+    Query,
+    Stats,
+    Store,
+    consumer_of,
+    inbox_route,
+)
+
+_MAX_LETTERS = 10_000
+"""How many dead letters of a group are read: brokers cannot look one up by its id."""
+_MAX_AUDITED = 1000
+_MAX_CAUSED = 100
+
+
+@dataclass(slots=True, kw_only=True)
+class Evidence:
+    """The records of one message, before they are interpreted."""
+
+    id: str
+    databases: Databases
+    stats: Mapping[Database, Stats]
+    queues: Mapping[str, Sequence[QueueStatus]]
+    """By the name of each broker that could list them; here and in `letters`, `group` is the
+    consumer's name."""
+    rows: list[tuple[Database, Entry]] = field(default_factory=list)
+    """Those of an outbox first."""
+    handled: dict[str, datetime] = field(default_factory=dict)
+    inboxes: set[Database] = field(default_factory=set)
+    """The databases whose inbox was read."""
+    letters: list[tuple[str, DeadLetter]] = field(default_factory=list)
+    """Each with the name of its broker."""
+    unread: set[str] = field(default_factory=set)
+    """The consumers whose dead letters a passive query left out, and may include the message."""
+    failures: list[Failure] = field(default_factory=list)
+    audit: list[AuditRecord] = field(default_factory=list)
+    """Oldest first; they may be about any message."""
+    topic: str | None = None
+    """The message's topic in the broker."""
+    cause: list[Entry] = field(default_factory=list)
+    caused: list[Entry] = field(default_factory=list)
+
+    @property
+    def found(self) -> bool:
+        """Whether a row, an inbox or a broker still has the message."""
+        return bool(self.rows or self.handled or self.letters)
+
+    @property
+    def message(self) -> Message | None:
+        """The message, unless only its id is left."""
+        if self.rows:
+            return self.rows[0][1].message
+        return self.letters[0][1].message if self.letters else None
+
+    @property
+    def outbox_row(self) -> Entry | None:
+        """Its row in an outbox."""
+        return next((one for _, one in self.rows if consumer_of(one.route) is None), None)
+
+    def stored(self, consumer: str) -> Entry | None:
+        """Return its row in this consumer's inbox."""
+        return next((one for _, one in self.rows if one.route == inbox_route(consumer)), None)
+
+    def letter(self, consumer: str) -> DeadLetter | None:
+        """Return its latest dead letter of this consumer in a broker."""
+        return next((one for _, one in reversed(self.letters) if one.group == consumer), None)
+
+    def failures_on(self, route: str) -> list[Failure]:
+        """Return its recorded failures on this route, oldest first."""
+        return [one for one in self.failures if one.route == route]
+
+    def named(self, consumer: str) -> Consumer | None:
+        """Return the consumer of this name, if the caller gave it."""
+        return next((one for one in self.databases.consumers if one.name == consumer), None)
+
+    def home(self, consumer: str) -> Database | None:
+        """Return the database that has this consumer's inbox, if it is among those searched."""
+        known = (one for one, stats in self.stats.items() if consumer in known_consumers(stats))
+        return self.databases.homes.get(consumer) or next(known, None)
+
+
+async def collect(
+    postroom: Postroom, message_id: str, consumers: Sequence[Consumer], *, passive: bool = False
+) -> Evidence:
+    """Look the id up everywhere; an exact match wins over other spellings."""
+    databases = await open_databases(postroom, consumers)
+    # Only the outbox table must be readable: a support role may have no other grant.
+    await _rows(databases, message_id)
+    stats = dict(await databases.optional("the relays and consumers", _stats))
+    await databases.check_migrations()
+    introduce(postroom, (one.name for one in consumers))
+    introduce(postroom, (name for one in stats.values() for name in known_consumers(one)))
+    queues = await _queues(postroom, databases.warnings)
+    named = {broker: by_consumer(postroom, listed) for broker, listed in queues.items()}
+    evidence = Evidence(id=message_id, databases=databases, stats=stats, queues=named)
+    ids = spellings(message_id)
+    if passive:
+        await _read_records(evidence, message_id)  # they may rule out a group's dead letters
+    letters = await _letters(postroom, queues, ids, evidence, passive=passive)
+    for spelling in ids:
+        evidence.letters = [one for one in letters if one[1].message.id == spelling]
+        if not (passive and spelling == message_id):
+            await _read_records(evidence, spelling)
+        if evidence.found or evidence.failures:
+            evidence.id = spelling
+            break
+    audit = await databases.optional("the audit log", lambda one: one.audit(limit=_MAX_AUDITED))
+    records = dict.fromkeys(one for _, one in reversed(audit))
+    evidence.audit = sorted(records, key=lambda one: one.at)
+    if evidence.found:
+        await _read_chain(evidence)
+    evidence.topic = _topic(postroom, evidence)
+    return evidence
+
+
+def _topic(postroom: Postroom, evidence: Evidence) -> str | None:
+    if (row := evidence.outbox_row) is not None:
+        topic = row.message.topic or row.message.type
+        return published_topic(postroom, postroom.routes.named(row.route), topic)
+    message = evidence.message
+    return None if message is None else message.topic or message.type
+
+
+async def _stats(store: Store) -> Sequence[Stats]:
+    return [await quick_stats(store)]
+
+
+async def _read_records(evidence: Evidence, message_id: str) -> None:
+    async def handled(store: Store) -> Sequence[Mapping[str, datetime]]:
+        return [await store.handled(message_id)] if isinstance(store, InboxLookup) else ()
+
+    async def failures(store: Store) -> Sequence[Failure]:
+        return await store.failures(message_id) if isinstance(store, FailureLog) else ()
+
+    databases = evidence.databases
+    evidence.rows = await _rows(databases, message_id)
+    marks = dict(await databases.optional("the inbox", handled))
+    evidence.inboxes = set(marks)
+    evidence.handled = {name: at for found in marks.values() for name, at in found.items()}
+    recorded = await databases.optional("the failed attempts", failures)
+    evidence.failures = list(dict.fromkeys(one for _, one in recorded))
+
+
+async def _rows(databases: Databases, message_id: str) -> list[tuple[Database, Entry]]:
+    found = await databases.each(lambda one: one.store.find(Query(ids=[message_id]), limit=ALL))
+    rows: dict[object, tuple[Database, Entry]] = {}
+    for database, entries in found.items():
+        for entry in entries:
+            rows.setdefault(row_identity(entry), (database, entry))
+    return sorted(rows.values(), key=lambda one: consumer_of(one[1].route) is not None)
+
+
+async def _read_chain(evidence: Evidence) -> None:
+    """Find the rows of the message's cause, and of the messages that it caused."""
+    databases, message, row = evidence.databases, evidence.message, evidence.outbox_row
+    if message is not None and (cause := header_of(message.headers, CAUSATION)):
+        evidence.cause = [one for _, one in await _rows(databases, printable(cause))]
+    # No index has the headers, so read only the rows that can be younger than the message.
+    start = (row and row.created_at) or made_at(evidence.id)
+    query = Query(created_from=None if start is None else start - CLOCK_SKEW)
+    found = await databases.optional(
+        "the messages that it caused",
+        lambda one: newest(one, query, limit=_MAX_CAUSED + 1, header=(CAUSATION, evidence.id)),
+    )
+    caused = list({row_identity(one): one for _, one in found}.values())
+    if len(caused) > _MAX_CAUSED:
+        text = f"only {_MAX_CAUSED} rows of the messages that it caused are shown"
+        databases.warnings.append(Notice(code="truncated", message=text, level="note"))
+    evidence.caused = caused[:_MAX_CAUSED][::-1]
+
+
+async def _queues(postroom: Postroom, warnings: list[Notice]) -> dict[str, Sequence[QueueStatus]]:
+    found: dict[str, Sequence[QueueStatus]] = {}
+    for name, broker in postroom.brokers.items():
+        if not isinstance(broker, Keeper):
+            text = f"queues and dead letters in {broker.name} are not listed; use its own tools"
+            warnings.append(Notice(code="broker_not_listed", message=text, level="note"))
+            continue
+        try:
+            found[name] = [one for one in own_queues(postroom, await broker.queues()) if one.group]
+        except ListingUnavailable as error:
+            warnings.append(broker_not_listed(name, error.reason))
+        except BrokerError as error:
+            warnings.append(broker_unreachable(name, error.reason))
+    return found
+
+
+def _may_be_letter(evidence: Evidence, consumer: str) -> bool:
+    """Return whether the consumer may have the message only as a dead letter in a broker."""
+    if consumer in evidence.handled or evidence.stored(consumer) is not None:
+        return False
+    rows = [one for _, one in evidence.rows if consumer_of(one.route) is None]
+    published = any(one.replayed or one.state in {State.READY, State.SENT} for one in rows)
+    return published or not rows or bool(evidence.failures_on(inbox_route(consumer)))
+
+
+async def _letters(
+    postroom: Postroom,
+    queues: Mapping[str, Sequence[QueueStatus]],
+    ids: Sequence[str],
+    evidence: Evidence,
+    *,
+    passive: bool,
+) -> list[tuple[str, DeadLetter]]:
+    found, warnings = [], evidence.databases.warnings
+    for name, broker in postroom.brokers.items():
+        if not isinstance(broker, Keeper):
+            continue
+        for group in sorted({one.group for one in queues.get(name, ()) if one.dead}):
+            consumer = consumer_of_group(postroom.name, group)
+            try:
+                if passive and isinstance(broker, DeadLetterLookup):
+                    letters = await broker.dead_letters_with(group, ids)
+                elif passive and not _may_be_letter(evidence, consumer):
+                    continue
+                elif passive and not can_browse(broker):
+                    count = sum(one.dead for one in queues[name] if one.group == group)
+                    warnings.append(broker_not_read(name, group, count))
+                    evidence.unread.add(consumer)
+                    continue
+                else:
+                    letters = await broker.dead_letters(group, limit=_MAX_LETTERS)
+            except BrokerError as error:
+                warnings.append(broker_unreachable(name, error.reason))
+                break
+            found += [
+                (name, replace(one, group=consumer)) for one in letters if one.message.id in ids
+            ]
+            if len(letters) == _MAX_LETTERS:
+                text = f"only the oldest {_MAX_LETTERS} dead letters of {group} were searched"
+                warnings.append(Notice(code="truncated", message=text))
+    return found

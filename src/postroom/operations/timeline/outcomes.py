@@ -1,0 +1,182 @@
+"""Tell what became of one message at each consumer that it concerns."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from postroom import ids
+from postroom.app import Postroom
+from postroom.broker import ALL_TOPICS, QueueStatus
+from postroom.consumer import Consumer
+from postroom.message import State
+from postroom.operations.notices import broker_title, counted, first_line
+from postroom.operations.selection import live_relays
+from postroom.operations.timeline.evidence import Evidence
+from postroom.operations.timeline.interventions import discard_at_mark, interventions
+from postroom.operations.timeline.waits import Repair, Wait, not_running, paused_consumer
+from postroom.store import InboxLookup, consumer_of, inbox_route
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConsumerOutcome:
+    """What became of a message at one consumer."""
+
+    consumer: str
+    state: str
+    """`handled`, `discarded`, `waiting`, `dead`, `no_record`, or `unknown` if its inbox cannot
+    tell; later releases may add others."""
+    text: str
+    at: datetime | None = None
+    """When it was handled, discarded or became dead."""
+
+
+def outcomes_of(postroom: Postroom, evidence: Evidence) -> list[ConsumerOutcome]:
+    """Return the outcome at each consumer that has a record of the message or subscribes to it."""
+    routes = [*(one.route for _, one in evidence.rows), *(one.route for one in evidence.failures)]
+    names = {
+        *evidence.handled,
+        *filter(None, map(consumer_of, routes)),
+        *(one.group for _, one in evidence.letters),
+        *_subscribers(postroom, evidence),
+    }
+    return [
+        _recorded(evidence, name) or _unrecorded(postroom, evidence, name) for name in sorted(names)
+    ]
+
+
+def broker_waits(evidence: Evidence, outcomes: Sequence[ConsumerOutcome]) -> Iterator[Wait]:
+    """Yield why the message waits in a broker."""
+    for broker, letter in evidence.letters:
+        if letter.group not in evidence.handled:
+            replay = Repair(
+                action="replay_dead",
+                text="fix the cause, then replay it",
+                message_id=evidence.id,
+                consumer=letter.group,
+                broker=broker,
+            )
+            text = f"it is dead in the {broker_title(broker)}: {first_line(letter.reason)}"
+            yield Wait(code="dead", route=inbox_route(letter.group), text=text, repairs=(replay,))
+    for one in outcomes:
+        if one.state in {"no_record", "waiting"} and evidence.stored(one.consumer) is None:
+            yield from _consumer_waits(evidence, one.consumer)
+
+
+def _subscribers(postroom: Postroom, evidence: Evidence) -> set[str]:
+    """Return the consumers that are known to subscribe to the topic, once the message is sent."""
+    message, row = evidence.message, evidence.outbox_row
+    if message is None or (row is not None and row.state is not State.SENT):
+        return set()
+    route = postroom.routes.of(message) if row is None else postroom.routes.named(row.route)
+    if route is not None and not route.uses_broker:
+        return set()  # no broker is involved
+    topic = evidence.topic
+    brokers = postroom.brokers.keys() if route is None else {route.broker}
+    named = evidence.databases.consumers
+    queues = (one for broker in brokers for one in evidence.queues.get(broker, ()))
+    return {
+        *(one.name for one in named if one.broker in brokers and topic in one.topics),
+        *(one.group for one in queues if one.topic == topic),
+    }
+
+
+def _recorded(evidence: Evidence, name: str) -> ConsumerOutcome | None:
+    row, letter = evidence.stored(name), evidence.letter(name)
+    if (at := evidence.handled.get(name)) is not None:
+        discard = discard_at_mark(evidence, name)
+        if discard is not None and discard.certain:
+            state, text = "discarded", f"discarded by {discard.record.actor}"
+        else:
+            state, text = "handled", "handled" + (", or discarded" if discard else "")
+    elif row is not None and row.state is State.SENT:
+        state, text, at = "handled", "handled", row.settled_at
+    elif row is not None and row.state is State.DEAD:
+        state, text, at = "dead", "dead in its inbox", row.settled_at
+    elif row is not None:
+        state, text = "waiting", f"stored in its inbox ({row.state})"
+    elif letter is not None:
+        state, text, at = "dead", "dead in the broker", letter.died_at
+    else:
+        return None
+    return ConsumerOutcome(consumer=name, state=state, text=text, at=at)
+
+
+def _unrecorded(postroom: Postroom, evidence: Evidence, name: str) -> ConsumerOutcome:
+    route = inbox_route(name)
+    last = next(reversed(evidence.failures_on(route)), None)
+    if why := _why_unknown(postroom, evidence, name):
+        return ConsumerOutcome(consumer=name, state="unknown", text=f"unknown: {why}")
+    for one in interventions(evidence):
+        record = one.record
+        if (one.route, record.action) == (route, "discard") and not (last and last.at > record.at):
+            text = f"{'' if one.certain else 'probably '}discarded by {record.actor}"
+            return ConsumerOutcome(consumer=name, state="discarded", text=text, at=record.at)
+    if last is not None and last.outcome == "retry" and _backlog(evidence, name) != 0:
+        text = "it failed, and the broker delivers it again"
+        return ConsumerOutcome(consumer=name, state="waiting", text=text)
+    unread = name in evidence.unread
+    if last is not None and last.outcome == "dead" and (unread or not _queues(evidence, name)):
+        text = "dead in a broker that was not searched, unless it was replayed"
+        return ConsumerOutcome(consumer=name, state="dead", text=text, at=last.at)
+    text = "no record yet"
+    if (backlog := _backlog(evidence, name)) is not None:
+        text += f"; its queue has {counted(backlog, 'message')}"
+    if unread:
+        text += "; it may be among the dead letters that were not read"
+    return ConsumerOutcome(consumer=name, state="no_record", text=text)
+
+
+def _why_unknown(postroom: Postroom, evidence: Evidence, name: str) -> str | None:
+    """Return why a missing inbox row does not show that the message is unhandled."""
+    home, consumer, row = evidence.home(name), evidence.named(name), evidence.outbox_row
+    if home is None:
+        return "its inbox was not searched; name the consumer to include its database"
+    if home.down:
+        return "its database cannot be used"
+    if home not in evidence.inboxes:
+        lookup = isinstance(home.store, InboxLookup)
+        cannot = f"the {home.store.name} store cannot look up inbox rows"
+        return "its inbox could not be read" if lookup else cannot
+    if consumer is not None and consumer.ids not in (ids.own, ids.native):
+        return "it may know the message by another id, because it sets `ids`"
+    sent = None if row is None else row.settled_at
+    if sent is not None and datetime.now(UTC) - sent > postroom.settings.retention.inbox:
+        return "its inbox row may have been pruned"
+    return None
+
+
+def _queues(evidence: Evidence, name: str) -> list[QueueStatus]:
+    topic = evidence.topic
+    return [
+        one
+        for queues in evidence.queues.values()
+        for one in queues
+        if one.group == name and (topic is None or one.topic in {topic, ALL_TOPICS})
+    ]
+
+
+def _backlog(evidence: Evidence, name: str) -> int | None:
+    """Return how many messages the broker has for the consumer; None if it cannot tell."""
+    queues = _queues(evidence, name)
+    if not queues or any(one.delayed is None for one in queues):
+        return None
+    return sum(one.ready + one.out + (one.delayed or 0) for one in queues)
+
+
+def _consumer_waits(evidence: Evidence, name: str) -> Iterator[Wait]:
+    route, home = inbox_route(name), evidence.home(name)
+    stats = None if home is None else evidence.stats.get(home)
+    serving = live_relays(stats.relays, route) if stats else []
+    counts = [one.consumers for one in _queues(evidence, name) if one.consumers is not None]
+    if serving:
+        if all(route in one.paused_routes for one in serving):
+            yield paused_consumer(route)
+    elif _backlog(evidence, name) != 0 and (
+        not any(counts) if counts else _has_heartbeat(evidence.named(name))
+    ):
+        yield not_running(name, route)
+
+
+def _has_heartbeat(consumer: Consumer | None) -> bool:
+    """Return whether the consumer would be listed among the relays if it ran."""
+    return consumer is not None and consumer.mode != "broker"

@@ -1,0 +1,174 @@
+"""Explain why a message has not arrived, and name the change that frees it."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Literal
+
+from postroom.app import Postroom
+from postroom.consumer.versions import waits_for_version
+from postroom.message import Entry, State
+from postroom.operations.notices import first_line
+from postroom.operations.search import newest
+from postroom.operations.selection import ALL, live_relays
+from postroom.operations.sources import Database
+from postroom.operations.timeline.evidence import Evidence
+from postroom.store import Query, Stats, consumer_of
+
+Action = Literal["replay_dead", "retry_waiting", "release", "run_relay", "run_consumer", "status"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Repair:
+    """Something that an operator can do about a wait."""
+
+    action: Action
+    """A method of `Operations`, or for `run_relay` and `run_consumer`, of `Postroom`."""
+    text: str
+    message_id: str | None = None
+    """The message to select, which may be the head of the key."""
+    route: str | None = None
+    consumer: str | None = None
+    broker: str | None = None
+    """The broker that has the dead letter."""
+    database_of: str | None = None
+    """The consumer in whose own database it must be done; None for the configured database."""
+    store: str | None = None
+    """The URL of that database, with `***` for passwords; None if its driver does not tell it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wait:
+    """One reason why a message has not arrived."""
+
+    code: str
+    """`dead`, `retry`, `behind`, `version_gap`, `scheduled`, `queued`, `paused`, `no_relay` or
+    `not_running`; later releases may add others."""
+    route: str
+    """The outbox route, or `inbox:NAME` for a consumer."""
+    text: str
+    until: datetime | None = None
+    """When the next attempt is due."""
+    head_id: str | None = None
+    """The earlier message of its key that it waits behind."""
+    repairs: tuple[Repair, ...] = ()
+    """Alternatives, the safest first."""
+
+
+async def row_waits(
+    postroom: Postroom, evidence: Evidence, database: Database, row: Entry
+) -> list[Wait]:
+    """Return why this row waits; nothing if it is finished."""
+    if row.state is State.SENT:
+        return []
+    head = await _head(database, row) if row.state in {State.READY, State.HELD} else None
+    own = _own_wait(row, head)
+    stats = evidence.stats.get(database)
+    stopped = [] if stats is None else list(_process_waits(postroom, stats, row.route))
+    waits = stopped if stopped and own.code == "queued" else [own, *stopped]
+    return [
+        replace(wait, repairs=tuple(_in(database, one) for one in wait.repairs)) for wait in waits
+    ]
+
+
+def not_running(consumer: str, route: str) -> Wait:
+    """Return the wait for a consumer without a live process."""
+    start = Repair(action="run_consumer", text="start it", consumer=consumer)
+    return Wait(code="not_running", route=route, text="it is not running", repairs=(start,))
+
+
+def paused_consumer(route: str) -> Wait:
+    """Return the wait for a consumer that an outage has paused."""
+    text = "it is paused, because a dependency is unavailable; see its log"
+    return Wait(code="paused", route=route, text=text)
+
+
+async def _head(database: Database, row: Entry) -> Entry | None:
+    """Return the first earlier row of the key that is parked or waits for a retry."""
+    if (key := row.message.key) is None:
+        return None
+    query = Query(states=[State.WAITING, State.DEAD], route=row.route, key=key)
+    earlier = await newest(database.store, query, limit=ALL, before_seq=row.seq)
+    blocking = (one for one in earlier if one.blocks)
+    return min(blocking, key=lambda one: one.seq, default=None)
+
+
+def _own_wait(row: Entry, head: Entry | None) -> Wait:
+    route, due, error = row.route, row.due_at, first_line(row.error)
+    if head is not None:
+        return _behind(route, head)
+    match row.state:
+        case State.DEAD:
+            parks = ", and it parks its key" if row.blocks and row.message.key is not None else ""
+            replay = _change("replay_dead", "fix the cause, then replay it", row)
+            text = f"it is dead{parks}: {error}"
+            return Wait(code="dead", route=route, text=text, repairs=(replay,))
+        case State.WAITING if waits_for_version(error):
+            return Wait(code="version_gap", route=route, text=error, until=due)
+        case State.WAITING:
+            retry = _change("retry_waiting", "retry it now", row)
+            text = f"it is retried at {_time(due)}: {error}"
+            return Wait(code="retry", route=route, text=text, until=due, repairs=(retry,))
+        case State.SCHEDULED:
+            text = f"it is scheduled for {_time(due)}"
+            return Wait(code="scheduled", route=route, text=text, until=due)
+        case _:
+            return Wait(code="queued", route=route, text="it is queued, and nothing blocks it")
+
+
+def _behind(route: str, head: Entry) -> Wait:
+    repairs: tuple[Repair, ...]
+    if head.state is State.DEAD:
+        which = "is dead"
+        repairs = (
+            _change("replay_dead", "fix the cause, then replay that message", head),
+            _change("release", "or let the key continue without it, out of order", head),
+        )
+    else:
+        which = f"is retried at {_time(head.due_at)}"
+        repairs = (_change("retry_waiting", "retry that message now", head),)
+    text = f"it waits behind {head.message.id} of the same key, which {which}"
+    return Wait(
+        code="behind",
+        route=route,
+        text=f"{text}: {first_line(head.error)}",
+        until=head.due_at,
+        head_id=head.message.id,
+        repairs=repairs,
+    )
+
+
+def _process_waits(postroom: Postroom, stats: Stats, route: str) -> Iterator[Wait]:
+    serving = live_relays(stats.relays, route)
+    if any(route not in one.paused_routes for one in serving):
+        return
+    if (consumer := consumer_of(route)) is not None:
+        yield paused_consumer(route) if serving else not_running(consumer, route)
+    elif serving:
+        text = "the route is paused, because its broker cannot be used; it resumes by itself"
+        check = Repair(action="status", text="see the broker's error")
+        yield Wait(code="paused", route=route, text=text, repairs=(check,))
+    else:
+        known = postroom.routes.named(route) is not None
+        fix = "start one" if known else "add the route to the settings, then start one"
+        start = Repair(action="run_relay", text=fix)
+        yield Wait(code="no_relay", route=route, text="no live relay serves it", repairs=(start,))
+
+
+def _change(action: Action, text: str, row: Entry) -> Repair:
+    consumer = consumer_of(row.route)
+    route = row.route if consumer is None else None
+    return Repair(
+        action=action, text=text, message_id=row.message.id, route=route, consumer=consumer
+    )
+
+
+def _in(database: Database, repair: Repair) -> Repair:
+    # A consumer opens its own store.
+    if database.owner is None or repair.action == "run_consumer":
+        return repair
+    return replace(repair, database_of=database.owner, store=database.url)
+
+
+def _time(moment: datetime | None) -> str:
+    return "an unknown time" if moment is None else f"{moment.astimezone(UTC):%Y-%m-%d %H:%M:%SZ}"
