@@ -30,7 +30,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Most tests wait for a server, so there are more workers than cores.
 WORKERS ?= 4
 CRASH_WORKERS ?= $(WORKERS)
-SERVERS  = $(BIN)/python tests/servers.py
+SERVERS  = $(BIN)/python tests/support/servers.py
 PYTEST   = $(SERVERS) $(BIN)/pytest
 PARALLEL = -n $(WORKERS) --dist worksteal
 
@@ -83,7 +83,7 @@ servers: ## Install the servers that the tests start (Debian, as root)
 
 # Compiles the tests and what they import once; otherwise all workers do that at the same time.
 collect: $(DEV)
-	@[ -d tests/unit/__pycache__ ] || $(BIN)/pytest --collect-only >/dev/null || true
+	@[ -d tests/codecs/__pycache__ ] || $(BIN)/pytest --collect-only >/dev/null || true
 
 unit: $(DEV) servers $(BUILT) $(PARSER) ## Run the tests of `make test` that kill no processes
 	$(PYTEST) $(PARALLEL) -m "not soak and not crash"
@@ -93,7 +93,7 @@ crash: $(DEV) servers $(BUILT) ## Run the tests of `make test` that kill process
 	$(PYTEST) -n $(CRASH_WORKERS) --dist loadgroup -m "not soak and crash" $$(grep -rl --include='test_*.py' 'mark\.crash' tests | sort)
 
 docs: $(DEV) servers $(BUILT) site ## Build and check the pages, and run their programs and commands
-	$(PYTEST) $(PARALLEL) -m "" $(patsubst %,tests/programs/test_%.py,house docs examples saga_shop web_guides) \
+	$(PYTEST) $(PARALLEL) -m "" $(patsubst %,tests/docs/test_%.py,pages_and_links docs examples saga_shop web_guides) \
 	  tests/observe/test_incident.py \
 	  $(addprefix tests/integrations/test_django.py::,test_guide_from_an_empty_folder test_example)
 
@@ -141,7 +141,7 @@ soak-fuzz: $(DEV) $(FUZZ)
 	$(BIN)/python -m tests.fuzz.run $(RECORD) --atheris $(dir $(FUZZ)) --seconds $(FUZZ_SECONDS) $(FUZZ_TARGETS)
 
 # Tests fail the target, but not before the report is printed.
-coverage: $(DEV) servers $(BUILT) $(PARSER) ## Measure line and branch coverage per package; TESTS=tests/unit selects
+coverage: $(DEV) servers $(BUILT) $(PARSER) ## Measure line and branch coverage per package; TESTS=tests/codecs selects
 	@rm -rf build/coverage && mkdir -p build/coverage
 	@export COVERAGE_FILE=$(CURDIR)/build/coverage/data; \
 	$(PYTEST) $(PARALLEL) -m "not soak and not crash" --cov --cov-report=html --cov-report=json $(TESTS); \

@@ -17,10 +17,10 @@ import pytest
 import uvloop
 from hypothesis import HealthCheck, settings
 
-from tests.repeats import SLOW_REPEAT, client_repeats
-from tests.servers import MISSING
+from tests.support.repeats import SLOW_REPEAT, client_repeats
+from tests.support.servers import MISSING
 
-pytest_plugins = ["tests.progress"]
+pytest_plugins = ["tests.support.progress"]
 
 _CALM = [HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much]
 

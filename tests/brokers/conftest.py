@@ -11,12 +11,12 @@ from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.redis import RedisBroker
 from postroom.lab.servers import redis
 from postroom.lab.servers.kafka import installed
-from tests import kafka, nats
-from tests.brokers.log import SESSION
-from tests.brokers.log import Client as KafkaClient
-from tests.brokers.streams import Client, Serve, forget
-from tests.rabbitmq import Ground, ground
-from tests.servers import (
+from tests.brokers.kafka.fixtures import SESSION
+from tests.brokers.kafka.fixtures import Client as KafkaClient
+from tests.brokers.redis.fixtures import Client, Serve, forget
+from tests.support import kafka, nats
+from tests.support.rabbitmq import Ground, ground
+from tests.support.servers import (
     Server,
     kafka_servers,
     nats_servers,
@@ -25,7 +25,7 @@ from tests.servers import (
     redis_servers,
     servicebus_servers,
 )
-from tests.servicebus import Bus, bus_on
+from tests.support.servicebus import Bus, bus_on
 
 _OWN = [Server("kafka", "")] if installed() else []
 

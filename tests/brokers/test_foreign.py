@@ -29,9 +29,11 @@ from postroom.events import Event
 from postroom.ids import Ids
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.conformance.broker_stage import SOON, receive
-from tests import kafka, nats
-from tests.brokers import log, rabbit, streams
-from tests.rabbitmq import Ground
+from tests.brokers.kafka import fixtures as log
+from tests.brokers.rabbitmq import fixtures as rabbit
+from tests.brokers.redis import fixtures as streams
+from tests.support import kafka, nats
+from tests.support.rabbitmq import Ground
 
 LONGEST = 255
 """Bytes of an id on RabbitMQ."""

@@ -12,8 +12,8 @@ from postroom.brokers.nats import NatsBroker
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.redis import RedisBroker
 from postroom.stores.memory import MemoryStore
-from tests.brokers.streams import TOPIC, forget
-from tests.nats import ground
+from tests.brokers.redis.fixtures import TOPIC, forget
+from tests.support.nats import ground
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
 

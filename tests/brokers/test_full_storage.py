@@ -11,10 +11,10 @@ from postroom.brokers.redis import RedisBroker
 from postroom.errors import BrokerUnavailable, DeliveryLost
 from postroom.testing.conformance.broker_stage import SOON, drain, receive
 from postroom.testing.conformance.partition_suite import KEYS
-from tests.brokers.own_nats import TOPIC, client, opened, own, running
-from tests.brokers.stream import message, outcome
-from tests.brokers.streams import ask
-from tests.waiting import until
+from tests.brokers.nats.fixtures import message, outcome
+from tests.brokers.nats.own_server import TOPIC, client, opened, own, running
+from tests.brokers.redis.fixtures import ask
+from tests.support.waiting import until
 
 __all__ = ["client", "own"]
 pytestmark = pytest.mark.soak

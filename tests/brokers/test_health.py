@@ -22,12 +22,12 @@ from postroom.retry import Backoff
 from postroom.settings import Settings
 from postroom.stores.memory import MemoryStore
 from postroom.stores.postgresql import PostgresqlStore
-from tests import nats, probing, rabbitmq
-from tests.brokers.log import make_topic
-from tests.brokers.streams import forget
-from tests.kafka import OwnKafka
-from tests.postgresql import ground
-from tests.servers import (
+from tests.brokers.kafka.fixtures import make_topic
+from tests.brokers.redis.fixtures import forget
+from tests.support import nats, probing, rabbitmq
+from tests.support.kafka import OwnKafka
+from tests.support.postgresql import ground
+from tests.support.servers import (
     Server,
     nats_servers,
     needed,

@@ -5,7 +5,7 @@ import pytest
 from postroom.brokers.kafka import producer
 from postroom.drivers import open_broker
 from postroom.errors import SettingsError
-from tests.brokers.streams import ask, opened
+from tests.brokers.redis.fixtures import ask, opened
 
 
 def test_a_duplicate_window_below_azures_minimum_is_refused():

@@ -7,9 +7,9 @@ from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from postroom.brokers.nats import NatsBroker
-from tests import kafka
-from tests.brokers.log import Client, committed, make_topic, message, outcome, until
-from tests.nats import Ground
+from tests.brokers.kafka.fixtures import Client, committed, make_topic, message, outcome, until
+from tests.support import kafka
+from tests.support.nats import Ground
 
 DAY = timedelta(days=1)
 

@@ -20,10 +20,10 @@ from postroom.retry import Backoff
 from postroom.route import Route
 from postroom.settings import Settings
 from postroom.store import Query
-from tests import kafka
-from tests.brokers.log import ids, make_topic
-from tests.brokers.rabbit import at_port, bound_queue, count
-from tests.rabbitmq import Ground
+from tests.brokers.kafka.fixtures import ids, make_topic
+from tests.brokers.rabbitmq.fixtures import at_port, bound_queue, count
+from tests.support import kafka
+from tests.support.rabbitmq import Ground
 
 MAIL = "mail.posted"
 LONG = timedelta(seconds=20)

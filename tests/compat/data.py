@@ -24,7 +24,7 @@ from postroom.store import Failure, Kept
 from postroom.stores.memory import MemoryStore
 from postroom.testing.delivering import deliver
 from tests.compat.recordings import plain
-from tests.mysql import connect_arguments
+from tests.support.mysql import connect_arguments
 
 START = datetime(2025, 1, 1, 12, 0, 0, 123456, tzinfo=UTC)
 HOUR = timedelta(hours=1)

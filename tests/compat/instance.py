@@ -19,7 +19,7 @@ import pymysql
 
 from postroom import Consumer, Message, Postroom, RelayOptions, Settings
 from postroom.connections import sqlite3_transactions
-from tests.mysql import connect_arguments
+from tests.support.mysql import connect_arguments
 
 
 class ServerTransactions:

@@ -7,9 +7,9 @@ import json
 from datetime import timedelta
 
 from postroom.lane import lane_of
-from tests import rabbitmq
 from tests.compat import data, wire
 from tests.compat.wire import GROUP
+from tests.support import rabbitmq
 
 PARTITIONS = 4
 KEYS = ["Köln", "注文-📦", "it's", "ключ", "a", "b", "c", "d"]

@@ -1,6 +1,6 @@
 """Record a release for the compatibility tests by running its code.
 
-    python tests/servers.py python -m tests.compat.record COMMIT NAME [PART ...]
+    python tests/support/servers.py python -m tests.compat.record COMMIT NAME [PART ...]
 
 Writes tests/compat/releases/NAME. Needs git, pg_dump and all test servers.
 """
@@ -28,7 +28,6 @@ from postroom.stores.mysql import MysqlStore
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
-from tests import mysql as mysql_helpers
 from tests.compat import (
     api,
     configuration,
@@ -41,8 +40,9 @@ from tests.compat import (
     wire,
 )
 from tests.compat.recordings import RELEASES
-from tests.postgresql import database
-from tests.servers import mysql_servers
+from tests.support import mysql as mysql_helpers
+from tests.support.postgresql import database
+from tests.support.servers import mysql_servers
 
 
 def output_of(*command, **options):

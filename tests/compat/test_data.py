@@ -22,12 +22,12 @@ from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.delivering import deliver
-from tests import mysql
 from tests.compat import data
 from tests.compat.data import HOUR, START, TOPIC, message, name_of, opened
 from tests.compat.recordings import assert_compatible, differences, each_release, load, plain
-from tests.servers import mysql_servers, needed, postgresql_servers
-from tests.stores.mysql import script
+from tests.stores.mysql.fixtures import script
+from tests.support import mysql
+from tests.support.servers import mysql_servers, needed, postgresql_servers
 
 HANG = 60
 

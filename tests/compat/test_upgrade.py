@@ -12,13 +12,13 @@ import psycopg
 import pytest
 
 from postroom import Postroom, Settings
-from tests import mysql
 from tests.compat import data, partitions
 from tests.compat.future import add_future_migrations
 from tests.compat.instance import execute, shipping, transactions
 from tests.compat.recordings import each_release, load
-from tests.postgresql import database
-from tests.servers import (
+from tests.support import mysql
+from tests.support.postgresql import database
+from tests.support.servers import (
     missing,
     mysql_servers,
     nats_servers,
@@ -27,7 +27,7 @@ from tests.servers import (
     rabbitmq_servers,
     redis_servers,
 )
-from tests.waiting import until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.soak
 

@@ -13,7 +13,7 @@ from tests.compat.recordings import (
     load,
     releases_with,
 )
-from tests.servers import (
+from tests.support.servers import (
     kafka_servers,
     nats_servers,
     needed,

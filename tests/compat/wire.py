@@ -17,9 +17,9 @@ from azure.servicebus.aio import ServiceBusClient
 
 from postroom import Message
 from postroom.drivers import open_broker
-from tests import kafka, nats, rabbitmq, servicebus
 from tests.compat import data
 from tests.compat.recordings import plain
+from tests.support import kafka, nats, rabbitmq, servicebus
 
 GROUP = "billing"
 HANG = 60

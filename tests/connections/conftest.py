@@ -15,8 +15,8 @@ from postroom.stores.sqlite import SqliteStore
 from tests.connections.kinds import MYSQL_KINDS, POSTGRESQL_KINDS, SQLITE_KINDS, Kind
 from tests.connections.mysql import mysql_place, on_servers
 from tests.connections.shops import Shop
-from tests.postgresql import ground
-from tests.servers import needed, postgresql_servers
+from tests.support.postgresql import ground
+from tests.support.servers import needed, postgresql_servers
 
 TABLE = "create table orders (id text primary key)"
 NEWEST = {"asyncpg", "psycopg", "Session-psycopg2", "AsyncSession-asyncpg"}

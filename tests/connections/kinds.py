@@ -21,7 +21,7 @@ from postroom.store import Writer
 from postroom.stores.sqlite import SqliteStore
 from tests.connections.mysql import CLIENTS
 from tests.connections.shops import AsyncpgShop, AsyncShop, Shop, SyncShop
-from tests.postgresql import Ground
+from tests.support.postgresql import Ground
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,9 +14,9 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from postroom.stores.ddl import LATEST, table_names, tables_for
 from postroom.stores.mysql import MysqlStore
-from tests import servers
-from tests.mysql import connect_arguments, database
-from tests.servers import mysql_servers, needed
+from tests.support import servers
+from tests.support.mysql import connect_arguments, database
+from tests.support.servers import mysql_servers, needed
 
 SERVERS = list(needed(mysql_servers(), "MySQL"))
 CLIENTS = ("pymysql", "mysqldb", "asyncmy", "aiomysql")

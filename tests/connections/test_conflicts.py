@@ -11,8 +11,8 @@ from postroom.statement import Statement
 from postroom.testing.clock import ManualClock
 from tests.connections.conftest import SERVERS
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind
-from tests.postgresql import ground
-from tests.servers import Server
+from tests.support.postgresql import ground
+from tests.support.servers import Server
 
 
 class LockNotAvailableError(Exception):

@@ -20,7 +20,7 @@ from postroom.errors import NoTransaction, PutRefused, SettingsError
 from postroom.statement import Statement
 from postroom.stores.ddl import tables_for
 from postroom.stores.sqlite import SqliteStore
-from tests.servers import client
+from tests.support.servers import client
 
 pyodbc = client("pyodbc")
 

@@ -22,7 +22,7 @@ from postroom.statement import Statement
 from postroom.stores.mysql import MysqlStore
 from tests.connections.kinds import MYSQL_KINDS, mysql_shop
 from tests.connections.mysql import CLIENTS, lose_deadlock, mysql_place, on_servers, result
-from tests.waiting import until
+from tests.support.waiting import until
 
 DEFAULT = ("pymysql", "mysqldb", "asyncmy", "aiomysql", "Session-mysqldb", "AsyncSession-aiomysql")
 

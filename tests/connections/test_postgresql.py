@@ -29,7 +29,7 @@ from tests.brokers.timing import paused_loop_clock
 from tests.connections.conftest import SERVERS, TABLE
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind
 from tests.connections.turns import counting
-from tests.postgresql import Ground, ground
+from tests.support.postgresql import Ground, ground
 
 WRITE = "insert into orders (id) values ('a')"
 DRIVERS = ["psycopg", "psycopg2"]

@@ -29,7 +29,7 @@ from postroom.lab.servers.proxy import Proxy
 from tests.brokers.timing import paused_loop_clock
 from tests.connections.conftest import SERVERS, TABLE
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind
-from tests.postgresql import Ground, ground
+from tests.support.postgresql import Ground, ground
 
 OUTAGES = [
     *("08000", "08006", "25006", "28000", "28P01", "3D000", "40001", "40P01", "53100", "53300"),

@@ -8,8 +8,8 @@ import pytest
 from postroom import Message
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
-from tests.postgresql import database
-from tests.servers import Server, needed, postgresql_servers
+from tests.support.postgresql import database
+from tests.support.servers import Server, needed, postgresql_servers
 
 
 def order() -> Message:

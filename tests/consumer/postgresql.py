@@ -21,8 +21,8 @@ from postroom.connections import (
 )
 from postroom.statement import Statement
 from tests.consumer.conftest import Billing
-from tests.postgresql import Ground, ground
-from tests.servers import Server, needed, postgresql_servers
+from tests.support.postgresql import Ground, ground
+from tests.support.servers import Server, needed, postgresql_servers
 
 SERVERS: list[Any] = list(needed(postgresql_servers(), "PostgreSQL"))
 TABLES = (

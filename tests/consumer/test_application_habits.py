@@ -18,7 +18,7 @@ from postroom.errors import NoTransaction
 from postroom.message import Limits
 from tests.consumer.conftest import OrderPlaced, billing_on
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Forwarding:

@@ -30,7 +30,7 @@ from tests.consumer.conftest import (
 )
 from tests.consumer.postgresql import BEGUN_ANEW, KINDS, SERVERS, postgresql_billing
 from tests.consumer.test_stored import QUICK
-from tests.servers import Server
+from tests.support.servers import Server
 
 CUSTOMERS = 20
 

@@ -22,8 +22,8 @@ from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import SERVERS, postgresql_billing
 from tests.consumer.test_mysql import mysql_billing
 from tests.consumer.test_stored import QUICK
-from tests.mysql import connect_arguments
-from tests.servers import mysql_servers, needed
+from tests.support.mysql import connect_arguments
+from tests.support.servers import mysql_servers, needed
 
 
 def without_commit(billing, *, finish=lambda _: None):

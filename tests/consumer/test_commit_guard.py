@@ -22,7 +22,7 @@ from tests.consumer.postgresql import (
     postgresql_billing,
     ran,
 )
-from tests.servers import Server
+from tests.support.servers import Server
 
 ENDINGS: dict[str, Sequence[str]] = {
     "rolled back": ["rollback"],

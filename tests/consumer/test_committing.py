@@ -19,8 +19,8 @@ from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
 from tests.consumer.postgresql import BEGUN_ANEW, KINDS, SERVERS, postgresql_billing
 from tests.consumer.test_hung_handlers import FAST
 from tests.consumer.test_stored import QUICK
-from tests.servers import Server, needed, postgresql_servers
-from tests.waiting import until
+from tests.support.servers import Server, needed, postgresql_servers
+from tests.support.waiting import until
 
 PART = Statement(
     "insert into effect (consumer, customer, number) values ('billing', 'ann', 2)", [{}]

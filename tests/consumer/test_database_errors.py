@@ -11,9 +11,9 @@ from postroom.observe.health import Health
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing
 from tests.consumer.test_hung_handlers import FAST, running
-from tests.postgresql import database
-from tests.servers import Server
-from tests.waiting import until
+from tests.support.postgresql import database
+from tests.support.servers import Server
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.parametrize("server", SERVERS)
 PROBE = Backoff(initial=timedelta(milliseconds=20), factor=1)

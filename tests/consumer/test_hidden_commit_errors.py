@@ -25,7 +25,7 @@ from postroom.errors import StoreUnavailable
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import KINDS, SERVERS
 from tests.consumer.test_stored import QUICK
-from tests.postgresql import ground
+from tests.support.postgresql import ground
 
 
 def in_a_function(connection):

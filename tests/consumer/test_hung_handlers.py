@@ -16,11 +16,11 @@ from postroom.lane import lane_of
 from postroom.observe.health import Health
 from postroom.route import Route, Routes
 from postroom.statement import Statement
-from tests import servers
 from tests.consumer.conftest import SHORT, OrderPlaced, _message, numbers
 from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing, ran
-from tests.matrix.brokers import place
-from tests.waiting import until
+from tests.support import servers
+from tests.support.waiting import until
+from tests.system.matrix.brokers import place
 
 LEASE = timedelta(seconds=2)
 FAST = {"lease": LEASE, "poll": timedelta(milliseconds=50)}

@@ -16,7 +16,7 @@ from postroom.lane import lane_of
 from postroom.store import Addressed, inbox_route
 from tests.consumer.conftest import OrderPlaced, _message, numbers
 from tests.consumer.postgresql import SERVERS, postgresql_billing
-from tests.waiting import until
+from tests.support.waiting import until
 
 ROUTE = inbox_route("billing")
 NEIGHBOUR = next(key for key in map(str, range(999)) if lane_of(key, "") == lane_of("key-0", ""))

@@ -16,7 +16,7 @@ from postroom.errors import NoTransaction
 from postroom.statement import Statement
 from tests.consumer.conftest import OrderPlaced, _message
 from tests.consumer.postgresql import SERVERS, PostgresqlBilling, postgresql_billing, ran
-from tests.servers import Server
+from tests.support.servers import Server
 
 LEVELS = ["read committed", "repeatable read", "serializable"]
 KINDS = ["async asyncpg", "psycopg", "session psycopg2", "async connection asyncpg"]

@@ -21,9 +21,9 @@ from postroom.statement import Statement
 from tests.connections.mysql import lose_deadlock, mysql_place, on_servers, result
 from tests.consumer.conftest import OrderPlaced, _message, numbers
 from tests.consumer.postgresql import PostgresqlBilling
-from tests.mysql import connect_arguments, query
-from tests.servers import mysql_servers, needed
-from tests.waiting import until
+from tests.support.mysql import connect_arguments, query
+from tests.support.servers import mysql_servers, needed
+from tests.support.waiting import until
 
 KINDS = (
     *("pymysql", "mysqldb", "async asyncmy", "async aiomysql"),

@@ -19,9 +19,9 @@ from tests.consumer.postgresql import KINDS, SERVERS, postgresql_billing
 from tests.consumer.test_mysql import KINDS as MYSQL_KINDS
 from tests.consumer.test_mysql import mysql_billing
 from tests.consumer.test_stored import QUICK, failing
-from tests.mysql import connect_arguments
-from tests.servers import mysql_servers, needed
-from tests.waiting import until
+from tests.support.mysql import connect_arguments
+from tests.support.servers import mysql_servers, needed
+from tests.support.waiting import until
 
 MYSQL = needed(mysql_servers(), "MySQL")
 

@@ -24,7 +24,7 @@ from tests.consumer.postgresql import (
     postgresql_billing,
     ran,
 )
-from tests.servers import Server
+from tests.support.servers import Server
 
 
 def _parameters() -> list[Any]:

@@ -17,7 +17,7 @@ from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
 from tests.consumer.postgresql import SERVERS, postgresql_billing
 from tests.consumer.test_outages import Deaf
 from tests.consumer.test_stored import QUICK, rows
-from tests.servers import Server
+from tests.support.servers import Server
 
 
 @pytest.fixture

@@ -17,8 +17,8 @@ from postroom.inbox import Inbox
 from postroom.lab.servers.proxy import Proxy
 from tests.consumer.conftest import Billing, OrderPlaced, _message
 from tests.consumer.test_outages import Deaf
-from tests.postgresql import Ground, ground
-from tests.servers import Server, needed, postgresql_servers
+from tests.support.postgresql import Ground, ground
+from tests.support.servers import Server, needed, postgresql_servers
 
 SERVERS = list(needed(postgresql_servers(), "PostgreSQL"))[:1]
 EFFECT = "create table effect (place serial, consumer text, customer text, number int)"

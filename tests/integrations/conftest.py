@@ -20,8 +20,8 @@ from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.store import Writer
 from postroom.stores.sqlite import SqliteStore
 from tests.connections.mysql import mysql_place, on_servers
-from tests.postgresql import ground
-from tests.servers import needed, postgresql_servers
+from tests.support.postgresql import ground
+from tests.support.servers import needed, postgresql_servers
 
 TABLE = "create table orders (id text primary key, state text not null, version integer not null)"
 SERVERS: list[Any] = list(needed(postgresql_servers(), "PostgreSQL"))

@@ -23,11 +23,11 @@ from postroom.integrations.alembic import ignore_tables, upgrade_tables
 from postroom.operations import Operations
 from postroom.stores.ddl import LATEST, tables_for
 from postroom.stores.postgresql import PostgresqlStore
-from tests import mysql
 from tests.connections.mysql import CLIENTS, on_servers
-from tests.postgresql import AWKWARD, database
-from tests.programs.test_docs import blocks
-from tests.servers import needed, postgresql_servers
+from tests.docs.test_docs import blocks
+from tests.support import mysql
+from tests.support.postgresql import AWKWARD, database
+from tests.support.servers import needed, postgresql_servers
 
 SCHEMA = AWKWARD + ":name $migration$"
 REVISION = """\

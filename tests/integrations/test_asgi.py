@@ -26,9 +26,9 @@ from postroom.integrations.asgi import Lifespan
 from postroom.lab.servers.proxy import Proxy
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
-from tests.postgresql import database
-from tests.servers import needed, postgresql_servers
-from tests.waiting import until
+from tests.support.postgresql import database
+from tests.support.servers import needed, postgresql_servers
+from tests.support.waiting import until
 
 with warnings.catch_warnings():
     warnings.filterwarnings("ignore", "Using `httpx` with")  # Starlette prefers another client

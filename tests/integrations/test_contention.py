@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session, sessionmaker
 from postroom import Message, SyncOutbox
 from postroom.integrations.sqlalchemy import SessionOutbox
 from tests.integrations.conftest import SERVERS, TABLE, Order
-from tests.postgresql import Ground, ground
+from tests.support.postgresql import Ground, ground
 
 WRITERS, KEYS, ROUNDS = 8, 20, 40
 Put = Callable[[Any, Message], object]

@@ -19,11 +19,11 @@ from postroom.drivers import open_store
 from postroom.integrations.django.operations import UpgradeTables
 from postroom.integrations.django.store_url import IN_MEMORY, store_url
 from postroom.stores.ddl import LATEST, table_names, tables_for
-from tests import mysql
 from tests.connections.mysql import on_servers
-from tests.postgresql import AWKWARD, database
-from tests.programs.test_docs import ROOT, blocks, environment, run_console
-from tests.servers import needed, postgresql_servers
+from tests.docs.test_docs import ROOT, blocks, environment, run_console
+from tests.support import mysql
+from tests.support.postgresql import AWKWARD, database
+from tests.support.servers import needed, postgresql_servers
 
 SITE = Path(__file__).parent / "django_site"
 SQLITE = {"ENGINE": "django.db.backends.sqlite3", "OPTIONS": {"transaction_mode": "IMMEDIATE"}}

@@ -4,11 +4,11 @@ import re
 
 import pytest
 
-from tests import mysql, rabbitmq
 from tests.connections.mysql import on_servers
 from tests.integrations.test_django import SQLITE, Site, on_mysql, on_server
-from tests.postgresql import database
-from tests.servers import needed, postgresql_servers, rabbitmq_servers
+from tests.support import mysql, rabbitmq
+from tests.support.postgresql import database
+from tests.support.servers import needed, postgresql_servers, rabbitmq_servers
 
 soak = pytest.mark.soak
 pytestmark = pytest.mark.slow

@@ -11,8 +11,8 @@ from postroom import Message, Outbox, SyncOutbox
 from postroom.errors import PutRefused
 from postroom.inbox import Inbox
 from postroom.integrations.sqlalchemy import SessionOutbox
-from tests.postgresql import ground
-from tests.servers import needed, postgresql_servers
+from tests.support.postgresql import ground
+from tests.support.servers import needed, postgresql_servers
 
 # SQLAlchemy warns of its own rollback when the second of two commits fails.
 pytestmark = pytest.mark.filterwarnings("ignore:transaction already deassociated")

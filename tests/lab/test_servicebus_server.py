@@ -30,8 +30,8 @@ from azure.servicebus.management import (
 from postroom.lab.servers.servicebus import BEARER_TOKEN, ServiceBusServer, installed
 from postroom.lab.servers.servicebus.access import POLICIES
 from postroom.lab.servers.servicebus.administration import administration
-from tests.servers import missing
-from tests.waiting import until
+from tests.support.servers import missing
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.server
 soak = pytest.mark.soak

@@ -9,7 +9,7 @@ from postroom import Consumer
 from postroom.connections import sqlite3_transactions
 from postroom.operations import Monitor
 from postroom.stores.sqlite import SqliteStore
-from tests import probing
+from tests.support import probing
 
 
 def samples(text):

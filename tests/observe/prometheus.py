@@ -10,7 +10,7 @@ from urllib.parse import urlencode, urlsplit
 from urllib.request import ProxyHandler, build_opener
 
 from postroom.lab.servers.postgresql import free_port
-from tests.servers import missing
+from tests.support.servers import missing
 
 ALERTS = files("postroom.observe").joinpath("alerts.yml").read_text()
 DASHBOARD = json.loads(files("postroom.observe").joinpath("dashboard.json").read_text())

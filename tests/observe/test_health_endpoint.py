@@ -12,9 +12,9 @@ from postroom._internal.clock import to_micros
 from postroom.errors import BrokerUnavailable, InvalidOperation, SettingsError, StoreUnavailable
 from postroom.operations import Monitor
 from postroom.settings import HealthOptions
-from tests import probing
 from tests.observe.monitored import consumer_in, monitored
-from tests.waiting import until
+from tests.support import probing
+from tests.support.waiting import until
 
 MINUTE = timedelta(minutes=1)
 

@@ -13,12 +13,12 @@ import pytest
 
 from postroom.lab.servers import redis
 from postroom.lab.servers.postgresql import free_port
-from tests import probing
+from tests.cli.shop import Shop
+from tests.docs.test_docs import blocks, matches
 from tests.observe.prometheus import DASHBOARD, scraping
-from tests.programs.shop import Shop
-from tests.programs.test_docs import blocks, matches
-from tests.servers import missing
-from tests.waiting import until
+from tests.support import probing
+from tests.support.servers import missing
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.server, pytest.mark.timeout(400)]
 

@@ -17,11 +17,11 @@ from postroom.operations import Monitor
 from postroom.operations.members import CONCURRENCY
 from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.stores.sqlite import SqliteStore
-from tests import probing, servers
-from tests.matrix.brokers import place
 from tests.observe.monitored import consumer_in, monitored
 from tests.observe.prometheus import promtool
-from tests.waiting import until
+from tests.support import probing, servers
+from tests.support.waiting import until
+from tests.system.matrix.brokers import place
 
 ORDER = "shop.order-placed"
 

@@ -20,7 +20,7 @@ from postroom.operations import Monitor, Selection
 from postroom.operations.status.gauges import MAX_NAMES
 from tests.observe.monitored import Endpoint, consumer_in, monitored, samples
 from tests.operations.system import ACTOR, DAY, recent
-from tests.waiting import until
+from tests.support.waiting import until
 
 AT_ONCE = Backoff(initial=timedelta(milliseconds=1), maximum=timedelta(milliseconds=1))
 

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from postroom import Message, Postroom, Settings
-from tests import servers
-from tests.matrix.brokers import GROUPS, place
 from tests.observe.monitored import consumer_in, monitored
-from tests.waiting import until
+from tests.support import servers
+from tests.support.waiting import until
+from tests.system.matrix.brokers import GROUPS, place
 
 BROKERS = [
     pytest.param((kind, *one.values), id=kind, marks=one.marks)

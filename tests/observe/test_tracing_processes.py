@@ -15,9 +15,9 @@ from postroom import Consumer, Message, Relay, Route, Routes, SyncOutbox
 from postroom.connections import sqlite3_transactions
 from postroom.drivers import open_broker
 from postroom.stores.sqlite import SqliteStore
-from tests.matrix.brokers import GROUPS
-from tests.matrix.site import pairs, site
 from tests.observe.tracing import SAMPLED, TRACE_ID, is_child, remote, traces
+from tests.system.matrix.brokers import GROUPS
+from tests.system.matrix.site import pairs, site
 
 __all__ = ["site", "traces"]
 

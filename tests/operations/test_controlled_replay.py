@@ -19,12 +19,12 @@ from postroom.outcome import Dead
 from postroom.retry import Backoff, RetryPolicy
 from postroom.store import Kept, Query
 from postroom.testing.clock import ManualClock
-from tests.matrix.brokers import place
-from tests.matrix.site import pairs
-from tests.matrix.worker import CONSUMER
 from tests.operations.system import ACTOR
-from tests.postgresql import database
-from tests.waiting import until
+from tests.support.postgresql import database
+from tests.support.waiting import until
+from tests.system.matrix.brokers import place
+from tests.system.matrix.site import pairs
+from tests.system.matrix.worker import CONSUMER
 
 HOUR = timedelta(hours=1)
 

@@ -20,9 +20,9 @@ from postroom.stores.sqlite import SqliteStore
 from postroom.testing.delivering import deliver
 from postroom.testing.scripted import ScriptedBroker
 from tests.observe.monitored import monitored
-from tests.postgresql import ground
-from tests.servers import needed, postgresql_servers
-from tests.waiting import until
+from tests.support.postgresql import ground
+from tests.support.servers import needed, postgresql_servers
+from tests.support.waiting import until
 
 BOTH = Route(name="orders", types=("order",), consumers=("mail",), publish=True)
 ONCE = RetryPolicy(max_attempts=1)

@@ -19,11 +19,12 @@ from postroom.operations import Operations, Selection
 from postroom.operations.changes.model import Outcome
 from postroom.operations.status.snapshot import Snapshots
 from postroom.stores.sqlite import SqliteStore
-from tests import kafka, nats, rabbitmq, servers
-from tests.brokers import rabbit, streams
+from tests.brokers.rabbitmq import fixtures as rabbit
+from tests.brokers.redis import fixtures as streams
 from tests.operations.system import ACTOR
 from tests.operations.test_dead_groups import write
-from tests.servers import needed
+from tests.support import kafka, nats, rabbitmq, servers
+from tests.support.servers import needed
 
 RABBITMQ = needed(servers.rabbitmq_servers(), "RabbitMQ")
 NATS = needed(servers.nats_servers(), "NATS")

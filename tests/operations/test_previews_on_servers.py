@@ -11,10 +11,11 @@ from postroom.operations import Operations, Selection
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept, inbox_route
 from postroom.stores.postgresql import PostgresqlStore
-from tests.mysql import database
 from tests.operations.system import ACTOR, DAY
-from tests.servers import mysql_servers, needed, postgresql_servers
-from tests.stores import mysql, postgresql
+from tests.stores.mysql import fixtures as mysql
+from tests.stores.postgresql import fixtures as postgresql
+from tests.support.mysql import database
+from tests.support.servers import mysql_servers, needed, postgresql_servers
 
 DEAD, WAITING = Dead("broken", blocks=True), Retry(delay=DAY, error="later")
 ACTIONS = {

@@ -20,9 +20,9 @@ from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
 from tests.compat.instance import transactions
 from tests.operations.system import ACTOR, DAY
-from tests.postgresql import database
-from tests.servers import needed, postgresql_servers
-from tests.waiting import until
+from tests.support.postgresql import database
+from tests.support.servers import needed, postgresql_servers
+from tests.support.waiting import until
 
 API = Path(__file__).parents[1] / "compat/releases/0.1.0/api.json"
 SOON = timedelta(milliseconds=1)

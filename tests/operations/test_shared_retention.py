@@ -10,7 +10,7 @@ from postroom.operations import Operations
 from postroom.settings import Retention
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
-from tests.waiting import until
+from tests.support.waiting import until
 
 DAY = timedelta(days=1)
 

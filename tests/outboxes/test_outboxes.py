@@ -27,9 +27,9 @@ from postroom.errors import SettingsError, StoreError
 from postroom.integrations.asgi import Lifespan
 from postroom.outboxes import discovery
 from postroom.settings import Discovery
-from tests.matrix import brokers
-from tests.matrix.site import pairs
-from tests.waiting import until
+from tests.support.waiting import until
+from tests.system.matrix import brokers
+from tests.system.matrix.site import pairs
 
 QUICK = RelayOptions(
     probe=Backoff(initial=timedelta(milliseconds=10), maximum=timedelta(milliseconds=50))

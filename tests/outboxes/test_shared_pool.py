@@ -15,9 +15,9 @@ from postroom.brokers.memory import MemoryBroker
 from postroom.errors import BrokerUnavailable
 from postroom.relay.dispatcher import Dispatcher
 from postroom.stores.postgresql.shared_pool import POOL_SIZE
-from tests.postgresql import database
-from tests.servers import needed, postgresql_servers
-from tests.waiting import until
+from tests.support.postgresql import database
+from tests.support.servers import needed, postgresql_servers
+from tests.support.waiting import until
 
 HOUR = timedelta(hours=1)
 OPTIONS = RelayOptions(

@@ -10,8 +10,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 from postroom import Message, Outboxes, Settings
 from postroom.integrations.sqlalchemy import SessionOutbox
-from tests.postgresql import database
-from tests.servers import needed, postgresql_servers
+from tests.support.postgresql import database
+from tests.support.servers import needed, postgresql_servers
 
 WARNING = "for outbox 'acme' was put on a connection to the database or schema of outbox 'globex'"
 on_postgresql = pytest.mark.parametrize("server", needed(postgresql_servers()[:1], "PostgreSQL"))

@@ -28,7 +28,7 @@ from tests.properties.choices import (
     spots,
     which,
 )
-from tests.properties.ground import Ground, MemoryGround, SqliteGround
+from tests.properties.fixtures import Ground, MemoryGround, SqliteGround
 from tests.properties.process import CALLS, LEASE, RENEWAL, Fate
 from tests.properties.world import World
 

@@ -28,7 +28,7 @@ from postroom.stores.sqlite import settling as sqlite_settling
 from postroom.stores.sqlite.session import Session
 from tests.properties.test_machine import MemoryMachine, OutboxMachine, SqliteMachine
 from tests.properties.test_machine_postgresql import machine_on, run
-from tests.servers import Server, needed, postgresql_servers
+from tests.support.servers import Server, needed, postgresql_servers
 
 pytestmark = pytest.mark.soak
 

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from postroom.stores.mysql.connection import MysqlConnection
-from tests.properties.ground import MysqlGround
+from tests.properties.fixtures import MysqlGround
 from tests.properties.test_machine import LONG, STEPS, OutboxMachine
 from tests.properties.test_machine_postgresql import run
-from tests.stores.mysql import BOTH, empty_tables  # noqa: F401 - a fixture
+from tests.stores.mysql.fixtures import BOTH, empty_tables  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.soak
 

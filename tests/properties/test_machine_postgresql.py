@@ -8,9 +8,9 @@ from hypothesis import HealthCheck, settings
 from hypothesis.errors import FlakyFailure, FlakyStrategyDefinition
 from hypothesis.stateful import run_state_machine_as_test
 
-from tests.properties.ground import PostgresqlGround
+from tests.properties.fixtures import PostgresqlGround
 from tests.properties.test_machine import LONG, STEPS, OutboxMachine
-from tests.servers import Server, needed, postgresql_servers
+from tests.support.servers import Server, needed, postgresql_servers
 
 pytestmark = pytest.mark.soak
 

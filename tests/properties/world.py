@@ -17,7 +17,7 @@ from postroom.store import Query
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker
 from tests.properties.choices import MAX_BYTES, Put, Savepoint
-from tests.properties.ground import Ground
+from tests.properties.fixtures import Ground
 from tests.properties.ledger import ALL, PIPELINED, Ledger, orphans
 from tests.properties.process import LEASE, RENEWAL, Broken, Crash, Fate, Process
 

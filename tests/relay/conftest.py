@@ -23,9 +23,9 @@ from postroom.stores.postgresql.low_water_marks import Marks
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker
-from tests.postgresql import ground
-from tests.servers import needed, postgresql_servers
-from tests.stores.postgresql import unhurried
+from tests.stores.postgresql.fixtures import unhurried
+from tests.support.postgresql import ground
+from tests.support.servers import needed, postgresql_servers
 
 OPTIONS = RelayOptions(batch=100)
 

@@ -16,7 +16,7 @@ from postroom.relay import Relay
 from postroom.relay.publisher import carrier_of
 from postroom.testing.scripted import ScriptedBroker
 from tests.relay.conftest import Stage, notes
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 class Turnstile(ScriptedBroker):

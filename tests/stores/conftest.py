@@ -12,10 +12,10 @@ from postroom.message import Message
 from postroom.store import Addressed
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
-from tests.postgresql import AWKWARD
-from tests.servers import Server, needed, postgresql_servers
-from tests.stores.mysql import empty_tables  # noqa: F401 - a fixture
-from tests.stores.postgresql import Ground, drop
+from tests.stores.mysql.fixtures import empty_tables  # noqa: F401 - a fixture
+from tests.stores.postgresql.fixtures import Ground, drop
+from tests.support.postgresql import AWKWARD
+from tests.support.servers import Server, needed, postgresql_servers
 
 Put = Callable[..., None]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from postroom.lab.servers.postgresql import free_port, new_home, own, unprivileged
-from tests.servers import missing
+from tests.support.servers import missing
 
 SESSIONS = 8
 """With the server, for one database."""

@@ -13,10 +13,10 @@ from postroom.stores.postgresql import Patience, PostgresqlStore
 from postroom.stores.postgresql.names import MIGRATION_LOCK
 from postroom.stores.sqlite import SqliteStore
 from tests.compat.future import add_future_migrations
-from tests.postgresql import database
 from tests.stores.pgbouncer import pooled
-from tests.stores.postgresql import connected, drop, lease, message, put
-from tests.waiting import until
+from tests.stores.postgresql.fixtures import connected, drop, lease, message, put
+from tests.support.postgresql import database
+from tests.support.waiting import until
 
 INDEX = "select indisvalid from pg_index where indexrelid = to_regclass('postroom_outbox_type')"
 NEW_OBJECT = re.compile(r"create (?:table|sequence|domain|function) (\w+)")

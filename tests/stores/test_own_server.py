@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.mysql import database, query
-from tests.servers import mysql_servers, needed
+from tests.support.mysql import database, query
+from tests.support.servers import mysql_servers, needed
 
 PAGE = Path(__file__).parents[2] / "docs" / "drivers" / "mssql.md"
 

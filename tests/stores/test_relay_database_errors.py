@@ -11,8 +11,8 @@ from postroom.brokers.memory import MemoryBroker
 from postroom.errors import SchemaMismatch
 from postroom.relay import Relay, RelayOptions
 from tests.stores.closing import closing_driver
-from tests.stores.postgresql import SECOND, message
-from tests.waiting import until
+from tests.stores.postgresql.fixtures import SECOND, message
+from tests.support.waiting import until
 
 FAULTS = [
     ("alter table postroom_outbox rename to moved", "alter table moved rename to postroom_outbox"),

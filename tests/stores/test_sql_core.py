@@ -10,7 +10,7 @@ from postroom.message import State
 from postroom.store import Query
 from postroom.stores.sql import dialect
 from postroom.stores.sql.queries import load_queries
-from tests.stores.postgresql import message
+from tests.stores.postgresql.fixtures import message
 
 IDS = list("abcde")
 

@@ -18,7 +18,7 @@ from postroom.stores.memory import MemoryStore
 from postroom.stores.mysql import MysqlStore
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.sqlite import SqliteStore
-from tests import mysql, postgresql, servers
+from tests.support import mysql, postgresql, servers
 from tests.sweep.faults import KINDS
 
 _EMPTY = [

@@ -36,7 +36,7 @@ def _runs(backend, setup, options):
 
 def main():
     options, runs, failed = _arguments(), 0, 0
-    servers = "python tests/servers.py " if options.store in {"postgresql", "mysql"} else ""
+    servers = "python tests/support/servers.py " if options.store in {"postgresql", "mysql"} else ""
     command = f"{servers}python -m tests.sweep.run --store {options.store} --seed {options.seed}"
     with BACKENDS[options.store]() as backend:
         for setup in [options.setup] if options.setup else SETUPS:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.servers import mysql_servers, needed, postgresql_servers
+from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.sweep.setups import SETUPS
 from tests.sweep.workload import LINES, ORDERS, Invoice, problems_in
 

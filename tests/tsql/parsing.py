@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 
-from tests.servers import missing
+from tests.support.servers import missing
 
 _CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "postroom"
 _LIBRARY = _CACHE / "scriptdom-15" / "Microsoft.SqlServer.TransactSql.ScriptDom.dll"

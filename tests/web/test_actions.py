@@ -11,7 +11,7 @@ from postroom.web.pages import actions
 from tests.operations.system import DAY
 from tests.operations.test_dead_groups import named
 from tests.operations.test_previews import keep
-from tests.waiting import until
+from tests.support.waiting import until
 from tests.web.visitor import console_of, visiting
 
 

@@ -12,7 +12,7 @@ from postroom import Query, State
 from postroom.web import Console, User, server
 from postroom.web.demo import running_shop
 from postroom.web.token_login import TokenLogin
-from tests.servers import missing
+from tests.support.servers import missing
 from tests.web.visitor import LISTS
 
 pytestmark = pytest.mark.slow

@@ -16,7 +16,7 @@ from postroom.settings import Retention
 from postroom.web.demo import running_shop
 from postroom.web.demo.shop import order
 from postroom.web.demo.traffic import Traffic
-from tests.waiting import until
+from tests.support.waiting import until
 
 
 async def dead_counts(shop):

@@ -9,9 +9,9 @@ from postroom.brokers.rabbitmq import frames
 from postroom.operations import Operations
 from postroom.operations.status.totals import ages
 from postroom.web.pages import actions
-from tests import rabbitmq
-from tests.brokers import rabbit
+from tests.brokers.rabbitmq import fixtures as rabbit
 from tests.operations.test_passive import GROUP, RABBITMQ, opened, reject
+from tests.support import rabbitmq
 from tests.web.visitor import LISTS, console_of, visiting
 
 

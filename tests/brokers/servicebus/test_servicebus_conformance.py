@@ -1,0 +1,79 @@
+"""The Service Bus driver keeps the contract on the stand-in. tests/support/repeats.py selects the tier."""
+
+import asyncio
+import os
+import subprocess
+import sys
+from datetime import timedelta
+
+import pytest
+
+from postroom.lab.servers.servicebus import ServiceBusServer
+from postroom.testing.conformance import servicebus_suite
+from tests.support.servers import needed, servicebus_servers
+from tests.support.servicebus import bus_on
+
+SERVERS = needed(servicebus_servers(), "the Service Bus stand-in")
+
+
+class StandIn(servicebus_suite.ServiceBusSuite):
+    short_lock = timedelta(seconds=3)
+
+    @pytest.fixture(scope="class", autouse=True, params=SERVERS)
+    @classmethod
+    def _server(cls, request):
+        cls.server = request.param
+
+    def url(self):
+        return self.server.url
+
+
+class TestWithSessions(StandIn):
+    sessions = True
+
+
+@pytest.mark.soak
+class TestWithoutSessions(StandIn):
+    sessions = False
+
+
+@pytest.mark.soak
+class TestWithPartitions(StandIn):
+    sessions = True
+
+    def url(self):
+        return f"{self.server.url}&partitions=4"
+
+
+@pytest.fixture(params=SERVERS)
+async def bus():
+    """A namespace that no other test uses."""
+    server = ServiceBusServer()
+    server.start()
+    async with bus_on(server.url) as made:
+        yield made
+    server.remove()
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    ("policy", "code", "output"), [("root", 0, "2 passed"), ("send", 4, "Manage")]
+)
+async def test_the_documented_command_runs_and_cleans_up(bus, tmp_path, policy, code, output):
+    port = bus.url.rpartition("=")[2]
+    module = "postroom.testing.conformance.own_namespace"
+
+    ended = await asyncio.to_thread(
+        subprocess.run,
+        [sys.executable, "-m", "pytest", "--tb=short", "--pyargs", module, "-k", "only_subscribed"],
+        cwd=tmp_path,
+        env={
+            **os.environ,
+            "POSTROOM_TEST_BROKER": f"{bus.connection_string(policy)};management={port}",
+        },
+        capture_output=True,
+        text=True,
+    )
+
+    assert (ended.returncode, output in ended.stdout + ended.stderr) == (code, True), ended.stdout
+    assert not list(bus.admin.list_topics())

@@ -1,0 +1,253 @@
+"""The doctor: what goes wrong without a sound is found, and what is well is left alone."""
+
+import asyncio
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from postroom import doctor, events
+from postroom.app import Postroom
+from postroom.broker import Rewindable
+from postroom.brokers.memory import MemoryBroker
+from postroom.connections import sqlite3_transactions
+from postroom.consumer import Consumer
+from postroom.consumer.options import Begin
+from postroom.message import Message
+from postroom.settings import Retention, Settings
+from postroom.store import inbox_route
+from postroom.stores.memory import MemoryStore
+from postroom.stores.sqlite import SqliteStore
+from postroom.testing.clock import ManualClock
+from tests.support.waiting import until
+
+DAY = timedelta(days=1)
+
+
+class Log(MemoryBroker):
+    """A broker that keeps what was handled for sixty days."""
+
+    async def kept_for(self, topics: Sequence[str]) -> timedelta | None:
+        """Return sixty days."""
+        return 60 * DAY if topics else None
+
+
+@pytest.fixture
+def clock() -> ManualClock:
+    return ManualClock()
+
+
+@pytest.fixture
+def store(clock: ManualClock) -> MemoryStore:
+    return MemoryStore(clock=clock)
+
+
+def handle(store: MemoryStore, consumer: str, message_id: str) -> None:
+    """Let a consumer handle a message."""
+    with store.begin() as transaction:
+        transaction.run(store.mark(consumer, message_id))
+
+
+async def keep_alive(store: MemoryStore, consumer: str) -> None:
+    """Let a process work off the inbox of that consumer."""
+    await store.lease(
+        f"relay of {consumer}", routes={inbox_route(consumer): True}, lease=DAY, renewal=DAY / 3
+    )
+
+
+async def test_a_new_name_beside_a_silent_one_is_probably_a_renamed_consumer(
+    store: MemoryStore, clock: ManualClock
+) -> None:
+    handle(store, "billing", "1")
+    handle(store, "shipping", "1")
+    await keep_alive(store, "shipping")
+    clock.advance(60)
+
+    assert await doctor.is_new(store, "invoicing")
+    found = await doctor.predecessors(store, "invoicing")
+
+    assert found is not None
+    assert found.about == "consumer invoicing"
+    assert "these consumers are inactive: billing (since 1m);" in found.problem
+    assert "shipping" not in found.problem
+
+
+async def test_who_is_known_or_alone_or_beside_the_living_is_no_surprise(
+    store: MemoryStore, clock: ManualClock
+) -> None:
+    assert not await doctor.is_new(store, "billing")
+    handle(store, "billing", "1")
+    assert not await doctor.is_new(store, "billing")
+    clock.advance(60)
+    await keep_alive(store, "billing")
+
+    assert await doctor.predecessors(store, "invoicing") is None
+
+
+async def test_a_rename_is_found_afterwards_too(store: MemoryStore, clock: ManualClock) -> None:
+    for consumer in ("once", "audit", "billing"):
+        handle(store, consumer, "1")
+    clock.advance(7200)
+    for consumer in ("audit", "billing"):
+        handle(store, consumer, "2")
+    clock.advance(300)
+    handle(store, "invoicing", "1")
+    clock.advance(7200)
+    for consumer in ("later", "invoicing", "audit"):
+        handle(store, consumer, "3")
+
+    found = list(doctor.successors(await store.inboxes(window=DAY), await store.now()))
+
+    assert [one.about for one in found] == ["consumer invoicing"]
+    assert found[0].problem.startswith("it started 5m after billing became inactive")
+
+
+async def test_a_broker_that_remembers_longer_than_the_inbox_is_told_with_the_numbers() -> None:
+    found = await doctor.broker_retention("default", Log(), ["t"], Retention())
+
+    assert found is not None
+    assert "keeps messages for 60d" in found.problem
+    assert "ids of handled messages are kept for 30d (and sent messages in the outbox for 7d)" in (
+        found.problem
+    )
+    assert found.fix == 'set inbox = "60d" under [retention]'
+    assert await doctor.broker_retention("default", Log(), ["t"], Retention(inbox=60 * DAY)) is None
+    assert await doctor.broker_retention("default", MemoryBroker(), ["t"], Retention()) is None
+
+
+async def test_a_consumer_warns_when_it_starts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Once each, and it works all the same."""
+    monkeypatch.setattr(doctor, "SETTLED", timedelta(milliseconds=50))
+    store, stop = MemoryStore(), asyncio.Event()
+    handle(store, "billing", "1")
+    warned: list[events.Warned] = []
+
+    def note(event: events.Event) -> None:
+        if isinstance(event, events.Warned):
+            warned.append(event)
+            if len(warned) == 2:
+                stop.set()
+
+    settings = Settings(store="memory:", broker="memory:")
+    postroom = Postroom(settings, store=store, broker=Log(), observers=[note])
+    consumer = Consumer("invoicing", begin=store.begin, store=store)
+    consumer.on("t")(lambda _message, _context: None)
+
+    assert isinstance(postroom.broker, Rewindable)
+    async with postroom, asyncio.timeout(20):
+        await postroom.run_consumer(consumer, stop)
+
+    assert [one.about for one in warned] == ["broker default", "consumer invoicing"]
+
+
+async def test_a_consumer_without_a_broker_is_well() -> None:
+    """Its messages come through the database."""
+    store, stop = MemoryStore(), asyncio.Event()
+    settings = Settings(store="memory:", broker="memory:")
+    consumer = Consumer("billing", begin=store.begin, store=store, broker=None)
+    consumer.on("t")(lambda _message, _context: None)
+    async with Postroom(settings, store=store, observers=[]) as postroom:
+        running = asyncio.ensure_future(postroom.run_consumer(consumer, stop))
+        async with asyncio.timeout(20):
+            while not postroom.health.report().ready:
+                await asyncio.sleep(0.01)
+        stop.set()
+        await running
+
+
+async def test_relays_prune_by_themselves_if_told(store: MemoryStore) -> None:
+    pruned, stop = asyncio.Event(), asyncio.Event()
+
+    def note(event: events.Event) -> None:
+        if isinstance(event, events.DeskActed) and event.action == "prune":
+            pruned.set()
+
+    for number in range(120):
+        handle(store, "billing", str(number))
+        assert isinstance(store._clock, ManualClock)
+        store._clock.advance(DAY)
+    settings = Settings(store="memory:", broker="memory:", retention=Retention(automatic=True))
+    async with Postroom(settings, store=store, observers=[note]) as postroom:
+        running = asyncio.ensure_future(postroom.run_relay(stop))
+        async with asyncio.timeout(20):
+            await pruned.wait()
+        stop.set()
+        await running
+
+        (record,) = await postroom.desk.audit()
+    assert (record.actor, record.action) == ("relay", "prune")
+
+
+async def test_a_file_with_a_second_name_is_told(tmp_path: Path) -> None:
+    store = SqliteStore(tmp_path / "shop.db")
+    await store.open()
+    await store.migrate()
+    await store.close()
+    assert doctor.hard_link("store", store) is None
+
+    (tmp_path / "other.db").hardlink_to(store.path)
+
+    found = doctor.hard_link("store", store)
+    assert found is not None
+    assert "hard link" in found.problem
+    assert doctor.hard_link("store", MemoryStore()) is None
+
+
+@contextmanager
+def on_a_full_disk() -> Iterator[sqlite3.Connection]:
+    """Begin nothing, for SQLite finds no room for another page."""
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.execute("pragma max_page_count = 1")
+        connection.execute("create table orders (id)")
+        yield connection
+
+
+@pytest.mark.parametrize(
+    ("begin", "cure"),
+    [
+        (on_a_full_disk, "free space"),
+        (sqlite3_transactions("/no/such/directory/shop.db"), "start the database"),
+    ],
+)
+async def test_the_cure_for_a_full_disk_is_space(tmp_path: Path, begin: Begin, cure: str) -> None:
+    consumer = Consumer("billing", begin=begin, store=SqliteStore(tmp_path / "shop.db"))
+    consumer.on("t")(lambda _message, _context: None)
+
+    found = await doctor.database_mismatch(consumer)
+
+    assert found is not None
+    assert found.fix.startswith(cure)
+
+
+async def test_effects_in_another_database_are_warned_of_before_anything_fails() -> None:
+    class ThirdPartyStore(MemoryStore):
+        started = None  # without `StartLookup`, the consumer cannot refuse to start
+
+    store, own, warned = ThirdPartyStore(), MemoryStore(), list[str]()
+
+    def note(event: events.Event) -> None:
+        if isinstance(event, events.Warned):
+            warned.append(event.problem)
+
+    settings = Settings(store="memory:", broker="memory:")
+    postroom = Postroom(settings, store=store, broker=MemoryBroker(), observers=[note])
+    consumer = Consumer("billing", begin=own.begin, store=store)
+    consumer.on("t")(lambda _message, _context: None)
+    async with postroom, postroom.running_consumer(consumer):
+        message = Message(id="1", key=None, type="t", topic="t", payload=b"{}")
+        await postroom.broker.publish([message], timeout=DAY)
+        await until(lambda: warned)
+
+    assert "different database" in warned[0]
+
+
+async def test_effects_where_the_store_is_are_well(store: MemoryStore) -> None:
+    effect = asyncio.Event()
+    effect.set()
+    handle(store, "billing", "1")
+    consumer = Consumer("billing", begin=store.begin, store=store)
+
+    assert [one async for one in doctor.mismatch_after_commit(consumer, effect)] == []

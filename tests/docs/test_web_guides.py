@@ -1,0 +1,235 @@
+"""The guides for ASGI applications, FastStream and Celery, with their real servers and workers."""
+
+import asyncio
+import os
+import re
+import signal
+import socket
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing, contextmanager
+from datetime import timedelta
+from uuid import uuid4
+
+import httpx
+import psycopg
+import pytest
+import redis
+
+from postroom import Message, Postroom, Settings
+from postroom.stores.postgresql import PostgresqlStore
+from tests.docs.test_docs import blocks, environment, follow, matches, run
+from tests.support.nats import ground
+from tests.support.servers import nats_servers, needed, redis_servers
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.slow
+
+RELAYS = "select distinct owner from postroom_lane where route = 'default' and owner is not null"
+SENT = 'postroom_sent_total{route="default"} 21.0'
+# The first insert fails at its commit. A sequence is not rolled back, so the next one succeeds.
+PARCELS = """
+create table parcel (order_id text);
+create sequence commits;
+create function fail_once() returns trigger language plpgsql as $$
+begin
+    if nextval('commits') = 1 then raise 'the first commit fails'; end if;
+    return null;
+end $$;
+create constraint trigger fail_once after insert on parcel deferrable initially deferred
+for each row execute function fail_once();
+"""
+
+
+def wait(holds):
+    return asyncio.run(until(lambda: asyncio.to_thread(holds)))
+
+
+@contextmanager
+def running(folder, *arguments, variables=None, **options):
+    """Run `python -m`, and stop it with SIGTERM; its output is in the file `log`."""
+    with (
+        (folder / "log").open("w") as log,
+        subprocess.Popen(
+            [sys.executable, "-m", *arguments],
+            cwd=folder,
+            env=environment() | (variables or {}),
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+            **options,
+        ) as process,
+    ):
+        try:
+            yield
+        finally:
+            process.terminate()
+            try:
+                process.wait(60)
+            except subprocess.TimeoutExpired:
+                os.killpg(process.pid, signal.SIGKILL)
+                raise
+            finally:
+                sys.stdout.write((folder / "log").read_text())
+
+
+@contextmanager
+def uvicorn(folder, app):
+    """Serve with two workers and uvloop; give the URL once both have started."""
+    (metrics := folder / f"metrics-{uuid4().hex}").mkdir()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        fd = listener.fileno()
+        with running(
+            folder,
+            *("uvicorn", app, "--workers", "2", "--loop", "uvloop", "--fd", str(fd)),
+            *("--timeout-worker-healthcheck", "60"),
+            variables={"PROMETHEUS_MULTIPROC_DIR": str(metrics)},
+            pass_fds=[fd],
+        ):
+            wait(lambda: (folder / "log").read_text().count("startup complete") == 2)
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+    log = (folder / "log").read_text()
+    assert log.count("shutdown complete") == 2
+    assert "Traceback" not in log
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory):
+    """The folder of the FastAPI guide, up to where it starts the server."""
+    folder = tmp_path_factory.mktemp("fastapi")
+    page = blocks("docs/guides/fastapi.md")
+    follow((one for one in page if one.language != "sh" and "curl" not in one.text), folder)
+    return folder
+
+
+def query(folder, sql):
+    with closing(sqlite3.connect(folder / "shop.db")) as connection:
+        return connection.execute(sql).fetchall()
+
+
+@pytest.mark.soak
+def test_the_fastapi_guide_with_two_workers(project):
+    (console,) = (one for one in blocks("docs/guides/fastapi.md") if "curl" in one.text)
+    orders = [str(number) for number in range(100, 120)]
+
+    with uvicorn(project, "shop:app") as url, httpx.Client(base_url=url, timeout=60) as client:
+        for line, shown in re.findall(r"(?m)^\$ (.+)\n((?:(?!\$ ).*\n)*)", console.text):
+            command = line.replace("http://127.0.0.1:8000", url)
+            wait(lambda: matches(shown, run(command, project)))  # noqa: B023
+        for order in orders:
+            client.post(f"/orders/{order}", headers={"connection": "close"}).raise_for_status()
+        wait(lambda: len(client.get("/invoices").json()) > len(orders))
+        wait(lambda: len(query(project, RELAYS)) == 2)
+        # One worker answers with the count of both.
+        wait(lambda: SENT in client.get("/postroom/metrics").text)
+
+    assert {order for (order,) in query(project, "select order_id from invoices")} == {
+        "42",
+        *orders,
+    }
+    assert query(project, "select count(*) from invoices") == [(21,)]
+    assert query(project, "select * from postroom_relay") == []
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("app", ["on_starlette:app", "on_litestar:app"])
+def test_the_other_frameworks_with_two_workers(project, app):
+    with uvicorn(project, app) as url:
+        wait(lambda: httpx.get(f"{url}/postroom/ready", timeout=60).is_success)
+        wait(lambda: len(query(project, RELAYS)) == 2)
+
+    assert query(project, "select * from postroom_relay") == []
+
+
+def test_init_and_doctor_point_to_alembic(shop):
+    assert "alembic" not in shop.cli("doctor").out.lower()
+    with closing(sqlite3.connect(shop.path / "shop.db")) as connection:
+        connection.execute("create table alembic_version (version_num text)")
+
+    init, doctor = shop.cli("init"), shop.cli("doctor")
+
+    assert (init.code, doctor.code) == (0, 0)
+    assert "up to date" in init.out
+    assert "docs/guides/alembic.md" in init.err
+    assert "docs/guides/alembic.md" in doctor.out
+    assert "no problems found" in doctor.out
+
+
+def recipe(name, folder, postgresql, replacements):
+    """Save a program of the inbox guide; return a function that reads the parcels."""
+    (text,) = (one.text for one in blocks("docs/guides/own-loop.md") if one.title == name)
+    for old, new in {
+        "://shop@db/shop": postgresql[postgresql.index(":") :],
+        **replacements,
+    }.items():
+        assert old in text
+        text = text.replace(old, new)
+    (folder / name).write_text(text)
+    with psycopg.connect(postgresql, autocommit=True) as connection:
+        connection.execute(PostgresqlStore(postgresql).schema() + PARCELS)
+
+    def parcels():
+        with psycopg.connect(postgresql) as connection:
+            return sorted(order for (order,) in connection.execute("select * from parcel"))
+
+    return parcels
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("server", needed(nats_servers(), "NATS"))
+async def test_the_faststream_recipe(server, postgresql, tmp_path):
+    nats = ground(server.url)
+    names = {
+        "nats://nats:4222": nats.url,
+        '"postroom"': repr(nats.stream),
+        "shop.order-placed": nats.topic,
+    }
+    parcels = recipe("shipping.py", tmp_path, postgresql, names)
+    settings = Settings(store="memory:", broker=f"{nats.url}?stream={nats.stream}")
+
+    async def publish(order):
+        payload = b'{"order_id": "%s"}' % order.encode()
+        sent = Message(id=order, type="shop.order-placed", topic=nats.topic, payload=payload)
+        async with Postroom(settings) as postroom:
+            await postroom.broker.publish([sent], timeout=timedelta(seconds=60))
+
+    async def all_acknowledged():
+        async with nats.jetstream() as jetstream:
+            info = await jetstream.consumer_info(nats.stream, "shipping")
+        return not (info.num_pending or info.num_ack_pending)
+
+    await nats.make()
+    try:
+        for orders in (["1"], ["1", "2"]):
+            await publish(orders[-1])
+            with running(tmp_path, "faststream", "run", "shipping:app"):
+                await until(lambda: orders[-1] in parcels())  # noqa: B023
+                await until(all_acknowledged)
+            assert parcels() == orders
+            # A new JetStream consumer gets every message again.
+            async with nats.jetstream() as jetstream:
+                await jetstream.delete_consumer(nats.stream, "shipping")
+    finally:
+        await nats.remove()
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("server", needed(redis_servers()[:1], "Redis"))
+def test_the_celery_recipe(server, postgresql, tmp_path):
+    prefix = f"{uuid4().hex}:"
+    own_keys = f'"{server.url}", broker_transport_options={{"global_keyprefix": "{prefix}"}}'
+    parcels = recipe("tasks.py", tmp_path, postgresql, {'"redis://redis:6379/0"': own_keys})
+    send = "from tasks import ship; [ship.apply_async([n], task_id='ship-' + n) for n in '1122']"
+
+    with closing(redis.Redis.from_url(server.url)) as client:
+        try:
+            run(f'python -c "{send}"', tmp_path)
+            with running(tmp_path, "celery", "-A", "tasks", "worker", "-c", "2", "-l", "info"):
+                wait(lambda: (tmp_path / "log").read_text().count("succeeded in") == 4)
+        finally:
+            for key in client.scan_iter(f"{prefix}*"):
+                client.delete(key)
+
+    assert "the first commit fails" in (tmp_path / "log").read_text()
+    assert parcels() == ["1", "2"]

@@ -1,0 +1,299 @@
+"""The rights that the page names are enough, each of them is needed, and there are no others."""
+
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass, replace
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+from uuid import uuid4
+
+import asyncpg
+import pytest
+
+from postroom.errors import StoreError
+from postroom.message import State
+from postroom.outcome import Dead, Retry, Settled
+from postroom.store import Failure, Kept, Query
+from postroom.stores.postgresql import PostgresqlStore
+from postroom.stores.postgresql.names import identifier
+from tests.stores.postgresql.fixtures import (
+    SECOND,
+    Ground,
+    connected,
+    lease,
+    message,
+    put,
+    run,
+    sent,
+)
+from tests.stores.test_search import DOWNGRADE
+
+PAGE = Path(__file__).parents[3] / "docs/drivers/postgresql.md"
+GRANT = re.compile(
+    r"^grant ([a-z, ]+) on ((?:(?:schema|function) )?\S+) to shop_(\w+);(?: --.*)?$", re.MULTILINE
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Right:
+    """One right of a role."""
+
+    role: str
+    what: str
+    on: str
+
+
+def rights() -> list[Right]:
+    """Return what the page grants, one by one."""
+    return [
+        Right(role=role, what=what.strip(), on=on)
+        for many, on, role in GRANT.findall(PAGE.read_text())
+        for what in many.split(",")
+    ]
+
+
+@dataclass(frozen=True, slots=True)
+class Staff:
+    """A schema, and a role that has just the rights of the page."""
+
+    ground: Ground
+    role: str
+
+    def address(self) -> str:
+        """Return the server's address for this role."""
+        server = urlsplit(self.ground.url)
+        return server._replace(netloc=f"{self.role}@{server.hostname}:{server.port}").geturl()
+
+    async def change(self, right: Right, verb: str) -> None:
+        """Grant or revoke a right."""
+        preposition = {"grant": "to", "revoke": "from"}[verb]
+        on = right.on.replace("postroom.postroom_", "postroom_").replace(
+            "schema postroom", f"schema {identifier(self.ground.schema)}"
+        )
+        await self.ground.sql(f"{verb} {right.what} on {on} {preposition} {self.role}")
+
+    async def store(self) -> PostgresqlStore:
+        """Return an open store of this role; the last one is closed."""
+        for store in self.ground.stores[1:]:
+            await store.close()
+        return await self.ground.store(url=self.address())
+
+
+@pytest.fixture
+async def staff(ground: Ground, request: pytest.FixtureRequest) -> AsyncIterator[Staff]:
+    """The role that the test is about."""
+    kind: str = request.param
+    staff = Staff(ground, f"postroom_{kind}_{uuid4().hex[:8]}")
+    await ground.sql(f"create role {staff.role} login")
+    # A strict database has done this for all functions.
+    for function in ("wake", "seen", "behind"):
+        await ground.sql(f"revoke execute on function postroom_{function} from public")
+    for right in rights():
+        if right.role == kind:
+            await staff.change(right, "grant")
+    yield staff
+    for store in ground.stores[1:]:
+        await store.close()
+    await ground.sql(f"drop owned by {staff.role}")
+    await ground.sql(f"drop role {staff.role}")
+
+
+async def write(staff: Staff) -> None:
+    """Do everything that a writer does; a relay sleeps and is woken."""
+    await staff.ground.sql("select setval('postroom_asleep', 9000000000000000)")
+    async with connected(staff.address()) as connection, connection.transaction():
+        await put(connection, staff.ground.stores[0], message(uuid4().hex))
+        await put(connection, staff.ground.stores[0], message(uuid4().hex), message(uuid4().hex))
+    await woken(staff)
+
+
+async def woken(staff: Staff) -> None:
+    """Ask that somebody has woken the relay."""
+    (asleep,) = await staff.ground.sql("select last_value from postroom_asleep")
+    assert asleep["last_value"] == 0, "nobody was woken"
+
+
+async def plan(staff: Staff) -> None:
+    """Cancel one message and move another; a relay sleeps and is woken."""
+    store, later = staff.ground.stores[0], staff.ground.clock.now() + timedelta(days=1)
+    ids = [uuid4().hex for _ in range(2)]
+    await staff.ground.put(*(replace(message(one), deliver_at=later) for one in ids))
+    await staff.ground.sql("select setval('postroom_asleep', 9000000000000000)")
+    async with connected(staff.address()) as connection, connection.transaction():
+        assert await run(connection, store.cancel(ids[:1])) == 1
+        assert await run(connection, store.move(ids, later)) == 1
+    await woken(staff)
+
+
+async def consume(staff: Staff) -> None:
+    """Do everything that a consumer does; a relay sleeps and is woken."""
+    store, seen = staff.ground.stores[0], uuid4().hex
+    early = Retry(delay=SECOND, error="", blocks=False)
+    another = store.mark("shipping", uuid4().hex)
+    await staff.ground.sql("select setval('postroom_asleep', 9000000000000000)")
+    async with connected(staff.address()) as connection, connection.transaction():
+        for statement in (
+            store.start("shipping", seen, 0, most=2),
+            store.start("shipping", seen, 0, most=2),
+            store.mark("shipping", seen, key=seen),
+            another,
+            store.unmark(another),
+            store.advance("shipping", seen, 1),
+            store.advance("shipping", seen, 2, gapless_from=1),
+            store.retain("shipping", SECOND),
+            store.passed("shipping", seen, 2),
+            store.keep([Kept("shipping", message(seen + "2", seen), early)]),
+            store.hurry("shipping", seen),
+        ):
+            assert await run(connection, statement) == 1, statement.name
+        assert await run(connection, store.mark("shipping", seen)) == 0
+    await woken(staff)
+
+
+def failure(ground: Ground) -> Failure:
+    """Return a failure that happens now."""
+    return Failure(message_id="m", route="default", at=ground.clock.now(), outcome="dead", error="")
+
+
+async def relay(staff: Staff) -> None:
+    """Do everything that a relay does."""
+    ground, name = staff.ground, uuid4().hex
+    store = await staff.store()
+    for table in ("outbox", "lane", "relay"):
+        await ground.sql(f"delete from postroom_{table}")  # noqa: S608
+    lanes = await lease(store, name)
+    assert not await store.started("billing", name)
+    await ground.put(*(message(f"{name}{n}", key=str(n)) for n in range(8)))
+    await ground.put(message(f"{name}next", key="0"))
+    first, second, third, fourth, *_ = await ground.look(store, lanes)
+    await store.settle(
+        lanes,
+        [
+            Settled(first, Retry(delay=SECOND, error="")),
+            Settled(second, Dead(error="", blocks=False)),
+            *sent(third),
+        ],
+        keep=True,
+    )
+    await store.settle(lanes, sent(fourth), keep=False)
+    behind = [entry for entry in await ground.look(store, lanes) if entry.behind]
+    assert await store.hold(lanes, behind) == 1
+    ground.clock.advance(2)
+    await ground.sql("update postroom_outbox set state = 'scheduled', due_at = 1 where key = '7'")
+    swept = await store.sweep(lanes, limit=9, orphans=True)
+    assert (swept.due, swept.scheduled) == (1, 1)
+    assert store._listener is not None
+    await ground.sql("select setval('postroom_asleep', 0)")
+    assert await store._listener._listen()
+    await store._listener._wrap(store._listener._connection, 9).rows("sleep", length=1)
+    await store._keep_marks(lanes)
+    await store.stats()
+    await store.record_failures([failure(ground)])
+    await store.give(lanes[:1])
+    await store.leave(name)
+
+
+async def attend(staff: Staff) -> None:
+    """Do everything that people do."""
+    ground = staff.ground
+    owner = ground.stores[0]
+    lanes = await lease(owner, "owner")
+    await ground.put(*(message(uuid4().hex, key=str(n)) for n in range(5)))
+    entries = await ground.look(owner, lanes)
+    dead = [Settled(one, Dead(error="", blocks=number < 2)) for number, one in enumerate(entries)]
+    await owner.settle(lanes, [*dead[:4], *sent(*entries[4:])], keep=True)
+    async with ground.connected() as connection:
+        await run(connection, owner.mark("shipping", uuid4().hex))
+    await owner.record_failures([failure(ground)])
+    ground.clock.advance(9)
+
+    desk = await staff.store()
+    await desk.stats()
+    await desk.retention_of("shipping")
+    assert await desk.replay(Query(ids=[entries[0].message.id]), limit=1, **ADA) == 1
+    assert await desk.release(Query(ids=[entries[1].message.id]), limit=1, **ADA) == 1
+    assert await desk.replay(Query(ids=[entries[2].message.id]), limit=1, **ADA) == 1
+    assert await desk.discard(Query(ids=[entries[3].message.id]), limit=1, **ADA) == 1
+    assert await desk.find(Query(states=[State.DEAD]), limit=9)
+    assert await desk.failures("m")
+    now = ground.clock.now() + timedelta(seconds=1)
+    sent_rows, inbox_rows = await desk.prune(sent_before=now, inbox_before=now, limit=1, **ADA)
+    assert sent_rows
+    assert inbox_rows
+    assert not await desk.failures("m")
+    assert await desk.audit(limit=9)
+
+
+REFUSED = (
+    *(StoreError, asyncpg.InsufficientPrivilegeError, asyncpg.UndefinedTableError),
+    # Newer servers say nothing where the sequence may not be read: nobody is woken.
+    AssertionError,
+)
+ADA: dict[str, Any] = {"actor": "ada", "dry_run": False}
+WORK: dict[str, Callable[[Staff], Awaitable[None]]] = {
+    "writer": write,
+    "planner": plan,
+    "consumer": consume,
+    "relay": relay,
+    "desk": attend,
+}
+
+
+@pytest.mark.parametrize(("staff", "kind"), [(kind, kind) for kind in WORK], indirect=["staff"])
+async def test_the_rights_of_a_role_are_enough(staff: Staff, kind: str) -> None:
+    await WORK[kind](staff)
+
+
+@pytest.mark.parametrize(("staff", "kind"), [(kind, kind) for kind in WORK], indirect=["staff"])
+@pytest.mark.soak
+async def test_every_right_of_a_role_is_needed(staff: Staff, kind: str) -> None:
+    spare = []
+    for right in rights():
+        if right.role != kind:
+            continue
+        await staff.change(right, "revoke")
+        try:
+            await WORK[kind](staff)
+        except REFUSED:
+            pass
+        else:
+            spare.append(right)
+        await staff.change(right, "grant")
+
+    assert spare == []
+
+
+@pytest.mark.parametrize("staff", ["writer"], indirect=True)
+async def test_a_writer_cannot_read_what_others_wrote(staff: Staff) -> None:
+    async with connected(staff.address()) as connection:
+        with pytest.raises(asyncpg.InsufficientPrivilegeError):
+            await connection.fetch(
+                f"select * from {identifier(staff.ground.schema)}.postroom_outbox"  # noqa: S608
+            )
+
+
+@pytest.mark.parametrize("staff", ["desk"], indirect=True)
+async def test_a_role_without_access_to_failures_still_prunes(staff: Staff) -> None:
+    await staff.change(Right(role="desk", what="all", on="postroom_failure"), "revoke")
+    desk, now = await staff.store(), staff.ground.clock.now()
+
+    assert await desk.prune(sent_before=now, inbox_before=now, limit=1, **ADA) == (0, 0)
+
+
+@pytest.mark.parametrize("staff", ["relay"], indirect=True)
+async def test_a_role_that_may_not_apply_optional_migrations_still_starts(
+    staff: Staff, caplog: pytest.LogCaptureFixture
+) -> None:
+    for statement in DOWNGRADE:
+        await staff.ground.sql(statement)
+    store = await staff.store()
+
+    assert await store.migrate() == []
+
+    assert "optional migrations were skipped" in caplog.text
+    assert len(await lease(store)) == 64
+    await staff.ground.sql("delete from postroom_schema where version = 2")
+    with pytest.raises(StoreError, match="42501"):
+        await store.migrate()

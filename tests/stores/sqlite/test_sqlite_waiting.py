@@ -1,0 +1,36 @@
+"""A relay and a consumer that share an SQLite store both wait on it."""
+
+import asyncio
+import sqlite3
+from contextlib import closing
+from datetime import timedelta
+
+from postroom.stores.sqlite import SqliteStore
+from tests.support.waiting import until
+
+
+async def test_every_waiting_task_sees_every_commit(tmp_path):
+    store = SqliteStore(tmp_path / "shop.db")
+    await store.open()
+    await store.migrate()
+    connection = sqlite3.connect(tmp_path / "shop.db", isolation_level=None)
+    connection.execute("create table note (number)")
+    seen = {}
+
+    async def follow(name):
+        while True:
+            (seen[name],) = connection.execute("select count(*) from note").fetchone()
+            await store.wait(timedelta(hours=1))
+
+    tasks = [asyncio.create_task(follow(name)) for name in ("relay", "consumer")]
+    with closing(connection):
+        try:
+            for number in range(1, 11):
+                connection.execute("insert into note values (?)", (number,))
+
+                await until(lambda number=number: [*seen.values()] == [number, number], within=20)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await store.close()
+            await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,8 @@
+"""Starts test processes from a fork server, which saves a second of imports for each."""
+
+import multiprocessing
+
+processes = multiprocessing.get_context("forkserver")
+processes.set_forkserver_preload(
+    ["__main__", "tests.system.matrix.worker", "tests.system.field.stopping"]
+)

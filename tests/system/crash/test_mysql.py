@@ -1,0 +1,137 @@
+"""The lab on MySQL and MariaDB."""
+
+import json
+import signal
+from pathlib import Path
+
+import pytest
+
+from postroom.lab.report import FIGURES
+from postroom.lab.runner import STORM, Plan
+from postroom.lab.scenarios import SCENARIOS
+from postroom.lab.servers.mysql import installed
+from postroom.lab.servers.process import PID_FILE
+from tests.support.mysql import query
+from tests.support.servers import Server, mysql_servers, needed
+from tests.system.crash.running import LONGEST, lives, run_lab, start_storm, wait_until
+
+pytestmark = [
+    pytest.mark.soak,
+    pytest.mark.lab,
+    pytest.mark.crash,
+    pytest.mark.timeout(LONGEST),
+]
+
+OWN = [
+    *needed([Server("mysql", "mysql")] if "mysql" in installed() else [], "MySQL"),
+    *needed([Server("mariadb", "mariadb")] if "mariadb" in installed() else [], "MariaDB"),
+]
+NAMED = needed(mysql_servers(), "MySQL")
+SELECTED = Plan(seed=0, store="mysql").selected()
+RECOVERIES = {
+    "server-restart": 2,
+    "server-killed": 3,
+    "server-frozen": 1,
+    "switchover": 2,
+    "read-only": 1,
+}
+"""How often a scenario checks the recovery time."""
+
+
+@pytest.fixture(scope="module", params=OWN)
+def run(request, tmp_path_factory):
+    """Run every scenario once on a server that the lab starts."""
+    only = [argument for one in SELECTED for argument in ("--only", one.name)]
+    store = request.param.url
+    done = run_lab(tmp_path_factory.mktemp("lab"), "--store", store, "--seed", "7", *only)
+    assert done.report["store"] == store
+    return done
+
+
+@pytest.mark.parametrize("name", [one.name for one in SELECTED])
+def test_scenario_passes(run, name):
+    assert run.wrong(name) == []
+    assert run.scenario(name)["messages"] > 0
+
+
+def test_server_is_killed(run):
+    assert run.scenario("server-killed")["killed"] == {"server": 3}
+
+
+@pytest.mark.parametrize("name", RECOVERIES)
+def test_recovery_time_is_checked_after_each_outage(run, name):
+    checks = run.scenario(name)["checks"]
+
+    held = [check["held"] for check in checks if check["what"].startswith("an order took effect")]
+
+    assert held == [True] * RECOVERIES[name]
+
+
+@pytest.mark.parametrize("server", OWN)
+def test_five_minute_storm_with_database_kills(server, tmp_path):
+    run = run_lab(tmp_path, "--store", server.url, "--only", STORM, "--seconds", "300")
+
+    assert run.failures() == {}, run.output
+    assert run.wrong_sums() == []
+    assert run.scenario(STORM)["killed"]["server"] >= 3
+    assert run.scenario(STORM)["messages"] >= 1_000
+
+
+@pytest.mark.parametrize("server", OWN)
+@pytest.mark.parametrize("plant", sorted({plant for one in SELECTED for plant in one.plants}))
+def test_planted_bug_is_caught_by_its_figure(server, plant, tmp_path):
+    run = run_lab(tmp_path, "--store", server.url, "--plant", plant)
+
+    (catching,) = [one for one in SCENARIOS if plant in one.plants]
+    wrong = {figure for figure in FIGURES if run.scenario(catching.name)[figure]}
+    assert run.code == 1
+    assert wrong
+    assert wrong <= set(catching.figures)
+
+
+@pytest.mark.parametrize("server", NAMED)
+def test_given_server_is_left_as_it_was(server, tmp_path):
+    before = databases(server.url)
+
+    run = run_lab(
+        tmp_path,
+        *("--store", server.url, "--only", "crash-before-settle", "--only", "backend-terminated"),
+    )
+
+    assert run.failures() == {}
+    assert databases(server.url) <= before
+
+
+@pytest.mark.parametrize("server", NAMED)
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+def test_databases_are_dropped_when_the_lab_is_ended(server, number, tmp_path):
+    before = databases(server.url)
+    lab = start_storm(server.url, tmp_path)
+    created = databases(server.url) - before
+
+    lab.send_signal(number)
+    lab.wait(60)
+
+    assert created
+    wait_until(lambda: not created & databases(server.url))
+
+
+@pytest.mark.parametrize("server", OWN)
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_servers_are_removed_when_the_lab_is_ended(server, number, tmp_path):
+    lab = start_storm(server.url, tmp_path)
+    (manifest,) = tmp_path.glob("*/cleanup.json")
+    homes = [Path(home) for home in json.loads(manifest.read_text())["servers"]]
+    pids = [int((home / PID_FILE).read_text()) for home in homes]
+
+    lab.send_signal(number)
+    lab.wait(60)
+
+    assert len(pids) == 2
+    wait_until(lambda: not any(lives(pid) for pid in pids))
+    wait_until(lambda: not any(folder.exists() for folder in (*homes, manifest.parent)))
+
+
+def databases(url):
+    """Return the lab's databases on that server."""
+    return {name for (name,) in query(url, "show databases like 'postroom\\_lab\\_%'")}

@@ -1,0 +1,56 @@
+"""Real processes, killed at every point: nothing is lost, doubled, out of order or stuck."""
+
+import pytest
+
+from postroom.lab.runner import Plan
+from tests.system.crash.running import Run, run_lab
+
+pytestmark = [pytest.mark.xdist_group("scenarios"), pytest.mark.crash, pytest.mark.timeout(600)]
+
+NAMES = [one.name for one in Plan(seed=0).selected() if one.name != "contending-writers"]
+"""The scenarios whose faults strike at exact points; test_demo.py adds the random ones."""
+KILLS = {
+    "commit-fails": 2,
+    "crash-before-publish": 2,
+    "crash-before-settle": 2,
+    "frozen-with-lock": 1,
+    "broker-locked": 1,
+    "consumer-before-commit": 4,
+    "consumer-after-commit": 4,
+    "handlers-fail": 2,
+}
+
+
+@pytest.fixture(scope="module")
+def run(tmp_path_factory):
+    return run_lab(tmp_path_factory.mktemp("lab"), "--seed=7", *(f"--only={n}" for n in NAMES))
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_a_scenario_leaves_nothing_wrong(run: Run, name: str) -> None:
+    assert run.wrong(name) == []
+    assert run.scenario(name)["messages"] > 0
+
+
+@pytest.mark.parametrize("name", KILLS)
+def test_the_kills_of_a_scenario_really_happen(run: Run, name: str) -> None:
+    assert run.scenario(name)["kills"] == KILLS[name]
+
+
+def test_a_crash_after_the_confirm_sends_again(run: Run) -> None:
+    assert run.scenario("crash-before-settle")["resent"] > 0
+
+
+@pytest.mark.parametrize("name", ["ten-relays", "sigterm", "crash-before-publish"])
+def test_nothing_is_sent_twice_without_need(run: Run, name: str) -> None:
+    assert run.scenario(name)["resent"] == 0
+
+
+def test_what_was_paid_is_what_was_ordered(run: Run) -> None:
+    assert run.wrong_sums() == []
+
+
+def test_the_run_passes_and_says_so(run: Run) -> None:
+    assert run.report["passed"]
+    assert run.code == 0
+    assert "passed: " in run.output

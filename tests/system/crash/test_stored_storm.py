@@ -1,0 +1,119 @@
+"""Stored messages take effect once and in order while their consumers are killed and frozen."""
+
+import asyncio
+import os
+import random
+import signal
+import subprocess
+import sys
+from contextlib import ExitStack, closing
+
+import pytest
+
+from postroom import Message, Postroom, Settings
+from postroom.connections import run
+from postroom.store import Addressed, inbox_route
+from tests.compat.test_upgrade import ROOT, Deployment, old_source
+from tests.support import mysql, postgresql
+from tests.support.servers import mysql_servers, needed, postgresql_servers
+from tests.support.waiting import until
+
+__all__ = ["old_source"]
+
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(400)]
+
+SERVERS = [
+    pytest.param(None, id="sqlite"),
+    *needed(postgresql_servers()[:1], "PostgreSQL"),
+    *needed(mysql_servers()[:1], "MySQL"),
+]
+
+
+class Site(Deployment):
+    def __init__(self, url, folder, writer):
+        super().__init__(url, folder)
+        self.writer, self.placed, self.processes = writer, [], []
+
+    def spawn(self, name, source, *, batch, starts):
+        module = [sys.executable, "-m", "tests.system.crash.stored_consumer"]
+        path = {"PYTHONPATH": os.pathsep.join([str(source), str(ROOT)])}
+        command = [*module, self.store, name, str(batch), str(starts)]
+        self.processes.append(subprocess.Popen(command, env=os.environ | path))
+        return self.processes[-1]
+
+    def place(self, orders):
+        rows = []
+        for key, action in orders:
+            self.placed.append((key, number := len(self.placed), action))
+            message = Message(type="order", key=key, payload=f"{number} {action}".encode())
+            rows.append(Addressed(inbox_route("billing"), message))
+        with self.begin() as connection:
+            run(connection, self.writer.insert(rows))
+
+    def is_drained(self):
+        return not self.rows("select count(*) from postroom_outbox where state <> 'dead'")[0][0]
+
+    def assert_effects(self):
+        effects = self.rows("select customer, number from effect order by n")
+        expected = [(key, number) for key, number, action in self.placed if action != "kills"]
+        assert sorted(effects, key=lambda effect: effect[0]) == sorted(expected)
+
+    def close(self):
+        for process in self.processes:
+            process.kill()
+            process.wait()
+        super().close()
+
+
+@pytest.fixture(params=SERVERS)
+async def site(request, tmp_path):
+    with ExitStack() as stack:
+        url = f"sqlite:///{tmp_path}/shop.db"
+        if (server := request.param) is not None:
+            kind = postgresql if server.url.startswith("postgres") else mysql
+            url = stack.enter_context(kind.database(server.url))
+        async with Postroom(Settings(store=url, broker="memory:")) as postroom:
+            await postroom.store.migrate()
+        yield stack.enter_context(closing(Site(url, tmp_path, postroom.store)))
+
+
+@pytest.mark.parametrize("batch", [1, 10])
+async def test_only_the_messages_that_kill_their_process_become_dead(site, batch):
+    site.place((f"key-{n % 12}", "kills" if n in (5, 9, 40) else "slow") for n in range(60))
+
+    while not site.is_drained():
+        process = site.spawn("new", ROOT / "src", batch=batch, starts=3)
+        await until(lambda process=process: process.poll() or site.is_drained())
+        assert len(site.processes) <= 3 * 3 + 1
+
+    site.assert_effects()
+    assert len(site.rows("select 1 from postroom_outbox where state = 'dead'")) == 3
+
+
+@pytest.mark.parametrize("release", [ROOT / "tests/compat/releases/0.2.0"], ids=["0.2.0"])
+async def test_a_storm_of_stored_messages_beside_an_older_release(site, old_source):
+    seed = int(os.environ.get("POSTROOM_STORM_SEED", os.getpid()))
+    sys.stdout.write(f"seed {seed}\n")
+    chance = random.Random(seed)  # noqa: S311
+    kinds = {"old": (old_source, 1), "single": (ROOT / "src", 1), "batch": (ROOT / "src", 20)}
+
+    def spawn(name):
+        source, batch = kinds[name]
+        return site.spawn(name, source, batch=batch, starts=100)
+
+    processes = {name: spawn(name) for name in kinds}
+    for _ in range(15):
+        actions = chance.choices(["works", "slow", "fails"], [93, 2, 5], k=300)
+        site.place((f"key-{int(chance.expovariate(1 / 30))}", action) for action in actions)
+        await asyncio.sleep(chance.uniform(0, 0.5))
+        name = chance.choice(list(kinds))
+        fault = chance.choice([signal.SIGKILL, signal.SIGTERM, signal.SIGSTOP])
+        processes[name].send_signal(fault)
+        if fault != signal.SIGSTOP:
+            processes[name] = spawn(name)
+        await asyncio.sleep(3)  # the length of the fault: twice the lease of the real processes
+        processes[name].send_signal(signal.SIGCONT)
+    await until(site.is_drained, within=240)
+
+    site.assert_effects()
+    assert {name for (name,) in site.rows("select distinct handler from effect")} == set(kinds)
