@@ -9,7 +9,6 @@ from rich.console import Console
 
 from postroom._internal.clock import to_micros
 from postroom.cli.output import build_table
-from postroom.operations.changes import change as changes
 from tests.cli.shop import Shop
 
 # dead
@@ -75,7 +74,7 @@ def test_a_dry_run_is_exact_and_changes_nothing(shop: Shop) -> None:
 def test_without_a_limit_all_are_meant(
     shop: Shop, monkeypatch: pytest.MonkeyPatch, action: str
 ) -> None:
-    monkeypatch.setattr(changes, "_BATCH", 2)
+    monkeypatch.setattr("postroom.operations.changes.unsent.MAX_BATCH", 2)
     shop.dead(5)
 
     listed = shop.cli("dead", "list", "--limit", "2", "--json").json

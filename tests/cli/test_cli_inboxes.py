@@ -10,7 +10,6 @@ from textwrap import dedent
 import pytest
 
 from postroom.message import Message
-from postroom.operations.changes import change as changes
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept
 from tests.cli.shop import Shop
@@ -60,8 +59,8 @@ def test_all_dead_messages_say_where_they_are(shop: Shop) -> None:
 
 @pytest.mark.parametrize("action", ["replay", "discard"])
 def test_a_change_takes_both_places_and_keeps_to_the_limit(shop: Shop, action: str) -> None:
-    shop.reject("billing", shop.order(1), shop.order(2))
     shop.keep(given_up(shop.order(3)), given_up(shop.order(4), consumer="mail"))
+    shop.reject("billing", shop.order(1), shop.order(2))
     group = ("--from", "billing")
 
     dry = shop.cli("dead", action, *group, "--limit", "2", "--dry-run", "--json").json["count"]
@@ -298,7 +297,7 @@ def test_versions_that_were_handled_are_handled_again_up_to_the_newest(
     notes: Shop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However many they are: what takes several transactions would leave the first ones stale."""
-    monkeypatch.setattr(changes, "_BATCH", 2)
+    monkeypatch.setattr("postroom.operations.changes.unsent.MAX_BATCH", 2)
     minding = NOTES.replace("keep_handled=True", "keep_handled=True, versions=ParkGaps()")
     (notes.path / "notes.py").write_text("from postroom import ParkGaps\n" + minding)
     ids = notes.put(*(replace(notes.order(n, key="ann"), version=n) for n in range(1, 6)))

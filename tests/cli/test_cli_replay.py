@@ -16,7 +16,7 @@ from postroom.cli.views import replay as replay_view
 from postroom.connections import run
 from postroom.errors import StoreError, StoreUnavailable
 from postroom.operations import Change, api
-from postroom.operations.changes.replay_outcomes import RowWatcher
+from postroom.operations.changes.watchers import RowWatcher
 from postroom.outcome import Dead
 from postroom.store import Kept
 

@@ -7,7 +7,6 @@ import pytest
 from postroom.errors import AmbiguousPosition, ConsumerNotFound, InvalidOperation, MessageNotFound
 from postroom.events import DeskActed
 from postroom.operations import Selection
-from postroom.operations.changes import change as changes
 from postroom.outcome import Retry
 from postroom.store import Query
 from tests.operations.system import ACTOR, CHANGES, DAY
@@ -27,10 +26,10 @@ async def test_a_preview_is_exact_and_only_apply_changes_and_audits(system, name
     result = await change.apply(actor=ACTOR)
 
     records = await system.operations.audit()
-    action = name.partition("_")[0].replace("reprocess", "replay")
+    action = name.partition("_")[0]
     assert count(result) == count(preview) == sum(one.count for one in records) > 0
     assert {(one.actor, one.action) for one in records} == {(ACTOR, action)}
-    assert ('"broker": "default"' in records[0].detail) == name.endswith("of_consumer")
+    assert ('"broker": "default"' in records[-1].detail) == name.endswith("of_consumer")
     assert sum(one.count for one in system.events if isinstance(one, DeskActed)) == count(result)
 
 
@@ -45,7 +44,7 @@ async def test_a_broker_change_that_cannot_be_audited_is_a_warning(system):
 
 
 async def test_a_retry_skips_messages_that_fail_again_between_batches(system, monkeypatch):
-    monkeypatch.setattr(changes, "_BATCH", 2)
+    monkeypatch.setattr("postroom.operations.changes.unsent.MAX_BATCH", 2)
     monkeypatch.setattr("postroom.stores.sql.store._REPLAY_BATCH", 2)
     for _ in range(5):
         system.stored(Retry(delay=DAY, error="first"))
@@ -83,7 +82,7 @@ async def test_apply_changes_no_more_than_was_previewed(system):
 @pytest.mark.parametrize(("limit", "batches"), [(None, [1, 2, 2]), (3, [1, 2]), (0, [])])
 @pytest.mark.parametrize("method", ["replay_dead", "discard_dead"])
 async def test_a_change_is_limited_and_batched(system, monkeypatch, method, limit, batches):
-    monkeypatch.setattr(changes, "_BATCH", 2)
+    monkeypatch.setattr("postroom.operations.changes.unsent.MAX_BATCH", 2)
     monkeypatch.setattr("postroom.stores.sql.store._REPLAY_BATCH", 2)
     await system.dead(5)
 

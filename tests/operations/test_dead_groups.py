@@ -74,15 +74,14 @@ async def test_groups_cover_the_outbox_the_inboxes_and_the_brokers(system, monke
     assert len((await system.operations.dead_groups(limit=1)).groups) == 1
 
 
-async def test_the_number_of_groups_is_bounded(system, monkeypatch):
-    monkeypatch.setattr("postroom.operations.dead.groups._MAX_GROUPS", 2)
-    for error in "abca":
+async def test_the_largest_groups_are_returned_and_all_are_counted(system):
+    for error in "abcc":
         dead(system, error)
 
-    found = await system.operations.dead_groups()
+    largest = await system.operations.dead_groups(limit=2)
 
-    assert ([one.count for one in found.groups], found.messages) == ([2, 1], 4)
-    assert [one.code for one in found.warnings] == ["too_many_causes"]
+    assert [group.count for group in largest.groups] == [2, 1]
+    assert (largest.total, largest.messages) == (3, 4)
 
 
 @pytest.mark.parametrize("method", ["replay_dead", "discard_dead"])

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from postroom import Consumer, Message, Postroom, Settings, State
+from postroom import Consumer, Message, Postroom, Query, Settings, State
 from postroom.connections import run, sqlite3_transactions
 from postroom.consumer.versions import _WAIT_PREFIX
 from postroom.errors import InvalidOperation, MessageNotFound
@@ -200,8 +200,8 @@ async def test_a_store_without_inbox_lookups_does_not_report_a_consumer_as_late(
 
 async def test_a_discarded_message_is_not_reported_as_handled(system):
     named, filtered = (system.stored(Dead("broken", blocks=False)) for _ in range(2))
-    for selection in (Selection(ids=[named]), Selection(consumer="billing")):
-        await system.operations.discard_dead(selection).apply(actor=ACTOR)
+    await system.operations.discard_dead(Selection(), limit=1).apply(actor=ACTOR)
+    await system.postroom.desk.discard(Query(route="inbox:billing"))
 
     first, second = [await system.operations.timeline(one) for one in (named, filtered)]
 

@@ -1,6 +1,6 @@
 """Find the real servers that tests need, or start them.
 
-    python tests/support/servers.py pytest tests/stores      # start what is missing, run, end it again
+    python tests/support/servers.py pytest tests/stores  # start what is missing, run, end it again
 
 For each server an environment variable comes first, then the default port (except for MySQL,
 MariaDB and Service Bus), then what is installed is started on a free port. Under plain pytest

@@ -5,17 +5,24 @@ Start with `Operations(postroom)`.
 
 from postroom.doctor import Finding
 from postroom.operations.api import Operations
-from postroom.operations.changes.change import Change, ChangeResult
+from postroom.operations.changes.change import Change
 from postroom.operations.changes.forecast import ConsumerForecast
-from postroom.operations.changes.model import Applied, Outcome, Preview, PreviewedMessage
+from postroom.operations.changes.model import (
+    Applied,
+    ChangeResult,
+    Outcome,
+    Preview,
+    PreviewedMessage,
+    ReplayProgress,
+)
 from postroom.operations.changes.pacing import ReplayControl
 from postroom.operations.changes.prune import Prune, PruneResult
-from postroom.operations.changes.replay_progress import ReplayProgress
 from postroom.operations.dead.groups import DeadGroup, DeadGroups
-from postroom.operations.dead.letters import DeadMessages
+from postroom.operations.dead.oldest import DeadMessages
 from postroom.operations.dead.sources import DeadMessage
-from postroom.operations.held import BlockedKey
+from postroom.operations.lists import DeadListing, Listing, Lists
 from postroom.operations.notices import Notice
+from postroom.operations.row_pages import BlockedKey
 from postroom.operations.search import Search, SearchResult
 from postroom.operations.selection import Selection
 from postroom.operations.status.checks import CheckReport
@@ -38,10 +45,13 @@ __all__ = [
     "ConsumerStatus",
     "DeadGroup",
     "DeadGroups",
+    "DeadListing",
     "DeadMessage",
     "DeadMessages",
     "Finding",
     "HealthReport",
+    "Listing",
+    "Lists",
     "Monitor",
     "Notice",
     "Operations",

@@ -1,8 +1,9 @@
 """`Operations`: the entry point to all operator queries and changes."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from datetime import timedelta
 from functools import partial
+from typing import TypeVar
 
 from postroom import doctor
 from postroom._internal.arguments import check_arguments
@@ -10,26 +11,30 @@ from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, StoreUnavailable
 from postroom.message import Entry
-from postroom.operations import held
-from postroom.operations.changes import exact as exact_changes
-from postroom.operations.changes import sent as replay
-from postroom.operations.changes import track as preview_outcomes
-from postroom.operations.changes.change import Change, checked_limit
+from postroom.operations.changes import exact, track
+from postroom.operations.changes.change import Change, Plan
+from postroom.operations.changes.execute import checked_actor
+from postroom.operations.changes.guard import require_owner
 from postroom.operations.changes.model import MAX_PREVIEWED, Action, Applied, Outcome, Preview
 from postroom.operations.changes.pacing import ReplayControl
 from postroom.operations.changes.prune import Prune
-from postroom.operations.dead import groups as dead_groups
-from postroom.operations.dead import letters as dead_letters
-from postroom.operations.dead.groups import DeadGroups
-from postroom.operations.dead.letters import DeadMessages
-from postroom.operations.dead.scan import Scope
-from postroom.operations.held import BlockedKey
+from postroom.operations.changes.sent import plan_sent
+from postroom.operations.changes.token import decode
+from postroom.operations.changes.unsent import plan_unsent
+from postroom.operations.dead.groups import DeadGroups, dead_listing
+from postroom.operations.dead.oldest import DeadMessages, oldest_dead
+from postroom.operations.dead.scan import MessageScan, Scope
+from postroom.operations.lists import Listing, Lists
+from postroom.operations.row_pages import BlockedKey
 from postroom.operations.search import Search, SearchResult, find_messages
-from postroom.operations.selection import Selection, find_message
+from postroom.operations.selection import Selection, checked_limit, find_message
+from postroom.operations.sources import Sources
 from postroom.operations.status.checks import CheckReport, run_checks
 from postroom.operations.status.model import Status, collect_status
 from postroom.operations.timeline.build import Timeline, build_timeline
 from postroom.store import AuditRecord
+
+T = TypeVar("T")
 
 
 class Operations:
@@ -37,7 +42,7 @@ class Operations:
 
     The async methods other than `apply` are queries, which change no message and take no write
     lock. The others return a change to `preview` and `apply`; its `limit` takes the oldest matches,
-    and None takes all.
+    and None takes all. `consumers` add their own databases; one that is down is a warning.
 
         async with Postroom.from_settings() as postroom:
             change = Operations(postroom).replay_dead(Selection(consumer="billing"))
@@ -163,14 +168,9 @@ class Operations:
         CauseNotFound and ConsumerNotFound.
         """
         selection = Selection() if selection is None else selection
-        scope = Scope(
-            selection=selection,
-            broker=broker,
-            causes=causes,
-            consumers=consumers,
-            passive=self._passive,
-        )
-        return await dead_letters.find_dead(self._postroom, scope, checked_limit(limit))
+        scope = Scope(selection=selection, broker=broker, causes=causes)
+        scan = MessageScan(await self._sources(consumers), scope)
+        return await oldest_dead(await scan.open(), checked_limit(limit))
 
     async def dead_groups(
         self,
@@ -185,21 +185,33 @@ class Operations:
         The arguments are those of `dead_letters`, but the brokers are always searched.
         """
         selection = Selection() if selection is None else selection
-        scope = Scope(
-            selection=selection, broker=broker, consumers=consumers, passive=self._passive
-        )
-        return await dead_groups.find_groups(self._postroom, scope, checked_limit(limit))
+        scope = Scope(selection=selection, broker=broker, all_groups=True)
+        scan = MessageScan(await self._sources(consumers), scope)
+        return (await dead_listing(await scan.open(), max_groups=checked_limit(limit))).groups
 
     async def blocked_keys(
-        self, selection: Selection | None = None, *, limit: int = 100
+        self,
+        selection: Selection | None = None,
+        *,
+        limit: int = 100,
+        consumers: Sequence[Consumer] = (),
     ) -> Sequence[BlockedKey]:
-        """Return the blocked keys whose head matches, oldest first; raises ConsumerNotFound."""
-        selection = Selection() if selection is None else _checked(selection)
-        return await held.find_blocked(self._postroom, selection, checked_limit(limit))
+        """Return the blocked keys whose head matches, oldest first; raises ConsumerNotFound.
 
-    async def audit(self, *, limit: int = 100) -> Sequence[AuditRecord]:
-        """Return the audit log, newest first."""
-        return await self._postroom.store.audit(limit=checked_limit(limit))
+        Raises StoreUnavailable if a database of `consumers` is down, where `Lists` only warns.
+        """
+        selection = Selection() if selection is None else _checked(selection)
+        await Sources(self._postroom, consumers).require_consumer(selection.consumer)
+        return _complete(await Lists(self._postroom, consumers).held(selection, limit=limit))
+
+    async def audit(
+        self, *, limit: int = 100, consumers: Sequence[Consumer] = ()
+    ) -> Sequence[AuditRecord]:
+        """Return the audit log, newest first; `consumers` are as for `blocked_keys`."""
+        return _complete(await Lists(self._postroom, consumers).audit(limit=limit))
+
+    async def _sources(self, consumers: Sequence[Consumer]) -> Sources:
+        return await Sources(self._postroom, consumers, passive=self._passive).open()
 
     # Changes of exactly the previewed messages
 
@@ -223,10 +235,9 @@ class Operations:
         if checked_limit(limit) > MAX_PREVIEWED:
             raise InvalidOperation(f"limit must be at most {MAX_PREVIEWED}, not {limit}")
         selection = Selection() if selection is None else selection
-        scope = Scope(
-            selection=selection, causes=causes, consumers=consumers, passive=self._passive
-        )
-        return await exact_changes.preview(self._postroom, action, scope, picks, limit)
+        ids = None if picks is None else exact.picks_by_route(picks)
+        scope = Scope(selection=selection, causes=causes, picks=ids, all_groups=True, strict=False)
+        return await exact.preview(await self._sources(consumers), action, scope, limit)
 
     async def apply(
         self,
@@ -236,13 +247,15 @@ class Operations:
         consumers: Sequence[Consumer] = (),
         allow_duplicates: bool = False,
         progress: Callable[[Applied], None] | None = None,
+        control: ReplayControl | None = None,
     ) -> Applied:
         """Change the messages of a preview, and record that in the audit log under `actor`.
 
         A message that has changed since the preview is skipped, so it is safe to apply a token
         again, also after a StoreError or BrokerError has left it partly applied. `progress` is
         called at the start and after each batch. Before it changes anything, it raises
-        InvalidOperation for a damaged or foreign token, and DuplicateRisk.
+        InvalidOperation for a damaged or foreign token, and DuplicateRisk. `control` paces a
+        replay, as in `replay_dead`.
         """
         check_arguments(
             Operations.apply,
@@ -251,20 +264,21 @@ class Operations:
             consumers=consumers,
             allow_duplicates=allow_duplicates,
             progress=progress,
+            control=control,
         )
-        return await exact_changes.apply(
-            self._postroom,
-            token,
-            actor=actor,
-            consumers=consumers,
+        return await exact.apply(
+            await self._sources(consumers),
+            decode(self._postroom, token),
+            actor=checked_actor(actor),
             allow_duplicates=allow_duplicates,
             progress=progress,
+            control=control,
         )
 
     async def outcome(self, token: str, *, consumers: Sequence[Consumer] = ()) -> Outcome:
         """Count where the messages of a preview are now; always passive."""
         check_arguments(Operations.outcome, InvalidOperation, token=token, consumers=consumers)
-        return await preview_outcomes.outcome(self._postroom, token, consumers)
+        return await track.outcome(await self._sources(consumers), decode(self._postroom, token))
 
     # Changes
 
@@ -288,11 +302,9 @@ class Operations:
         handled, unless `allow_duplicates` is true.
         """
         check_arguments(Operations.replay_dead, InvalidOperation, control=control)
-        scope = Scope(selection=selection, broker=broker, causes=causes, consumers=consumers)
-        plan = partial(dead_letters.plan_replay, self._postroom, scope, limit, control)
-        return Change(
-            self._postroom, plan, selection, limit=limit, allow_duplicates=allow_duplicates
-        )
+        scope = Scope(selection=selection, broker=broker, causes=causes)
+        plan = partial(plan_unsent, action="replay", scope=scope, control=control)
+        return self._change(plan, selection, consumers, limit, allow_duplicates=allow_duplicates)
 
     def discard_dead(
         self,
@@ -304,28 +316,35 @@ class Operations:
         consumers: Sequence[Consumer] = (),
     ) -> Change:
         """Delete what `dead_letters` lists, permanently."""
-        scope = Scope(selection=selection, broker=broker, causes=causes, consumers=consumers)
-        scope.check_for_discard()
-        plan = partial(dead_letters.plan_discard, self._postroom, scope)
-        return Change(self._postroom, plan, selection, limit=limit)
+        scope = Scope(selection=selection, broker=broker, causes=causes)
+        _check_consumers(consumers)
+        require_owner(scope, consumers)
+        plan = partial(plan_unsent, action="discard", scope=scope)
+        return self._change(plan, selection, consumers, limit)
 
-    def release(self, selection: Selection, *, limit: int | None = None) -> Change:
+    def release(
+        self, selection: Selection, *, limit: int | None = None, consumers: Sequence[Consumer] = ()
+    ) -> Change:
         """Unblock the parked keys whose head matches; the heads stay dead."""
-        plan = partial(held.plan_release, self._postroom, _checked(selection))
-        return Change(self._postroom, plan, selection, limit=limit)
+        plan = partial(plan_unsent, action="release", scope=Scope(selection=selection))
+        return self._change(plan, selection, consumers, limit)
 
-    def retry_waiting(self, selection: Selection, *, limit: int | None = None) -> Change:
+    def retry_waiting(
+        self, selection: Selection, *, limit: int | None = None, consumers: Sequence[Consumer] = ()
+    ) -> Change:
         """Retry waiting messages now, with reset attempts; each key keeps its order."""
-        plan = partial(held.plan_retry, self._postroom, _checked(selection))
-        return Change(self._postroom, plan, selection, limit=limit)
+        plan = partial(plan_unsent, action="retry", scope=Scope(selection=selection))
+        return self._change(plan, selection, consumers, limit)
 
-    def discard_waiting(self, selection: Selection, *, limit: int | None = None) -> Change:
+    def discard_waiting(
+        self, selection: Selection, *, limit: int | None = None, consumers: Sequence[Consumer] = ()
+    ) -> Change:
         """Delete waiting, held and scheduled messages, and a selected consumer's ready ones.
 
         The selection needs `ids`, `consumer`, `type`, `key` or `route`.
         """
-        plan = partial(held.plan_discard, self._postroom, _checked(selection))
-        return Change(self._postroom, plan, selection, limit=limit)
+        plan = partial(plan_unsent, action="discard_waiting", scope=Scope(selection=selection))
+        return self._change(plan, selection, consumers, limit)
 
     def replay_sent(
         self,
@@ -341,20 +360,19 @@ class Operations:
         message was sent longer ago than `retention.inbox`, unless `allow_duplicates` is true.
         `consumers` only improve the change's `forecast`.
         """
-        _check_consumers(consumers)
-        plan = partial(replay.plan_replay, self._postroom, _checked(selection), tuple(consumers))
-        return Change(
-            self._postroom, plan, selection, limit=limit, allow_duplicates=allow_duplicates
-        )
+        plan = partial(plan_sent, selection=_checked(selection), reprocess=False)
+        return self._change(plan, selection, consumers, limit, allow_duplicates=allow_duplicates)
 
-    def reprocess(self, selection: Selection, *, limit: int | None = None) -> Change:
+    def reprocess(
+        self, selection: Selection, *, limit: int | None = None, consumers: Sequence[Consumer] = ()
+    ) -> Change:
         """Let a consumer handle messages again, so that **every effect happens a second time**.
 
         The selection needs `consumer`, and `ids` or `since`. The consumer must have kept the
         messages (`keep_handled=True`).
         """
-        plan = partial(replay.plan_reprocess, self._postroom, _checked(selection))
-        return Change(self._postroom, plan, selection, limit=limit)
+        plan = partial(plan_sent, selection=_checked(selection), reprocess=True)
+        return self._change(plan, selection, consumers, limit)
 
     def prune(
         self,
@@ -362,6 +380,7 @@ class Operations:
         sent_older_than: timedelta | None = None,
         inbox_older_than: timedelta | None = None,
         allow_duplicates: bool = False,
+        consumers: Sequence[Consumer] = (),
     ) -> Prune:
         """Delete old sent messages and inbox ids, and never unsent messages.
 
@@ -374,7 +393,32 @@ class Operations:
             sent_older_than=sent_older_than,
             inbox_older_than=inbox_older_than,
             allow_duplicates=allow_duplicates,
+            consumers=consumers,
         )
+
+    def _change(
+        self,
+        plan: Callable[[Sources, int], Awaitable[Plan]],
+        selection: Selection,
+        consumers: Sequence[Consumer],
+        limit: int | None,
+        *,
+        allow_duplicates: bool = False,
+    ) -> Change:
+        async def make_plan(count: int) -> Plan:
+            return await plan(await Sources(self._postroom, consumers).open(), count)
+
+        _check_consumers(consumers)
+        return Change(
+            self._postroom, make_plan, selection, limit=limit, allow_duplicates=allow_duplicates
+        )
+
+
+def _complete(listing: Listing[T]) -> Sequence[T]:
+    """Return the items, unless a database was left out."""
+    if listing.warnings:
+        raise StoreUnavailable(listing.warnings[0].message)
+    return list(listing.items)
 
 
 def _checked(selection: Selection) -> Selection:

@@ -2,33 +2,29 @@
 
 import heapq
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from postroom._internal.arguments import check_arguments
-from postroom._internal.browsing import Browsable
 from postroom.app import Postroom
 from postroom.consumer import Consumer
-from postroom.errors import InvalidOperation, StoreError
+from postroom.errors import InvalidOperation
 from postroom.message import Entry
-from postroom.operations.changes.change import checked_limit
-from postroom.operations.dead.index import DeadIndex, Marks
-from postroom.operations.dead.pages import (
-    DeadListing,
-    Part,
-    dead_listing,
-    indexed_part,
-    scanned_part,
-)
-from postroom.operations.dead.scan import Scope, Search, search_for
-from postroom.operations.dead.sources import StoreSource
-from postroom.operations.held import BlockedKey
+from postroom.operations.dead.groups import DeadListing, dead_listing
+from postroom.operations.dead.index import DeadIndex
+from postroom.operations.dead.scan import MessageScan, Scope
 from postroom.operations.notices import Notice
-from postroom.operations.row_pages import blocked_page, scheduled_page
-from postroom.operations.search import UNSTORABLE
-from postroom.operations.selection import ALL, Selection, query_of, with_spellings
-from postroom.operations.sources import Database, Databases, open_databases
-from postroom.store import AuditRecord, Store
+from postroom.operations.row_pages import BlockedKey, blocked_page, scheduled_page
+from postroom.operations.selection import (
+    ALL,
+    UNSTORABLE,
+    Selection,
+    checked_limit,
+    query_of,
+    with_spellings,
+)
+from postroom.operations.sources import Sources
+from postroom.store import AuditRecord
 
 __all__ = ["DeadListing", "Listing", "Lists"]
 
@@ -78,18 +74,11 @@ class Lists:
         check_arguments(Lists.dead, InvalidOperation, cause=cause, passive=passive)
         selection = _checked(selection)
         offset, limit = _bounds(offset, limit)
-        databases = await open_databases(self._postroom, self._consumers)
-        down = {name for name, home in databases.homes.items() if home.down}
-        if selection.consumer in down:
-            search = Search(selection, ())
-        else:
-            consumers = [one for one in self._consumers if one.name not in down]
-            scope = Scope(selection=selection, consumers=consumers, passive=passive)
-            search = await search_for(self._postroom, scope, all_groups=True)
-        parts = await self._parts(search, databases)
+        sources = await Sources(self._postroom, self._consumers, passive=passive).open()
+        scan = MessageScan(sources, Scope(selection=selection, all_groups=True))
         return await dead_listing(
-            replace(search, warnings=[*databases.warnings, *search.warnings]),
-            parts,
+            await scan.open(),
+            self._indexes,
             cause=None if cause is None else cause.strip().lower(),
             offset=offset,
             limit=limit,
@@ -100,24 +89,24 @@ class Lists:
     ) -> Listing[BlockedKey]:
         """Return the blocked keys whose head matches, oldest head first."""
         query, bounds = query_of(with_spellings(_checked(selection))), _bounds(offset, limit)
-        databases = await open_databases(self._postroom, self._consumers)
-        items, more = await blocked_page(databases, query, *bounds)
-        return Listing(items=tuple(items), more=more, warnings=tuple(databases.warnings))
+        sources = await Sources(self._postroom, self._consumers).open()
+        items, more = await blocked_page(sources, query, *bounds)
+        return Listing(items=tuple(items), more=more, warnings=sources.notices)
 
     async def scheduled(
         self, selection: Selection | None = None, *, offset: int = 0, limit: int = 50
     ) -> Listing[Entry]:
         """Return the scheduled messages, next due first."""
         query, bounds = query_of(with_spellings(_checked(selection))), _bounds(offset, limit)
-        databases = await open_databases(self._postroom, self._consumers)
-        items, more = await scheduled_page(databases, query, *bounds)
-        return Listing(items=tuple(items), more=more, warnings=tuple(databases.warnings))
+        sources = await Sources(self._postroom, self._consumers).open()
+        items, more = await scheduled_page(sources, query, *bounds)
+        return Listing(items=tuple(items), more=more, warnings=sources.notices)
 
     async def audit(self, *, offset: int = 0, limit: int = 50) -> Listing[AuditRecord]:
         """Return the audit records of all databases, newest first."""
         offset, limit = _bounds(offset, limit)
-        databases = await open_databases(self._postroom, self._consumers)
-        found = await databases.each(lambda one: one.store.audit(limit=offset + limit + 1))
+        sources = await Sources(self._postroom, self._consumers).open()
+        found = await sources.each(lambda one: one.store.audit(limit=offset + limit + 1))
         # One log may have equal records, but those of two logs are the same row.
         logs: list[list[AuditRecord]] = []
         earlier: set[AuditRecord] = set()
@@ -128,42 +117,8 @@ class Lists:
         return Listing(
             items=tuple(records[offset : offset + limit]),
             more=len(records) > offset + limit,
-            warnings=tuple(databases.warnings),
+            warnings=sources.notices,
         )
-
-    async def _parts(self, search: Search, databases: Databases) -> list[Part]:
-        """Return the matches in each source; a database's index is refreshed only once."""
-        selection, parts = search.selection, []
-        marks: dict[Database, Marks] = {}
-        for source in search.sources:
-            if not isinstance(source, StoreSource):
-                parts.append(await scanned_part(source, selection))
-                continue
-            home = self._home(source.store, databases)
-            if home.down:
-                continue
-            try:
-                if selection.ids or selection.key is not None or not (index := self._index(home)):
-                    parts.append(await scanned_part(source, selection))
-                    continue
-                if home not in marks:
-                    marks[home] = await index.read()
-                parts.append(indexed_part(index, marks[home], source, selection))
-            except StoreError as error:
-                if home.owner is None:
-                    raise
-                databases.leave_out(home, error)
-        return parts
-
-    def _home(self, store: Store, databases: Databases) -> Database:
-        names = (one.name for one in self._consumers if one.store is store)
-        return next((databases.homes[name] for name in names), databases.all[0])
-
-    def _index(self, home: Database) -> DeadIndex | None:
-        store = home.store
-        if id(store) not in self._indexes and isinstance(store, Browsable):
-            self._indexes[id(store)] = DeadIndex(store)
-        return self._indexes.get(id(store))
 
 
 def _checked(selection: Selection | None) -> Selection:

@@ -9,13 +9,23 @@ from itertools import islice
 from postroom._internal.browsing import Browsable, Place
 from postroom._internal.clock import to_micros
 from postroom.message import Entry, State
-from postroom.operations.held import BlockedKey, count_held, is_head
-from postroom.operations.selection import scan_rows
-from postroom.operations.sources import Database, Databases
+from postroom.operations.selection import count_rows, is_head, scan_rows
+from postroom.operations.sources import Database, Sources
 from postroom.store import Query, Store
 
 _Rows = Mapping[Place, Entry | None]
 """In the order of the list; a `Browsable` store's rows are read only if the page shows them."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockedKey:
+    """A key whose oldest message is parked, or waits for a retry or for an earlier version."""
+
+    key: str
+    head: Entry
+    """That message's row, with its route, state and error."""
+    held: int
+    """The number of messages that are held behind it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +35,7 @@ class _Page:
 
 
 async def blocked_page(
-    databases: Databases, query: Query, offset: int, limit: int
+    sources: Sources, query: Query, offset: int, limit: int
 ) -> tuple[list[BlockedKey], bool]:
     """Return a page of blocked keys, and whether another follows."""
 
@@ -44,11 +54,11 @@ async def blocked_page(
         store, own = database.store, [head for home, head in heads if home is database]
         if own and isinstance(store, Browsable):
             return await store.held_behind([one.seq for one in own])
-        return {one.seq: await count_held(store, one) for one in own}
+        return {one.seq: await _count_held(store, one) for one in own}
 
-    page = await _page(databases, first, offset, limit)
+    page = await _page(sources, first, offset, limit)
     heads = [(home, row) for home, row in page.rows if is_head(row)]
-    held = await databases.each(counts)
+    held = await sources.each(counts)
     return [
         BlockedKey(key=head.message.key or "", head=head, held=held[home].get(head.seq, 0))
         for home, head in heads
@@ -57,7 +67,7 @@ async def blocked_page(
 
 
 async def scheduled_page(
-    databases: Databases, query: Query, offset: int, limit: int
+    sources: Sources, query: Query, offset: int, limit: int
 ) -> tuple[list[Entry], bool]:
     """Return a page of scheduled messages, and whether another follows."""
 
@@ -71,12 +81,12 @@ async def scheduled_page(
                 found = sorted(found)[:count]
         return dict(sorted(found)[:count])
 
-    page = await _page(databases, first, offset, limit)
+    page = await _page(sources, first, offset, limit)
     return [row for _, row in page.rows if row.state is State.SCHEDULED], page.more
 
 
 async def _page(
-    databases: Databases, first: Callable[[Store, int], Awaitable[_Rows]], offset: int, limit: int
+    sources: Sources, first: Callable[[Store, int], Awaitable[_Rows]], offset: int, limit: int
 ) -> _Page:
     async def load(database: Database) -> Mapping[int, Entry | None]:
         store, own = database.store, [place for place, home in shown if home is database]
@@ -84,14 +94,20 @@ async def _page(
             return {one.seq: one for one in await store.entries_at([one.seq for one in own])}
         return {one.seq: found[database][one] for one in own}
 
-    found = await databases.each(lambda one: first(one.store, offset + limit + 1))
+    found = await sources.each(lambda one: first(one.store, offset + limit + 1))
     homes = {place: home for home, rows in reversed(found.items()) for place in rows}
     merged = dict.fromkeys(heapq.merge(*found.values()))
     shown = [(place, homes[place]) for place in islice(merged, offset, offset + limit)]
-    loaded = await databases.each(load)
+    loaded = await sources.each(load)
     rows = [(home, row) for place, home in shown if (row := loaded.get(home, {}).get(place.seq))]
     return _Page(rows, more=len(merged) > offset + limit)
 
 
 def _place(row: Entry, at: datetime | None) -> Place:
     return Place(to_micros(at) if at else 0, row.seq, row.route)
+
+
+async def _count_held(store: Store, head: Entry) -> int:
+    """Count the held rows with the head's route and key."""
+    behind = Query(states=(State.HELD,), route=head.route, key=head.message.key)
+    return await count_rows(store, behind)

@@ -15,12 +15,10 @@ from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, Message, State
 from postroom.operations.notices import Notice
-from postroom.operations.selection import Selection
-from postroom.operations.sources import Database, Databases, open_databases
+from postroom.operations.selection import UNSTORABLE, Selection, row_identity
+from postroom.operations.sources import Database, Sources
 from postroom.store import Query, Searchable, Store, consumer_of
 
-UNSTORABLE = re.compile("[\0\ud800-\udfff]")
-"""Characters that no row has, and that database clients refuse."""
 CLOCK_SKEW = timedelta(minutes=5)
 """How much older than its cause a message may appear in another database."""
 _PAGE = 500
@@ -80,17 +78,17 @@ async def find_messages(
     cursor: str | None,
 ) -> SearchResult:
     """Return the page that starts at the cursor."""
-    databases = await open_databases(postroom, consumers)
-    positions = dict(zip(databases.all, _parse(cursor, len(databases.all)), strict=True))
+    sources = await Sources(postroom, consumers).open()
+    positions = dict(zip(sources.databases, _parse(cursor, len(sources.databases)), strict=True))
 
     if search.correlation_id is not None and search.since is None and search.until is None:
-        search = replace(search, since=await _start_of_chain(databases, search.correlation_id))
+        search = replace(search, since=await _start_of_chain(sources, search.correlation_id))
 
     async def read(database: Database) -> Sequence[Entry]:
         return await _matches(database.store, search, positions[database], limit + 1)
 
-    found = await databases.each(read)
-    await databases.check_migrations()
+    found = await sources.each(read)
+    await sources.check_migrations()
     merged = heapq.merge(*found.values(), key=_created, reverse=True)
     page = dict(islice({row_identity(one): one for one in merged}.items(), limit))
     more = False
@@ -102,13 +100,8 @@ async def find_messages(
     return SearchResult(
         entries=tuple(page.values()),
         next_cursor=following if more else None,
-        warnings=tuple(databases.warnings),
+        warnings=sources.notices,
     )
-
-
-def row_identity(entry: Entry) -> tuple[str, str, int]:
-    """Return what is equal if one row is read through two stores."""
-    return entry.route, entry.message.id, entry.seq
 
 
 def trace_id_of(message: Message) -> str | None:
@@ -151,9 +144,9 @@ async def newest(
         before_seq = read[-1].seq
 
 
-async def _start_of_chain(databases: Databases, first_id: str) -> datetime | None:
+async def _start_of_chain(sources: Sources, first_id: str) -> datetime | None:
     """Return a time before the chain's first message, so that older rows need not be read."""
-    found = await databases.each(lambda one: one.store.find(Query(ids=[first_id]), limit=_PAGE))
+    found = await sources.each(lambda one: one.store.find(Query(ids=[first_id]), limit=_PAGE))
     rows = (one for entries in found.values() for one in entries if not consumer_of(one.route))
     return min((one.created_at - CLOCK_SKEW for one in rows if one.created_at), default=None)
 

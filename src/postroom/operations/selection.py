@@ -6,20 +6,18 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from uuid import UUID
 
-from postroom._internal.arguments import check_fields
-from postroom._internal.redact import redacted
-from postroom.app import Postroom
-from postroom.errors import ConsumerNotFound, InvalidOperation, MessageNotFound
+from postroom._internal.arguments import check_arguments, check_fields
+from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.message import Entry, State
-from postroom.operations.notices import Notice
-from postroom.settings import suggestion
 from postroom.store import Query, QuickStats, RelayStatus, Stats, Store, consumer_of, inbox_route
 
 ALL = 1_000_000_000
 """A limit that no database reaches."""
 _PAGE = 200
 _UUID = re.compile(r"(?:urn:uuid:|\{)?([0-9a-f]{8}(?:-?[0-9a-f]{4}){3}-?[0-9a-f]{12})\}?")
-_OTHER_DATABASE = "if the consumer has its own database, set POSTROOM_STORE to that"
+_IDS_PER_QUERY = 500
+UNSTORABLE = re.compile("[\0\ud800-\udfff]")
+"""Characters that no row has, and that database clients refuse."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +62,7 @@ def in_route(selection: Selection, route: str | None) -> Selection:
     return replace(selection, route=route or None)
 
 
-def query_of(selection: Selection, *states: State, after_seq: int = 0) -> Query:
+def query_of(selection: Selection, *states: State) -> Query:
     """Return the query for the selected rows in these states."""
     consumer = selection.consumer
     return Query(
@@ -75,7 +73,6 @@ def query_of(selection: Selection, *states: State, after_seq: int = 0) -> Query:
         route=selection.route if consumer is None else inbox_route(consumer),
         settled_from=selection.since,
         settled_before=selection.until,
-        after_seq=after_seq,
     )
 
 
@@ -99,14 +96,14 @@ def with_spellings(selection: Selection) -> Selection:
     return replace(selection, ids=ids or None)
 
 
-def with_stored_ids(selection: Selection, stored: Collection[str], problem: str) -> Selection:
-    """Return the selection with its ids spelled as in `stored`; raises MessageNotFound."""
-    matches = {
-        given: [one for one in spellings(given) if one in stored] for given in selection.ids or ()
+def stored_ids(selection: Selection, stored: Collection[str]) -> tuple[set[str], list[str]]:
+    """Return the selection's ids as they are spelled in `stored`, and those that it lacks."""
+    best = {
+        given: next((spelling for spelling in spellings(given) if spelling in stored), None)
+        for given in selection.ids or ()
     }
-    if missing := sorted(given for given, found in matches.items() if not found):
-        raise MessageNotFound(f"{problem}: {', '.join(missing)}", ids=missing)
-    return replace(selection, ids=[found[0] for found in matches.values()] or None)
+    missing = sorted(given for given, spelling in best.items() if spelling is None)
+    return {spelling for spelling in best.values() if spelling is not None}, missing
 
 
 async def find_message(store: Store, message_id: str, route: str | None) -> Sequence[Entry]:
@@ -124,43 +121,38 @@ def known_consumers(stats: Stats) -> Sequence[str]:
     return sorted({*stats.inbox, *stored})
 
 
-async def require_consumer(
-    postroom: Postroom, consumer: str | None, groups: Collection[str] | None = None
-) -> list[Notice]:
-    """Raise ConsumerNotFound if it is neither in the database nor among the brokers' `groups`.
-
-    If only a broker has it, return a note that its inbox is in another database.
-    """
-    if consumer is None:
-        return []
-    rows = Query(route=inbox_route(consumer))
-    if await postroom.store.find(replace(rows, states=(State.DEAD,)), limit=1):
-        return []
-    known = known_consumers(await quick_stats(postroom.store))
-    # Last, because it may read all sent rows.
-    if consumer in known or await postroom.store.find(rows, limit=1):
-        return []
-    store = redacted(postroom.settings.store)
-    if consumer in (groups or ()):
-        message = f"{store} has no inbox of {consumer}; {_OTHER_DATABASE}"
-        return [Notice(code="inbox_not_found", message=message, level="note")]
-    names = {*known, *(groups or ())}
-    searched = f"{store} has no" if groups is None else f"neither {store} nor a broker has a"
-    raise ConsumerNotFound(
-        f"{searched} consumer {consumer!r}",
-        fix=f"{_OTHER_DATABASE}; {suggestion(consumer, names)}" if names else _OTHER_DATABASE,
-    )
-
-
 async def scan_rows(store: Store, query: Query) -> AsyncIterator[Entry]:
-    """Yield the matching rows in `seq` order, with only one page in memory."""
-    while True:
-        page = await store.find(query, limit=_PAGE)
-        for entry in page:
-            yield entry
-        if len(page) < _PAGE:
-            return
-        query = replace(query, after_seq=page[-1].seq)
+    """Yield the matching rows, with one page in memory; in `seq` order unless it has many ids."""
+    if UNSTORABLE.search("".join(filter(None, (query.route, query.key, query.type)))):
+        return
+    ids = [message_id for message_id in query.ids if not UNSTORABLE.search(message_id)]
+    for start in range(0, len(ids) if query.ids else 1, _IDS_PER_QUERY):
+        rest = replace(query, ids=ids[start : start + _IDS_PER_QUERY])
+        while page := await store.find(rest, limit=_PAGE):
+            for entry in page:
+                yield entry
+            if len(page) < _PAGE:
+                break
+            rest = replace(rest, after_seq=page[-1].seq)
+
+
+def row_identity(entry: Entry) -> tuple[str, str, int]:
+    """Return what is equal if one row is read through two stores."""
+    return entry.route, entry.message.id, entry.seq
+
+
+def is_head(row: Entry) -> bool:
+    """Return whether the row has a key, and waits or is parked."""
+    parked = row.state is State.DEAD and row.blocks
+    return row.message.key is not None and (parked or row.state is State.WAITING)
+
+
+def checked_limit(limit: int, *, minimum: int = 1) -> int:
+    """Return the limit; rejects a negative one, which SQLite would read as unlimited."""
+    check_arguments(checked_limit, InvalidOperation, limit=limit)
+    if limit < minimum:
+        raise InvalidOperation(f"limit must be at least {minimum}, not {limit}")
+    return min(limit, ALL)
 
 
 async def quick_stats(store: Store) -> Stats:

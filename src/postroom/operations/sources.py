@@ -1,18 +1,34 @@
-"""Query the configured database and the consumers' own ones, of which some may be down."""
+"""`Sources`: the databases and brokers of one call, of which some may be down."""
 
-from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
-from typing import TypeVar
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from typing import Self, TypeVar
 
 from postroom import doctor
+from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
+from postroom.broker import Introduced, Keeper, QueueStatus
 from postroom.consumer import Consumer
-from postroom.errors import StoreError
-from postroom.operations.notices import Notice
-from postroom.store import Store
+from postroom.desk import Desk
+from postroom.errors import (
+    BrokerError,
+    ConsumerNotFound,
+    InvalidOperation,
+    ListingUnavailable,
+    StoreError,
+)
+from postroom.message import State
+from postroom.operations.groups import consumer_of_group, introduce, introduce_topics, own_queues
+from postroom.operations.notices import Notice, broker_not_listed, broker_unreachable, has_outage
+from postroom.operations.selection import known_consumers, quick_stats
+from postroom.settings import suggestion
+from postroom.store import Query, Store, inbox_route
 
 T = TypeVar("T")
+
+_OTHER_DATABASE = "if the consumer has its own database, set POSTROOM_STORE to that"
 
 
 @dataclass(slots=True, eq=False)
@@ -32,85 +48,175 @@ class Database:
     @property
     def url(self) -> str | None:
         """The URL without passwords, if the driver tells it."""
-        return _url_of(self.store)
+        url = getattr(self.store, "url", None)
+        return redacted(url) if isinstance(url, str) else None
+
+    def is_reached_by(self, store: Store) -> bool:
+        """Two URLs may still lead to one database, so results must drop duplicates too."""
+        return store is self.store or (self.url is not None and self.url == Database(store).url)
 
 
-@dataclass(slots=True)
-class Databases:
-    """The databases of one query, the configured one first."""
+class Sources:
+    """Only a failure of the configured database is raised; any other adds to `warnings`."""
 
-    all: list[Database]
-    consumers: list[Consumer] = field(default_factory=list)
-    """The given consumers, with the routes of the settings."""
-    homes: dict[str, Database] = field(default_factory=dict)
-    """The database of each of them."""
-    warnings: list[Notice] = field(default_factory=list)
+    def __init__(
+        self, postroom: Postroom, consumers: Sequence[Consumer] = (), *, passive: bool = False
+    ) -> None:
+        """Assign the consumers to their databases; `open` opens those."""
+        check_arguments(Sources.__init__, InvalidOperation, consumers=consumers)
+        self.postroom = postroom
+        self.consumers = [consumer.within(postroom.routes) for consumer in consumers]
+        self.passive = passive
+        """Whether a query must not write, not even to take and return a dead letter."""
+        self.main = Database(postroom.store)
+        self.databases = [self.main]
+        self.homes: dict[str, Database] = {}
+        """The database of each given consumer."""
+        self.warnings: list[Notice] = []
+        self.unlisted: dict[str, str] = {}
+        """The driver of each broker whose queues cannot be listed."""
+        for consumer in consumers:
+            if isinstance(store := consumer.store, Store):
+                home = next((known for known in self.databases if known.is_reached_by(store)), None)
+                if home is None:
+                    self.databases.append(home := Database(store, consumer.name))
+                self.homes[consumer.name] = home
+
+    async def open(self) -> Self:
+        """Open the consumers' stores, and tell the brokers about their groups."""
+        for database in self.databases[1:]:
+            with self.tolerating(database):
+                await self.postroom.open_store(database.store, wait=False)
+        introduce(self.postroom, (consumer.name for consumer in self.consumers))
+        for name, broker in self.postroom.brokers.items():
+            introduce_topics(broker, (named for named in self.consumers if named.broker == name))
+        return self
+
+    @property
+    def notices(self) -> tuple[Notice, ...]:
+        """The warnings, each once."""
+        return tuple(dict.fromkeys(self.warnings))
+
+    @property
+    def incomplete(self) -> bool:
+        """Whether a database or broker was left out, because it is down."""
+        return has_outage(self.warnings)
+
+    @contextmanager
+    def tolerating(self, server: Database | str) -> Iterator[None]:
+        """End the block with a warning if this database, or the broker of this name, fails."""
+        try:
+            yield
+        except BrokerError as error:
+            if not isinstance(server, str):
+                raise
+            self.warnings.append(broker_unreachable(server, error.reason))
+        except StoreError as error:
+            if isinstance(server, str) or server is self.main:
+                raise
+            server.down = True
+            message = f"{server.title} cannot be used, so it is left out: {error.reason}"
+            self.warnings.append(Notice(code="store_unreachable", message=message))
+
+    def inbox(self, consumer: str | None) -> Database:
+        """Return the database with this consumer's inbox; the configured one by default."""
+        return self.homes.get(consumer or "", self.main)
+
+    def desk(self, database: Database, actor: str) -> Desk:
+        """Return a desk that records its changes of this database under `actor`."""
+        return Desk(database.store, actor=actor, observers=self.postroom.observers)
 
     async def each(self, read: Callable[[Database], Awaitable[T]]) -> dict[Database, T]:
-        """Read every database that is up; only an error of the configured one is raised."""
-        found = {}
-        for database in self.all:
-            try:
-                if not database.down:
-                    found[database] = await read(database)
-            except StoreError as error:
-                if database.owner is None:
-                    raise
-                self.leave_out(database, error)
-        return found
+        """Read every database that is up."""
+        results = {}
+        for database in self.databases:
+            if not database.down:
+                with self.tolerating(database):
+                    results[database] = await read(database)
+        return results
 
     async def optional(
         self, what: str, read: Callable[[Store], Awaitable[Sequence[T]]]
     ) -> list[tuple[Database, T]]:
         """Read something that an answer can do without; any error becomes a warning."""
-        found: list[tuple[Database, T]] = []
-        for database in (one for one in self.all if not one.down):
+        results: list[tuple[Database, T]] = []
+        for database in (database for database in self.databases if not database.down):
             try:
-                found += [(database, one) for one in await read(database.store)]
+                results += [(database, item) for item in await read(database.store)]
             except StoreError as error:
                 message = f"{what} in {database.title} could not be read: {error.reason}"
                 self.warnings.append(Notice(code="not_readable", message=message))
-        return found
+        return results
 
     async def check_migrations(self) -> None:
         """Warn of each database that lacks optional migrations."""
-        findings = await self.each(lambda one: doctor.unmigrated(one.title, one.store))
-        for found in filter(None, findings.values()):
-            message = f"{found.about}: {found.problem}; {found.fix}"
+        findings = await self.each(lambda home: doctor.unmigrated(home.title, home.store))
+        for finding in filter(None, findings.values()):
+            message = f"{finding.about}: {finding.problem}; {finding.fix}"
             self.warnings.append(Notice(code="migrations_pending", message=message))
 
-    def leave_out(self, database: Database, error: StoreError) -> None:
-        """Skip the database from now on, with a warning."""
-        database.down = True
-        message = f"{database.title} cannot be used, so it is left out: {error.reason}"
-        self.warnings.append(Notice(code="store_unreachable", message=message))
+    async def inboxes(self) -> dict[str, Database]:
+        """Return the database of each consumer that was given, or that has left a record."""
+        stats = await self.each(lambda database: quick_stats(database.store))
+        known = {name: home for home in reversed(stats) for name in known_consumers(stats[home])}
+        return known | self.homes
 
+    async def queues(
+        self, consumers: Iterable[str] | None = None, *, broker: str | None = None
+    ) -> dict[str, list[QueueStatus]]:
+        """Return this outbox's subscribed queues, by each broker that can list them.
 
-async def open_databases(postroom: Postroom, consumers: Sequence[Consumer]) -> Databases:
-    """Open the consumers' stores, and warn of those that are down."""
-    databases = Databases([Database(postroom.store)])
-    for consumer in consumers:
-        databases.consumers.append(consumer.within(postroom.routes))
-        store = consumer.store
-        if not isinstance(store, Store):
-            continue
-        home = next((one for one in databases.all if _same(one.store, store)), None)
-        if home is None:
-            home = Database(store, consumer.name)
-            databases.all.append(home)
-            try:
-                await postroom.prepare(consumer)
-            except StoreError as error:
-                databases.leave_out(home, error)
-        databases.homes[consumer.name] = home
-    return databases
+        Some brokers find only the groups of `consumers`, by default those of all `inboxes`.
+        """
+        postroom, queues = self.postroom, {}
+        if any(isinstance(driver, Introduced) for driver in postroom.brokers.values()):
+            introduce(postroom, await self.inboxes() if consumers is None else consumers)
+        for name in postroom.brokers if broker is None else [broker]:
+            if not isinstance(driver := postroom.brokers[name], Keeper):
+                text = f"queues and dead letters in {driver.name} are not listed; use its own tools"
+                self.warnings.append(Notice(code="broker_not_listed", message=text, level="note"))
+                self.unlisted[name] = driver.name
+                continue
+            with self.tolerating(name):
+                try:
+                    listed = own_queues(postroom, await driver.queues())
+                    queues[name] = [queue for queue in listed if queue.group]
+                except ListingUnavailable as error:
+                    self.warnings.append(broker_not_listed(name, error.reason))
+                    self.unlisted[name] = driver.name
+        return queues
 
+    def group_names(self, queues: Mapping[str, Sequence[QueueStatus]]) -> set[str]:
+        """Return the groups of these queues, and the names of their consumers."""
+        groups = {queue.group for listed in queues.values() for queue in listed}
+        return groups | {consumer_of_group(self.postroom.name, group) for group in groups}
 
-def _same(one: Store, other: Store) -> bool:
-    """Two URLs may still lead to one database, so results must drop duplicates too."""
-    return one is other or (_url_of(one) is not None and _url_of(one) == _url_of(other))
+    async def consumer_names(self) -> set[str]:
+        """Return the given consumers, and those with an inbox or with a group in a broker."""
+        names = {*await self.inboxes(), *(consumer.name for consumer in self.consumers)}
+        return names | self.group_names(await self.queues(names))
 
-
-def _url_of(store: Store) -> str | None:
-    url = getattr(store, "url", None)
-    return redacted(url) if isinstance(url, str) else None
+    async def require_consumer(
+        self, consumer: str | None, groups: Collection[str] | None = None
+    ) -> None:
+        """Raise ConsumerNotFound unless it was given, or is in the database or among `groups`."""
+        if consumer is None or consumer in self.homes:
+            return
+        store, rows = self.main.store, Query(route=inbox_route(consumer))
+        if await store.find(replace(rows, states=(State.DEAD,)), limit=1):
+            return
+        known = known_consumers(await quick_stats(store))
+        # Last, because it may read all sent rows.
+        if consumer in known or await store.find(rows, limit=1):
+            return
+        url = redacted(self.postroom.settings.store)
+        if consumer in (groups or ()):
+            message = f"{url} has no inbox of {consumer}; {_OTHER_DATABASE}"
+            self.warnings.append(Notice(code="inbox_not_found", message=message, level="note"))
+            return
+        names = {*known, *self.homes, *(groups or ())}
+        searched = f"{url} has no" if groups is None else f"neither {url} nor a broker has a"
+        raise ConsumerNotFound(
+            f"{searched} consumer {consumer!r}",
+            fix=f"{_OTHER_DATABASE}; {suggestion(consumer, names)}" if names else _OTHER_DATABASE,
+        )

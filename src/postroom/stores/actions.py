@@ -47,8 +47,10 @@ def discard_of(query: Query) -> Action:
 def replay_of(query: Query) -> Action:
     """Return the replay action; it covers sent and waiting rows only if the query names them."""
     named = [state for state in (State.SENT, State.WAITING) if state in query.states]
-    retried = set(query.states) == {State.WAITING}
-    return Action(name="replay", states=(State.DEAD, *named), label="retry" if retried else "")
+    label = "retry" if set(query.states) == {State.WAITING} else ""
+    if State.SENT in named and consumer_of(query.route or "") is not None:
+        label = "reprocess"
+    return Action(name="replay", states=(State.DEAD, *named), label=label)
 
 
 def set_back(last: int, replayed: Collection[int], *, gapless: bool) -> int | None:

@@ -12,8 +12,7 @@ from starlette.responses import RedirectResponse, Response
 
 from postroom._internal.times import parse_time
 from postroom.operations import Operations, Selection
-from postroom.operations.search import UNSTORABLE
-from postroom.operations.selection import in_route
+from postroom.operations.selection import UNSTORABLE, in_route
 from postroom.web.access import User
 from postroom.web.errors import PageError
 from postroom.web.rendering import HEADERS, html

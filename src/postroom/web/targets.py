@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import ConsumerNotFound
-from postroom.operations.consumer_names import consumer_names
 from postroom.operations.lists import Lists
 from postroom.operations.members import AnyConsumer, belonging_to, for_reading
+from postroom.operations.sources import Sources
 from postroom.operations.status.history import History
 from postroom.outboxes import Outboxes
 from postroom.web.errors import PageError
@@ -32,7 +32,8 @@ class Target:
         """Raise ConsumerNotFound for a typo, which a broker would add to its listings for good."""
         wanted = {one for one in names if one is not None}
         if not wanted <= self._known:
-            self._known.update(await consumer_names(self.postroom, self.consumers))
+            sources = await Sources(self.postroom, self.consumers).open()
+            self._known.update(await sources.consumer_names())
         if unknown := wanted - self._known:
             raise ConsumerNotFound(
                 f"the console knows no consumer {min(unknown)!r:.80}; if it has its own database, "

@@ -3,11 +3,8 @@
 import pytest
 
 from postroom.brokers.nats import NatsBroker
-from postroom.desk import Desk
-from postroom.operations import Selection
-from postroom.operations.dead.letters import BrokerSource
-from postroom.stores.memory import MemoryStore
 from tests.brokers.nats.fixtures import broker, client, message, outcome, receive, topic
+from tests.brokers.replaying import replay_billing
 from tests.support.nats import Ground
 
 __all__ = ["broker", "client", "topic"]
@@ -134,9 +131,8 @@ async def test_a_letter_too_large_to_replay_is_named_and_hides_no_other(
     async with broker.subscribe([topic], group="billing", prefetch=1) as box:
         for _ in range(2):
             await (await receive(box)).reject("never")
-    source = BrokerSource(broker, "default", "billing")
 
-    assert await source.replay(Selection(), Desk(MemoryStore()), limit=chunk, dry_run=False) == 1
+    assert await replay_billing(broker, limit=chunk) == 1
 
     assert [one.message.id for one in await broker.dead_letters("billing")] == ["large"]
     assert "'large' of billing was not replayed: dead letter 1 " in caplog.text

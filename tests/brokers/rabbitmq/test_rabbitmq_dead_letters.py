@@ -8,11 +8,7 @@ from pamqp import commands
 from postroom.brokers.rabbitmq import frames
 from postroom.brokers.rabbitmq.channel import Channel
 from postroom.brokers.rabbitmq.frames import number_value, short, text_value
-from postroom.desk import Desk
 from postroom.errors import BrokerUnavailable
-from postroom.operations import Selection
-from postroom.operations.dead.letters import BrokerSource
-from postroom.stores.memory import MemoryStore
 from tests.brokers.rabbitmq.fixtures import (
     SOON,
     TOPIC,
@@ -29,6 +25,7 @@ from tests.brokers.rabbitmq.fixtures import (
     restricted,
     set_policy,
 )
+from tests.brokers.replaying import replay_billing
 from tests.support.waiting import until
 
 __all__ = ["broker", "client", "exchange"]
@@ -77,13 +74,10 @@ async def test_a_delivery_limit_deletes_nothing_that_is_read(dead, broker, rabbi
 @pytest.mark.parametrize("queue_type", ["classic", "quorum"])
 async def test_replay_is_oldest_first_after_a_preview(broker):
     ids = await bury(broker, 250)
-    source = BrokerSource(broker, "default", "billing")
 
-    assert await source.replay(Selection(), Desk(MemoryStore()), limit=1000, dry_run=True) == 250
+    assert await replay_billing(broker, limit=1000, dry_run=True) == 250
     for _ in range(2):
-        assert (
-            await source.replay(Selection(), Desk(MemoryStore()), limit=125, dry_run=False) == 125
-        )
+        assert await replay_billing(broker, limit=125) == 125
 
     async with broker.subscribe([TOPIC], group="billing", prefetch=250) as box:
         assert [(await receive(box)).message.id for _ in ids] == ids
@@ -275,9 +269,8 @@ async def test_a_letter_too_large_to_replay_is_named(broker, rabbit, exchange, c
     fields, headers = {frames.MESSAGE_ID: short("a")}, {b"filler": text_value("x" * 131_015)}
     await put(rabbit.url, "", dead, b"{}", fields=fields, headers=headers)
     await put(rabbit.url, "", dead, b"{}", fields={frames.MESSAGE_ID: short("b")})
-    source = BrokerSource(broker, "default", "billing")
 
-    assert await source.replay(Selection(), Desk(MemoryStore()), limit=1, dry_run=False) == 1
+    assert await replay_billing(broker, limit=1) == 1
 
     assert "'a' of billing was not replayed" in caplog.text
 

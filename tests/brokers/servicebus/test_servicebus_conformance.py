@@ -1,4 +1,4 @@
-"""The Service Bus driver keeps the contract on the stand-in. tests/support/repeats.py selects the tier."""
+"""The Service Bus driver keeps the contract on the stand-in. repeats.py selects the tier."""
 
 import asyncio
 import os

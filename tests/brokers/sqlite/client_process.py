@@ -1,6 +1,7 @@
 """Another process that has the broker's file open; it says what happens, one JSON line each.
 
-Usage: python client_process.py PATH MODE GROUP LEASE. MODE is `hold` (receive, answer nothing), `ack`
+Usage: python client_process.py PATH MODE GROUP LEASE.
+MODE is `hold` (receive, answer nothing), `ack`
 (answer at once), `ack-on-demand` (answer when a line comes in), or `lock` (hold the file's write
 lock until the input ends).
 """

@@ -1,7 +1,7 @@
 """A consumer whose process ends at once in the handler of one message; told by its arguments.
 
-Usage: python -m tests.system.field.dying FOLDER MODE BATCH EFFECTS. It ends by itself when there are so
-many effects and the one is given up.
+Usage: python -m tests.system.field.dying FOLDER MODE BATCH EFFECTS.
+It ends by itself when there are so many effects and the one is given up.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Behind pgbouncer in transaction mode.
 
-The whole conformance suite runs behind one in `tests/stores/postgresql/test_postgresql_pooler.py`, and what
+The whole conformance suite runs behind one in `test_postgresql_pooler.py`, and what
 a session may keep is looked at there. Here a relay runs behind one: everything leaves, in order,
 by polling, with one warning.
 """

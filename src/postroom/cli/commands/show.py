@@ -31,8 +31,7 @@ from postroom.message import Entry, Message, State
 from postroom.operations import Operations, Repair, Timeline, TimelineStep
 from postroom.operations.members import for_outbox
 from postroom.operations.notices import first_line
-from postroom.operations.search import UNSTORABLE
-from postroom.operations.selection import spellings
+from postroom.operations.selection import UNSTORABLE, spellings
 from postroom.store import InboxLookup, consumer_of
 
 app = typer.Typer()

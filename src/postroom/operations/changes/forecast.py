@@ -7,14 +7,10 @@ from datetime import datetime
 from typing import Literal, NamedTuple
 
 from postroom import ids
-from postroom.app import Postroom
-from postroom.broker import ALL_TOPICS, Keeper
-from postroom.consumer import Consumer
-from postroom.errors import BrokerError
+from postroom.broker import ALL_TOPICS
 from postroom.message import Message
-from postroom.operations.groups import by_consumer, introduce, published_topic
-from postroom.operations.inboxes import find_inboxes
-from postroom.operations.selection import known_consumers, quick_stats
+from postroom.operations.groups import by_consumer, published_topic
+from postroom.operations.sources import Database, Sources
 from postroom.store import InboxLookup, consumer_of
 
 MAX_FORECAST = 10_000
@@ -55,13 +51,10 @@ class Replayed(NamedTuple):
 
 
 async def forecast(
-    postroom: Postroom, consumers: Sequence[Consumer], messages: AsyncIterator[Replayed], limit: int
+    sources: Sources, messages: AsyncIterator[Replayed], limit: int
 ) -> Sequence[ConsumerForecast]:
     """Return the forecast for the first `limit` messages, and at most `MAX_FORECAST`."""
-    inboxes = await find_inboxes(postroom, consumers)
-    prepared = [await postroom.prepare(one) for one in consumers]
-    known = known_consumers(await quick_stats(postroom.store))
-    forecaster = _Forecaster(postroom, prepared, inboxes, known, await postroom.store.now())
+    forecaster = _Forecaster(sources, await sources.inboxes(), await sources.main.store.now())
     left = min(limit, MAX_FORECAST)
     async for one in messages:
         await forecaster.add(one)
@@ -72,20 +65,17 @@ async def forecast(
 
 
 class _Forecaster:
-    def __init__(
-        self,
-        postroom: Postroom,
-        consumers: Sequence[Consumer],
-        inboxes: Mapping[str, InboxLookup],
-        known: Collection[str],
-        now: datetime,
-    ) -> None:
-        self._postroom = postroom
-        self._consumers = consumers
-        self._named = {one.name: one for one in consumers}
-        self._topics = {one.name: one.topics for one in consumers}
-        self._inboxes = inboxes
-        self._known = known
+    def __init__(self, sources: Sources, homes: Mapping[str, Database], now: datetime) -> None:
+        self._sources = sources
+        self._postroom = sources.postroom
+        self._named = {consumer.name: consumer for consumer in sources.consumers}
+        self._topics = {consumer.name: consumer.topics for consumer in sources.consumers}
+        self._inboxes = {
+            name: home.store
+            for name, home in homes.items()
+            if not home.down and isinstance(home.store, InboxLookup)
+        }
+        self._known = list(homes)
         self._now = now
         self._brokers: dict[str, _Subscriptions] = {}
         self._counts: dict[str, Counter[_Verdict]] = defaultdict(Counter)
@@ -130,22 +120,17 @@ class _Forecaster:
             for group, topics in self._brokers[broker].items()
             if topic in topics or ALL_TOPICS in topics
         }
-        for named in self._consumers:
+        for named in self._sources.consumers:
             if named.broker == broker:
                 found[named.name] = topic in self._topics[named.name]
         return found.items()
 
     async def _subscriptions(self, name: str) -> _Subscriptions:
         """Return the broker's groups; if it cannot list them, any consumer may have subscribed."""
-        broker = self._postroom.brokers.get(name)
-        unknown = dict.fromkeys(self._known, (ALL_TOPICS,))
-        if not isinstance(broker, Keeper):
-            return unknown
-        introduce(self._postroom, [*self._known, *self._named])
-        try:
-            queues = by_consumer(self._postroom, await broker.queues())
-        except BrokerError:
-            return unknown
+        exists = name in self._postroom.brokers
+        if not exists or not (listed := await self._sources.queues(self._known, broker=name)):
+            return dict.fromkeys(self._known, (ALL_TOPICS,))
+        queues = by_consumer(self._postroom, listed[name])
         groups = {one.group for one in queues}
         topics = {g: {one.topic for one in queues if one.group == g} for g in groups}
         # A broker that lists topics may add a row for all of them, to count the dead letters.

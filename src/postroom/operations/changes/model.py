@@ -1,4 +1,4 @@
-"""The values of a change that is previewed in one call and applied in another."""
+"""The results of changes."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,6 +11,54 @@ Action = Literal["replay", "discard", "retry", "release", "discard_waiting"]
 """`replay` and `discard` take dead messages."""
 MAX_PREVIEWED = 10_000
 """The most messages in one preview."""
+
+
+Stop = Literal["failed", "blocked", "timeout", "not_running", "cancelled"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplayProgress:
+    """How far a controlled replay has come."""
+
+    total: int
+    """The number of selected messages."""
+    phase: Literal["canary", "replay", "done"]
+    replayed: int = 0
+    succeeded: int = 0
+    """Handled by their consumer or, if they are outbox rows, confirmed by the broker."""
+    failed: int = 0
+    """Dead again, or waiting for a retry."""
+    error: str | None = None
+    """The first line of the first failure's error."""
+    failed_id: str | None = None
+    """The id of that message."""
+    stopped: Stop | None = None
+    """Why it ended early."""
+    detail: str | None = None
+    """Why it stopped or what it waits for, as a sentence."""
+
+    @property
+    def pending(self) -> int:
+        """The replayed messages that have no outcome yet."""
+        return self.replayed - self.succeeded - self.failed
+
+    @property
+    def left(self) -> int:
+        """The selected messages that were not replayed."""
+        return self.total - self.replayed
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeResult:
+    """What a change did or, from `preview`, would do."""
+
+    count: int
+    """The number of messages; for a release, of keys."""
+    warnings: Sequence[Notice] = ()
+    incomplete: bool = False
+    """Whether a broker or a consumer's database was unreachable, and was left out."""
+    progress: ReplayProgress | None = None
+    """The outcome of a controlled replay; None for a preview and for other changes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +106,8 @@ class Applied:
     skipped: int
     """Those that changed since the preview, or that a warning reports as out of reach."""
     warnings: Sequence[Notice] = ()
+    progress: ReplayProgress | None = None
+    """The outcome of a controlled replay; the messages that it did not reach count as skipped."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,7 +9,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime
 
 from postroom.message import made_at
-from postroom.operations.dead.sources import NEVER, DeadRef
+from postroom.operations.changes.model import Action
+from postroom.operations.changes.refs import MessageRef
+from postroom.operations.dead.sources import NEVER
 from postroom.store import consumer_of
 
 MAX_BATCH = 1000
@@ -18,34 +20,41 @@ Key = tuple[str, str | None]
 """A route and an ordering key."""
 
 
-def in_key_order(refs: Iterable[DeadRef]) -> list[DeadRef]:
+def in_key_order(refs: Iterable[MessageRef]) -> list[MessageRef]:
     """Return the messages oldest first, with those of each key in their original order."""
     ordered = sorted(refs, key=_age)
     for places in _places_by_key(ordered).values():
         if len(places) > 1:
             own = _original_order([ordered[place] for place in places])
             # A parked message keeps its seq, so the others of its key would be held behind it.
-            own.sort(key=lambda one: not one.parked)
+            own.sort(key=lambda one: not one.blocks)
             for place, ref in zip(places, own, strict=True):
                 ordered[place] = ref
     return ordered
 
 
-def batches(refs: Iterable[DeadRef], size: int) -> Iterator[list[DeadRef]]:
+def in_action_order(action: Action, refs: list[MessageRef]) -> list[MessageRef]:
+    """Return the order of a change. A head is deleted last, or what it held would be sent."""
+    return refs[::-1] if action == "discard_waiting" else refs
+
+
+def batches(
+    refs: Iterable[MessageRef], size: int, *, keep_order: bool = True
+) -> Iterator[list[MessageRef]]:
     """Split ordered messages into batches of at most `size`.
 
     A source replays a batch in its own order, so a batch also ends before a message that would
     overtake an earlier one of its key.
     """
-    batch: list[DeadRef] = []
-    latest: dict[Key, DeadRef] = {}
+    batch: list[MessageRef] = []
+    latest: dict[Key, MessageRef] = {}
     for ref in refs:
         before = latest.get((ref.route, ref.key))
         if batch and before and (before.source is not ref.source or before.index > ref.index):
             yield batch
             batch, latest = [], {}
         batch.append(ref)
-        if ref.key is not None:
+        if keep_order and ref.key is not None:
             latest[ref.route, ref.key] = ref
         if len(batch) == size:
             yield batch
@@ -54,9 +63,9 @@ def batches(refs: Iterable[DeadRef], size: int) -> Iterator[list[DeadRef]]:
         yield batch
 
 
-def overtaken(replayed: Sequence[DeadRef], others: Sequence[DeadRef]) -> set[DeadRef]:
+def overtaken(replayed: Sequence[MessageRef], others: Sequence[MessageRef]) -> set[MessageRef]:
     """Return those of the `others` that precede a replayed message of their key."""
-    found: set[DeadRef] = set()
+    found: set[MessageRef] = set()
     own_places = _places_by_key(replayed) if others else {}
     for key, places in _places_by_key(others).items():
         if own := {replayed[place] for place in own_places.get(key, ())}:
@@ -67,7 +76,7 @@ def overtaken(replayed: Sequence[DeadRef], others: Sequence[DeadRef]) -> set[Dea
     return found
 
 
-def _places_by_key(refs: Sequence[DeadRef]) -> dict[Key, list[int]]:
+def _places_by_key(refs: Sequence[MessageRef]) -> dict[Key, list[int]]:
     places: dict[Key, list[int]] = defaultdict(list)
     for place, ref in enumerate(refs):
         if ref.key is not None:
@@ -75,11 +84,11 @@ def _places_by_key(refs: Sequence[DeadRef]) -> dict[Key, list[int]]:
     return places
 
 
-def _age(ref: DeadRef) -> tuple[datetime, int]:
+def _age(ref: MessageRef) -> tuple[datetime, int]:
     return ref.since, ref.index
 
 
-def _original_order(refs: Sequence[DeadRef]) -> list[DeadRef]:
+def _original_order(refs: Sequence[MessageRef]) -> list[MessageRef]:
     """Sort the messages of one key by the best evidence that all of them have."""
     ordered = sorted(refs, key=_age)
     if all(one.version is not None for one in refs):

@@ -10,23 +10,22 @@ from typing import Any, Self
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, span
 from postroom._internal.tasks import to_its_end
-from postroom.app import Postroom
-from postroom.consumer import Consumer
 from postroom.errors import InboxUnknown, InvalidOperation
-from postroom.operations.changes.change import OperatorDesk
+from postroom.operations.changes.execute import Executor
+from postroom.operations.changes.model import ReplayProgress, Stop
 from postroom.operations.changes.order import MAX_BATCH, Key, batches
-from postroom.operations.changes.replay_outcomes import LetterWatcher, Outcome, RowWatcher, Watcher
-from postroom.operations.changes.replay_progress import ReplayProgress, Stop
-from postroom.operations.dead.sources import BrokerSource, DeadLetterSource, DeadRef, StoreSource
-from postroom.operations.inboxes import find_inboxes
+from postroom.operations.changes.refs import MessageRef, by_source
+from postroom.operations.changes.watchers import LetterWatcher, ReplayResult, RowWatcher, Watcher
+from postroom.operations.dead.sources import BrokerSource, MessageSource, StoreSource
 from postroom.operations.notices import counted, first_line
-from postroom.operations.selection import ALL, Selection
+from postroom.operations.sources import Sources
+from postroom.store import InboxLookup
 
 _BATCH = 100
 """Messages per batch without a rate; at most so many fail before the replay stops."""
 _FIRST_POLL, _MAX_POLL = 0.02, 0.5
 """Seconds between two checks for outcomes; the interval doubles while nothing happens."""
-_Place = tuple[DeadLetterSource, str]
+_Origin = tuple[MessageSource, str]
 """A source and a route."""
 
 
@@ -73,19 +72,14 @@ class ControlledReplay:
     unblocks are awaited too, and their failures count.
     """
 
-    def __init__(
-        self, refs: Sequence[DeadRef], watchers: Mapping[_Place, Watcher], control: ReplayControl
-    ) -> None:
-        """Take the messages in the order of the replay."""
-        self._refs = refs
+    def __init__(self, watchers: Mapping[_Origin, Watcher], control: ReplayControl) -> None:
         self._watchers = watchers
         self._control = control
         self._clock = control.clock
-        self._state = ReplayProgress(total=len(refs), phase="replay")
-        self._started = False
-        self._running: set[_Place] = set()
+        self._state = ReplayProgress(total=0, phase="replay")
+        self._running: set[_Origin] = set()
         self._failed_keys: set[Key] = set()
-        self._blocked: dict[DeadRef, str] = {}
+        self._blocked: dict[MessageRef, str] = {}
         self._unblocked_failures = 0
         self._versions: dict[Key, int] = {}
         """The highest version of each key that has succeeded."""
@@ -94,39 +88,29 @@ class ControlledReplay:
 
     @classmethod
     async def prepare(
-        cls,
-        postroom: Postroom,
-        consumers: Sequence[Consumer],
-        refs: Sequence[DeadRef],
-        control: ReplayControl,
+        cls, sources: Sources, refs: Sequence[MessageRef], control: ReplayControl
     ) -> Self:
         """Find where the outcomes will appear; raises InboxUnknown."""
-        watchers: dict[_Place, Watcher] = {}
-        for source, route in dict.fromkeys((one.source, one.route) for one in refs):
+        watchers: dict[_Origin, Watcher] = {}
+        for source, route in by_source(refs):
             if isinstance(source, StoreSource):
-                watchers[source, route] = RowWatcher(source.store, route)
-            elif isinstance(source, BrokerSource):
-                watchers[source, route] = await _letter_watcher(postroom, consumers, source)
-        return cls(refs, watchers, control)
+                watchers[source, route] = RowWatcher(source.database.store, route)
+            else:
+                watchers[source, route] = await _letter_watcher(sources, source)
+        return cls(watchers, control)
 
-    @property
-    def progress(self) -> ReplayProgress | None:
-        """The latest state; None before the start."""
-        return self._state if self._started else None
-
-    async def step(self, desk: OperatorDesk, /, *, limit: int, dry_run: bool) -> int:
-        """Run the replay, as the step of a plan; return how many messages were replayed."""
-        refs, canary = self._refs[:limit], self._control.canary
-        if dry_run:
-            return len(refs)
-        self._started = True
+    async def run(self, refs: Sequence[MessageRef], executor: Executor) -> ReplayProgress | None:
+        """Replay the messages in this order; return the last state, or None without messages."""
+        if not refs:
+            return None
+        canary, self._state = self._control.canary, replace(self._state, total=len(refs))
         try:
             if canary:
                 self._report(phase="canary")
-                await self._replay(refs[:canary], desk)
+                await self._replay(refs[:canary], executor)
             if refs[canary:]:
                 self._report(phase="replay")
-                await self._replay(refs[canary:], desk)
+                await self._replay(refs[canary:], executor)
         except _Stopped as stop:
             self._report(phase="done", stopped=stop.kind, detail=str(stop))
         except asyncio.CancelledError:
@@ -134,9 +118,9 @@ class ControlledReplay:
             raise
         else:
             self._report(phase="done", detail=self._blocked_detail())
-        return self._state.replayed
+        return self._state
 
-    async def _replay(self, refs: Sequence[DeadRef], desk: OperatorDesk) -> None:
+    async def _replay(self, refs: Sequence[MessageRef], executor: Executor) -> None:
         rate = self._control.rate
         size = _BATCH if rate is None else max(1, min(int(rate), MAX_BATCH))
         for planned in batches(refs, size):
@@ -151,42 +135,42 @@ class ControlledReplay:
                 self._next_at = self._clock.elapsed() + len(batch) / rate
             behind = await self._waiting_behind(batch)
             # A cancellation must not separate a change from its count.
-            await self._wait_for_outcomes(await to_its_end(self._queue(batch, desk)))
+            await self._wait_for_outcomes(await to_its_end(self._queue(batch, executor)))
             for start in range(0, len(behind), MAX_BATCH):
                 part = behind[start : start + MAX_BATCH]
                 unblocked = [ref for ref in part if (ref.route, ref.key) not in self._failed_keys]
                 await self._wait_for_outcomes(unblocked, replayed=False)
 
-    async def _waiting_behind(self, batch: Sequence[DeadRef]) -> list[DeadRef]:
-        waiting: list[DeadRef] = []
-        for place, refs in _by_place(batch).items():
-            if isinstance(watcher := self._watchers[place], RowWatcher):
+    async def _waiting_behind(self, batch: Sequence[MessageRef]) -> list[MessageRef]:
+        waiting: list[MessageRef] = []
+        for origin, refs in by_source(batch).items():
+            if isinstance(watcher := self._watchers[origin], RowWatcher):
                 waiting += await watcher.waiting_behind(refs)
         return waiting
 
-    async def _queue(self, batch: Sequence[DeadRef], desk: OperatorDesk) -> list[DeadRef]:
+    async def _queue(self, batch: Sequence[MessageRef], executor: Executor) -> list[MessageRef]:
         """Replay the batch; return the messages to wait for."""
-        queued: list[DeadRef] = []
-        for (source, _), refs in _by_place(batch).items():
-            count = await source.change("replay", refs, desk)
+        queued: list[MessageRef] = []
+        for refs in by_source(batch).values():
+            count = await executor.change(refs)
             self._report(replayed=self._state.replayed + count)
             queued += refs if count else ()
         return queued
 
-    async def _wait_until_running(self, batch: Sequence[DeadRef]) -> None:
+    async def _wait_until_running(self, batch: Sequence[MessageRef]) -> None:
         """Wait for a process that takes the messages; without one, they would only pile up."""
-        for place in _by_place(batch).keys() - self._running:
+        for origin in by_source(batch).keys() - self._running:
             polls = self._polls()
-            while (problem := await self._watchers[place].not_running()) is not None:
+            while (problem := await self._watchers[origin].not_running()) is not None:
                 if (delay := next(polls, None)) is None:
                     raise _Stopped("not_running", problem)
                 self._report(detail=f"waiting, because {problem}")
                 await self._clock.sleep(delay)
-            self._running.add(place)
+            self._running.add(origin)
             self._report(detail=None)
 
     async def _wait_for_outcomes(
-        self, pending: Sequence[DeadRef], *, replayed: bool = True
+        self, pending: Sequence[MessageRef], *, replayed: bool = True
     ) -> None:
         """Wait until each message has an outcome, or until no further one comes in time."""
         polls = self._polls()
@@ -195,9 +179,9 @@ class ControlledReplay:
                 self._stop_on_failures()
                 raise await self._timed_out(pending)
             await self._clock.sleep(delay)
-            found: dict[DeadRef, Outcome] = {}
-            for place, refs in _by_place(pending).items():
-                found |= await self._watchers[place].outcomes(refs)
+            found: dict[MessageRef, ReplayResult] = {}
+            for origin, refs in by_source(pending).items():
+                found |= await self._watchers[origin].outcomes(refs)
             self._note_versions(found)
             if not replayed:
                 found = self._without_due(found)
@@ -220,7 +204,7 @@ class ControlledReplay:
             yield min(delay, left)
             delay = min(2 * delay, _MAX_POLL)
 
-    def _record(self, outcomes: Sequence[tuple[DeadRef, Outcome]]) -> None:
+    def _record(self, outcomes: Sequence[tuple[MessageRef, ReplayResult]]) -> None:
         state = self._state
         for ref, outcome in outcomes:
             if outcome.kind == "succeeded":
@@ -238,13 +222,15 @@ class ControlledReplay:
             state = replace(state, failed=state.failed + 1)
         self._publish(state)
 
-    def _note_versions(self, outcomes: Mapping[DeadRef, Outcome]) -> None:
+    def _note_versions(self, outcomes: Mapping[MessageRef, ReplayResult]) -> None:
         for ref, outcome in outcomes.items():
             if outcome.kind == "succeeded" and ref.version is not None:
                 key = ref.route, ref.key
                 self._versions[key] = max(ref.version, self._versions.get(key, ref.version))
 
-    def _without_due(self, outcomes: Mapping[DeadRef, Outcome]) -> dict[DeadRef, Outcome]:
+    def _without_due(
+        self, outcomes: Mapping[MessageRef, ReplayResult]
+    ) -> dict[MessageRef, ReplayResult]:
         """Leave out the keys that only look blocked, because their next version is about to run."""
         blocked = {ref for ref, outcome in outcomes.items() if outcome.kind == "blocked"}
         due = {
@@ -259,7 +245,7 @@ class ControlledReplay:
             if ref not in blocked or (ref.route, ref.key) not in due
         }
 
-    def _record_unblocked(self, outcomes: Sequence[tuple[DeadRef, Outcome]]) -> None:
+    def _record_unblocked(self, outcomes: Sequence[tuple[MessageRef, ReplayResult]]) -> None:
         for ref, outcome in outcomes:
             if outcome.kind == "failed":
                 self._unblocked_failures += 1
@@ -281,9 +267,9 @@ class ControlledReplay:
             causes.append(f"{counted(unblocked, 'message')} that the replay had unblocked failed")
         raise _Stopped("failed", ", and ".join(causes))
 
-    async def _timed_out(self, pending: Sequence[DeadRef]) -> _Stopped:
-        for place in _by_place(pending):
-            if (problem := await self._watchers[place].not_running()) is not None:
+    async def _timed_out(self, pending: Sequence[MessageRef]) -> _Stopped:
+        for origin in by_source(pending):
+            if (problem := await self._watchers[origin].not_running()) is not None:
                 return _Stopped("not_running", problem)
         in_broker = isinstance(pending[0].source, BrokerSource)
         why = "it may wait for a retry, or behind a backlog" if in_broker else "it is still queued"
@@ -304,22 +290,13 @@ class ControlledReplay:
             self._control.on_progress(state)
 
 
-async def _letter_watcher(
-    postroom: Postroom, consumers: Sequence[Consumer], source: BrokerSource
-) -> LetterWatcher:
-    inbox = (await find_inboxes(postroom, consumers)).get(source.consumer)
-    if inbox is None:
+async def _letter_watcher(sources: Sources, source: BrokerSource) -> LetterWatcher:
+    home = (await sources.inboxes()).get(source.consumer)
+    if home is None or home.down or not isinstance(home.store, InboxLookup):
         raise InboxUnknown(
             f"the inbox of {source.consumer} was not found or cannot be read, so a controlled "
             "replay cannot tell whether its dead letters succeed",
             fix="pass the consumer in `consumers`, or replay without `control`",
         )
-    letters = await source.find(Selection(), limit=ALL)
-    return LetterWatcher(source, inbox, [one.position or 0 for one in letters])
-
-
-def _by_place(refs: Sequence[DeadRef]) -> dict[_Place, list[DeadRef]]:
-    places: dict[_Place, list[DeadRef]] = {}
-    for ref in refs:
-        places.setdefault((ref.source, ref.route), []).append(ref)
-    return places
+    letters = await (source if source.ids is None else replace(source, ids=None)).letters()
+    return LetterWatcher(source, home.store, [letter.position for letter in letters])

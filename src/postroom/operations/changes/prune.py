@@ -8,10 +8,14 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.clock import LONGEST, span
 from postroom._internal.external import Replicating
 from postroom.app import Postroom
+from postroom.consumer import Consumer
 from postroom.desk import Desk, longer_retentions
 from postroom.errors import InvalidOperation
-from postroom.operations.changes.change import desk_for, enforce_guard
+from postroom.operations.changes.execute import checked_actor
+from postroom.operations.changes.guard import enforce, prune_risk
 from postroom.operations.notices import Notice
+from postroom.operations.sources import Database, Sources
+from postroom.store import Store
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -38,6 +42,7 @@ class Prune:
         sent_older_than: timedelta | None,
         inbox_older_than: timedelta | None,
         allow_duplicates: bool,
+        consumers: Sequence[Consumer] = (),
     ) -> None:
         """Not for direct use: call `Operations.prune`."""
         ages = {"sent_older_than": sent_older_than, "inbox_older_than": inbox_older_than}
@@ -46,20 +51,32 @@ class Prune:
             if age is not None and not timedelta(0) <= age <= LONGEST:
                 raise InvalidOperation(f"{name} must be between 0 and {LONGEST.days} days")
         self._postroom = postroom
+        self._consumers = consumers
         self._sent = sent_older_than
         self._inbox = inbox_older_than
         self._allow_duplicates = allow_duplicates
 
     async def preview(self) -> PruneResult:
         """Count exactly what `apply` would delete now; changes nothing and takes no write lock."""
-        return await self._run(self._postroom.desk, dry_run=True)
+        return await self._run("", dry_run=True)
 
     async def apply(self, *, actor: str) -> PruneResult:
         """Delete the rows in short transactions, and record it in the audit log under `actor`."""
-        return await self._run(desk_for(self._postroom, actor), dry_run=False)
+        return await self._run(checked_actor(actor), dry_run=False)
 
-    async def _run(self, desk: Desk, *, dry_run: bool) -> PruneResult:
-        warnings = enforce_guard(self._duplicate_risk(), allow_duplicates=self._allow_duplicates)
+    async def _run(self, actor: str, *, dry_run: bool) -> PruneResult:
+        kept = self._postroom.settings.retention.sent if self._sent is None else self._sent
+        risk = prune_risk(sent=kept, inbox=self._inbox)
+        sources = await Sources(self._postroom, self._consumers).open()
+        sources.warnings += enforce(risk, allow_duplicates=self._allow_duplicates)
+        counts = await sources.each(lambda home: self._prune(sources, home, actor, dry_run=dry_run))
+        sent, inbox = map(sum, zip(*counts.values(), strict=True))
+        return PruneResult(sent=sent, inbox=inbox, warnings=sources.notices)
+
+    async def _prune(
+        self, sources: Sources, database: Database, actor: str, *, dry_run: bool
+    ) -> tuple[int, int]:
+        desk, store, warnings = sources.desk(database, actor), database.store, sources.warnings
         began = datetime.now(UTC)
         if self._sent is None and self._inbox is None:
             kept = self._postroom.settings.retention
@@ -67,7 +84,7 @@ class Prune:
             warnings += await _idle_consumers(desk, kept.inbox)
         else:
             now = datetime.now(UTC)
-            inbox_before, notices = await self._inbox_cutoffs(desk, now)
+            inbox_before, notices = await self._inbox_cutoffs(store, now)
             warnings += notices
             sent, inbox = await desk.prune(
                 sent_before=None if self._sent is None else now - self._sent,
@@ -75,11 +92,11 @@ class Prune:
                 dry_run=dry_run,
             )
         if not dry_run:
-            warnings += await self._unconfirmed(began)
-        return PruneResult(sent=sent, inbox=inbox, warnings=tuple(warnings))
+            warnings += await self._unconfirmed(store, began)
+        return sent, inbox
 
     async def _inbox_cutoffs(
-        self, desk: Desk, now: datetime
+        self, store: Store, now: datetime
     ) -> tuple[datetime | Mapping[str, datetime] | None, list[Notice]]:
         """Apply the given age, which overrides only the retention of these settings."""
         if self._inbox is None:
@@ -88,8 +105,8 @@ class Prune:
         if self._allow_duplicates:
             return before, []
         own = max(self._inbox, self._postroom.settings.retention.inbox)
-        consumers = [status.consumer for status in await desk.inboxes(window=own)]
-        if not (longer := await longer_retentions(self._postroom.store, consumers, than=own)):
+        consumers = [status.consumer for status in await store.inboxes(window=own)]
+        if not (longer := await longer_retentions(store, consumers, than=own)):
             return before, []
         return {name: before for name in consumers if name not in longer}, [
             Notice(
@@ -101,12 +118,11 @@ class Prune:
             for name, period in longer.items()
         ]
 
-    async def _unconfirmed(self, began: datetime) -> list[Notice]:
+    async def _unconfirmed(self, store: Store, began: datetime) -> list[Notice]:
         """Say so if old messages of external routes were kept."""
         age = self._sent
         if age is None and self._inbox is None:
             age = self._postroom.settings.retention.sent
-        store = self._postroom.store
         if age is None or not isinstance(store, Replicating):
             return []
         if not await store.has_external(before=began - age):
@@ -116,16 +132,6 @@ class Prune:
             "connector has confirmed them; `postroom doctor` checks the connector"
         )
         return [Notice(code="not_confirmed", message=message, level="note")]
-
-    def _duplicate_risk(self) -> str | None:
-        """Guard against pruning the ids of messages that can still be replayed."""
-        kept = self._postroom.settings.retention.sent if self._sent is None else self._sent
-        if self._inbox is None or self._inbox >= kept:
-            return None
-        return (
-            f"inbox ids would be pruned after {span(self._inbox)}, but sent messages are kept for "
-            f"{span(kept)}: replayed, they would take effect twice"
-        )
 
 
 async def _idle_consumers(desk: Desk, retention: timedelta) -> list[Notice]:

@@ -1,229 +1,113 @@
-"""Find the messages of a preview in all databases and brokers, and put them in order."""
+"""Step 1 of a change: select its messages, by a scope or a token, and put them in order."""
 
-from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from functools import partial
-from sys import intern
-from typing import NamedTuple, TypeVar
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import NamedTuple
 
-from postroom.app import Postroom
-from postroom.errors import BrokerError
-from postroom.message import Entry, State
-from postroom.operations.changes.change import discarded_states
+from postroom.broker import Keeper
+from postroom.errors import InvalidOperation
+from postroom.message import State
+from postroom.operations.changes.guard import require_filter
 from postroom.operations.changes.model import Action
 from postroom.operations.changes.order import in_key_order
-from postroom.operations.changes.token import Pin, Place, pin_of
-from postroom.operations.dead.causes import CauseCache, cause_id
-from postroom.operations.dead.scan import Scope, broker_sources
-from postroom.operations.dead.sources import (
-    DeadLetterSource,
-    DeadMessage,
-    DeadRef,
-    StoreSource,
-    message_of_row,
-    ref_of,
-)
-from postroom.operations.notices import broker_unreachable
-from postroom.operations.search import UNSTORABLE, row_identity
-from postroom.operations.selection import (
-    count_rows,
-    query_of,
-    scan_rows,
-    spellings,
-    with_spellings,
-)
-from postroom.operations.sources import Database, Databases
-from postroom.store import Query, Store, consumer_of, inbox_route
+from postroom.operations.changes.refs import MessageRef, Pin, make_ref
+from postroom.operations.changes.token import Token
+from postroom.operations.dead.causes import cause_id
+from postroom.operations.dead.scan import MessageScan, Scope
+from postroom.operations.dead.sources import BrokerSource, MessageSource, StoreSource
+from postroom.operations.groups import consumer_of_group, is_own_group
+from postroom.operations.selection import ALL
+from postroom.operations.sources import Sources
+from postroom.store import Query
 
-T = TypeVar("T")
-Picks = Mapping[str, Collection[str]]
-"""Message ids by route."""
-_IDS_PER_QUERY = 500
+STATES: Mapping[Action, Sequence[State]] = {
+    "replay": (State.DEAD,),
+    "discard": (State.DEAD,),
+    "release": (State.DEAD,),
+    "retry": (State.WAITING,),
+    "discard_waiting": (State.WAITING, State.HELD, State.SCHEDULED, State.READY),
+}
 
 
-class Match(NamedTuple):
-    """A message without its payload."""
+class Selected(NamedTuple):
+    """The matches of a scan."""
 
-    pin: Pin
-    ref: DeadRef
-    type: str
-    error: str
-
-
-@dataclass(slots=True, kw_only=True)
-class PreviewSearch:
-    """One search; a database or broker that is down adds a warning to `databases`."""
-
-    postroom: Postroom
-    databases: Databases
-    action: Action
-    scope: Scope
-    picks: Picks | None
-    limit: int
-    total: int = field(default=0, init=False)
-    others: list[tuple[str, DeadRef]] = field(default_factory=list, init=False)
+    refs: list[MessageRef]
+    """Oldest first, and those of each key in their order; there may be more than the limit."""
+    total: int
+    other_causes: dict[MessageRef, str]
     """The dead messages with a key that `causes` left out, each with the id of its cause."""
-    _matches: list[Match] = field(default_factory=list, init=False)
-    _causes: CauseCache = field(default_factory=CauseCache, init=False)
-    _seen: set[object] = field(default_factory=set, init=False)
-
-    async def run(self) -> list[Match]:
-        """Return the oldest matches up to the limit, with those of each key in their order."""
-        await self.databases.each(self._read_rows)
-        if self.action in {"replay", "discard"}:
-            await self._read_letters()
-        self._drop_other_spellings()
-        self.total += len(self._matches)
-        if self.action in {"retry", "discard_waiting"}:
-            ordered = sorted(self._matches, key=lambda one: (one.ref.since, one.ref.index))
-            return ordered[: self.limit]
-        by_ref = {id(one.ref): one for one in self._matches}
-        refs = in_key_order(one.ref for one in self._matches)
-        return [by_ref[id(ref)] for ref in refs[: self.limit]]
-
-    async def _read_rows(self, database: Database) -> None:
-        source, store = StoreSource(database.store), database.store
-        # Dead rows are all read, for their causes and the order of their keys.
-        countable = self.action in {"retry", "discard_waiting"} and self._ids() is None
-        for query in self._queries():
-            taken = 0
-            async for entry in read_rows(store, query):
-                if not self._covers(database, entry.route):
-                    continue
-                if row_identity(entry) in self._seen:
-                    if countable:
-                        break  # another store object has reached this database
-                    continue
-                self._seen.add(row_identity(entry))
-                if self.action == "release" and (not entry.blocks or entry.message.key is None):
-                    continue
-                place = Place(intern(entry.route), database.owner)
-                self._add(place, source, message_of_row(entry), entry.seq)
-                taken += 1
-                if countable and taken == self.limit:
-                    self.total += await count_rows(store, replace(query, after_seq=entry.seq))
-                    break
-
-    def _covers(self, database: Database, route: str) -> bool:
-        """As in the list of dead letters, a consumer's own database adds only its inbox."""
-        if self.picks is not None or self.action not in {"replay", "discard"}:
-            return True
-        return database is self.databases.homes.get(consumer_of(route) or "", self.databases.all[0])
-
-    def _queries(self) -> Iterator[Query]:
-        query = query_of(with_spellings(self.scope.selection))
-        if UNSTORABLE.search("".join(filter(None, (query.route, query.key, query.type)))):
-            return
-        ids = self._ids()
-        for route in [query.route] if self.picks is None else self.picks:
-            wanted = [one for one in self._ids(route) or () if not UNSTORABLE.search(one)]
-            if query.route not in {None, route} or UNSTORABLE.search(route or ""):
-                continue
-            if wanted or ids is None:
-                yield replace(query, states=self._states(route), route=route, ids=wanted)
-
-    def _states(self, route: str | None) -> Sequence[State]:
-        if self.action == "discard_waiting":
-            named = self.scope.selection.consumer is not None or self.picks is not None
-            return discarded_states(ready=named and consumer_of(route or "") is not None)
-        return (State.WAITING,) if self.action == "retry" else (State.DEAD,)
-
-    def _ids(self, route: str | None = None) -> set[str] | None:
-        """Return the ids that can match on a route, or on any; None stands for all."""
-        selected = with_spellings(self.scope.selection).ids
-        if self.picks is None:
-            return None if selected is None else set(selected)
-        routes = self.picks if route is None else [route]
-        picked = {one for each in routes for one in self.picks.get(each, ())}
-        return picked if selected is None else picked.intersection(selected)
-
-    async def _read_letters(self) -> None:
-        selection, warnings = with_spellings(self.scope.selection), self.databases.warnings
-        only = query_of(selection).route
-        routes = None if only is None else {only}
-        if self.picks is not None:
-            # A broker may have to read all its dead letters, so ask only for what no row has.
-            rows = {(one.ref.route, one.ref.id) for one in self._matches}
-            routes = {
-                route
-                for route, ids in self.picks.items()
-                if only in {None, route} and any((route, one) not in rows for one in ids)
-            }
-        names = None if routes is None else [name for name in map(consumer_of, routes) if name]
-        if names is not None and not names:
-            return
-        for found in await broker_sources(self.postroom, self.scope, names, warnings):
-            route = inbox_route(found.consumer)
-            source = replace(found, ids=self._ids(route))
-            place = Place(route, None, source.name, source.group)
-            try:
-                letters = [one async for one in source.scan(selection)]
-            except BrokerError as error:
-                warnings.append(broker_unreachable(source.name, error.reason))
-                continue
-            for index, letter in enumerate(letters):
-                self._add(place, source, letter, index)
-
-    def _add(self, place: Place, source: DeadLetterSource, found: DeadMessage, index: int) -> None:
-        ref, causes = ref_of(source, found, index), self.scope.causes
-        error = (found.error or "").partition("\n")[0]
-        if causes and (cause := self._cause_id(found.route, error)) not in causes:
-            if ref.key is not None:
-                self.others.append((cause, ref))
-            return
-        pin = pin_of(self.action, place, found)
-        self._matches.append(Match(pin, ref, found.message.type, error))
-
-    def _cause_id(self, route: str, error: str) -> str:
-        return cause_id(route, self._causes.cause_of(error))
-
-    def _drop_other_spellings(self) -> None:
-        if given := self.scope.selection.ids:
-            stored = {one.ref.id for one in self._matches}
-            best = {next((one for one in spellings(each) if one in stored), None) for each in given}
-            self._matches = [one for one in self._matches if one.ref.id in best]
 
 
-async def read_rows(store: Store, query: Query) -> AsyncIterator[Entry]:
-    """Yield the matching rows of a query that may have very many ids."""
-    if not query.ids:
-        async for entry in scan_rows(store, query):
-            yield entry
-    for ids in chunks(query.ids, _IDS_PER_QUERY):
-        async for entry in scan_rows(store, replace(query, ids=ids)):
-            yield entry
+async def open_scan(sources: Sources, action: Action, scope: Scope) -> MessageScan:
+    """Return the scan for the messages that this action can take."""
+    if scope.causes and State.DEAD not in STATES[action]:
+        raise InvalidOperation(f"causes select dead messages, which {action} does not take")
+    if action == "discard_waiting" and scope.picks is None:
+        require_filter(scope.selection)
+    scope = replace(scope, states=STATES[action], parked=action == "release")
+    return await MessageScan(sources, scope).open()
 
 
-def chunks(items: Iterable[T], size: int) -> Iterator[list[T]]:
-    """Split the items into lists of at most `size`."""
-    listed = list(items)
-    return (listed[start : start + size] for start in range(0, len(listed), size))
+async def select(scan: MessageScan, limit: int) -> Selected:
+    """Read the matches; dead ones are all read, for their causes and the order of their keys."""
+    causes, dead = scan.scope.causes, State.DEAD in scan.scope.states
+    refs: list[MessageRef] = []
+    others: dict[MessageRef, str] = {}
+    seen = set()
+    async for source, message in scan.read(ALL if dead else limit):
+        ref = make_ref(source, message, len(refs) + len(others))
+        seen.add(cause := cause_id(ref.route, scan.cause(message)) if causes else "")
+        if not causes or cause in causes:
+            refs.append(ref)
+        elif ref.key is not None:
+            others[ref] = cause
+    scan.require_causes(seen)
+    if dead:
+        return Selected(in_key_order(refs), len(refs), others)
+    return Selected(sorted(refs, key=lambda ref: (ref.since, ref.index)), scan.total, others)
 
 
-async def count_freed(databases: Databases, matches: Sequence[Match]) -> int:
-    """Count the other messages that are held behind the heads among the matches."""
-    keys: dict[Place, set[str]] = {}
-    for pin, ref, _, _ in matches:
-        if pin.blocks and pin.state is not State.HELD and ref.key is not None:
-            keys.setdefault(pin.place, set()).add(ref.key)
-    own = sum(
-        one.pin.state is State.HELD and one.ref.key in keys.get(one.pin.place, ())
-        for one in matches
-    )
-    counts = await databases.each(partial(_count_freed, keys))
-    return max(sum(counts.values()) - own, 0)
+async def select_pinned(sources: Sources, token: Token) -> list[MessageRef]:
+    """Return the token's messages that are still as they were previewed."""
+    current: dict[Pin, list[MessageRef]] = {}  # duplicates in RabbitMQ share a pin
+    index = 0
+    for pins in token.by_location().values():
+        source = pinned_source(sources, token.action, pins)
+        with sources.tolerating(source.server):
+            async for message in source.read():
+                ref = make_ref(source, message, index := index + 1)
+                current.setdefault(ref.pin(token.action), []).append(ref)
+    keys = {(pin.location, pin.id): refs[0].key for pin, refs in current.items()}
+    unchanged: list[MessageRef] = []
+    stopped: set[tuple[str, str]] = set()
+    for pin in token.pins:
+        route, key = pin.location.route, keys.get((pin.location, pin.id))
+        if current.get(pin):
+            if (route, key) not in stopped:
+                unchanged.append(current[pin].pop(0))
+        elif key is not None and token.action == "replay":
+            stopped.add((route, key))  # it is dead again, and must not be overtaken
+    return unchanged
 
 
-async def _count_freed(keys: Mapping[Place, Collection[str]], database: Database) -> int:
-    store, total = database.store, 0
-    for place, own in keys.items():
-        query = Query(states=(State.HELD,), route=place.route)
-        if place.owner != database.owner:
-            continue
-        # A query per key costs about as much as reading ten rows.
-        most = 10 * len(own)
-        if await store.discard(query, limit=most, actor="", dry_run=True) < most:
-            total += sum([one.message.key in own async for one in scan_rows(store, query)])
-        else:
-            total += sum([await count_rows(store, replace(query, key=key)) for key in own])
-    return total
+def pinned_source(sources: Sources, action: Action, pins: Sequence[Pin]) -> MessageSource:
+    """Return the source of pins with one location; raises InvalidOperation if it is unknown."""
+    (route, owner, name, group), ids = pins[0].location, {pin.id for pin in pins}
+    if name is None or group is None:
+        if owner is not None and owner not in sources.homes:
+            raise InvalidOperation(
+                f"the preview has messages in the database of consumer {owner!r:.80}",
+                fix="pass the same consumers as to the preview",
+            )
+        return StoreSource(sources.inbox(owner), Query(states=STATES[action], route=route, ids=ids))
+    if not is_own_group(sources.postroom, group):
+        raise InvalidOperation("the token has dead letters of another outbox")
+    if not isinstance(broker := sources.postroom.brokers.get(name), Keeper):
+        raise InvalidOperation(
+            f"the preview has dead letters in the broker {name!r:.80}, which these settings lack",
+            fix="preview the change again",
+        )
+    sources.postroom.know([group])
+    consumer = consumer_of_group(sources.postroom.name, group)
+    return BrokerSource(broker, name, group, consumer, ids=ids)

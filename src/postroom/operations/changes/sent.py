@@ -1,134 +1,93 @@
-"""Publish sent messages again, or let a consumer reprocess handled ones."""
+"""Plan to publish sent messages again, or to let a consumer reprocess handled ones."""
 
 from collections.abc import AsyncIterator, Sequence
-from dataclasses import replace
-from datetime import UTC, datetime
-from functools import partial
+from dataclasses import dataclass, replace
 
-from postroom._internal.clock import span
-from postroom.app import Postroom
-from postroom.consumer import Consumer
-from postroom.desk import Desk
-from postroom.errors import InvalidOperation
-from postroom.message import State
-from postroom.operations.changes.change import Plan, row_step
-from postroom.operations.changes.forecast import Replayed, forecast
-from postroom.operations.notices import Notice
-from postroom.operations.selection import (
-    ALL,
-    Selection,
-    query_of,
-    require_consumer,
-    scan_rows,
-    with_spellings,
-    with_stored_ids,
+from postroom.errors import (
+    InvalidOperation,
+    MessageNotFound,
 )
-from postroom.store import Query, Store, consumer_of
+from postroom.message import State
+from postroom.operations.changes.forecast import Replayed
+from postroom.operations.changes.guard import require_bounds, resend_risk
+from postroom.operations.changes.model import ReplayProgress
+from postroom.operations.notices import Notice
+from postroom.operations.selection import Selection, query_of, scan_rows, stored_ids, with_spellings
+from postroom.operations.sources import Sources
+from postroom.store import Query, consumer_of
 
-_AUDIT_RECORDS = 1000
 KEEP_HANDLED = (
     "a consumer keeps the messages that it has stored and handled only with `keep_handled=True`, "
     "and stores all messages only with `mode='store-first'`"
 )
 
 
-async def plan_replay(
-    postroom: Postroom, selection: Selection, consumers: Sequence[Consumer]
-) -> Plan:
-    """Plan to publish sent messages again."""
-    if selection.consumer is not None:
+@dataclass(slots=True)
+class SentPlan:
+    """A `Plan` of queries, so that no history is loaded."""
+
+    sources: Sources
+    consumer: str | None
+    """The consumer that is to repeat its effects; None to publish."""
+    queries: Sequence[Query]
+    count: int
+    progress: ReplayProgress | None = None
+
+    async def refresh(self) -> None:
+        """Do nothing: the queries select anew."""
+
+    async def risk(self) -> str | None:
+        """Check the age of messages that are published again."""
+        if self.consumer is not None:
+            return None
+        return await resend_risk(self.sources.postroom, self.queries)
+
+    async def run(self, actor: str, *, dry_run: bool = False) -> int:
+        """Run each query once, because a replayed row can match again."""
+        desk, done = self.sources.desk(self.sources.inbox(self.consumer), actor), 0
+        for query in self.queries:
+            if done < self.count:
+                done += await desk.replay(query, limit=self.count - done, dry_run=dry_run)
+        return done
+
+    async def replayed(self) -> AsyncIterator[Replayed]:
+        """Yield the messages that are published again."""
+        for query in self.queries if self.consumer is None else ():
+            async for entry in scan_rows(self.sources.main.store, query):
+                yield Replayed(entry.route, entry.message)
+
+
+async def plan_sent(
+    sources: Sources, limit: int, *, selection: Selection, reprocess: bool
+) -> SentPlan:
+    """Look up the consumer and the ids, and count the messages."""
+    consumer = selection.consumer
+    if reprocess and consumer is None:
+        raise InvalidOperation("reprocess() needs a selection with a consumer")
+    if not reprocess and consumer is not None:
         raise InvalidOperation(
             "a sent message goes to all its consumers, so the selection cannot name one",
             fix="omit consumer, or call reprocess() to repeat that consumer's effects",
         )
-    _require_bounds(selection)
-    # Handled inbox rows are in the same state, so name each outbox route.
-    routes = [selection.route] if selection.route else (await postroom.store.stats()).counts
-    sent = query_of(selection, State.SENT)
-    queries = [replace(sent, route=route) for route in routes if consumer_of(route) is None]
-    queries = await _with_stored_ids(postroom, selection, queries)
-    return Plan(
-        steps=[row_step(Desk.replay, query) for query in queries],
-        guard=partial(_duplicate_risk, postroom, queries),
-        self_batching=True,
-        forecast=lambda count: forecast(postroom, consumers, _sent(postroom, queries), count),
-    )
-
-
-async def _sent(postroom: Postroom, queries: Sequence[Query]) -> AsyncIterator[Replayed]:
-    for query in queries:
-        async for entry in scan_rows(postroom.store, query):
-            yield Replayed(entry.route, entry.message)
-
-
-async def plan_reprocess(postroom: Postroom, selection: Selection) -> Plan:
-    """Plan to let a consumer handle its kept messages again."""
-    if selection.consumer is None:
-        raise InvalidOperation("reprocess() needs a selection with a consumer")
-    _require_bounds(selection)
-    await require_consumer(postroom, selection.consumer)
-    queries = await _with_stored_ids(postroom, selection, [query_of(selection, State.SENT)])
-    return Plan(
-        steps=[row_step(Desk.replay, query) for query in queries],
-        if_empty=[Notice(code="not_kept", message=KEEP_HANDLED, level="note")],
-        self_batching=True,
-    )
-
-
-def _require_bounds(selection: Selection) -> None:
-    if not selection.ids and selection.since is None:
-        raise InvalidOperation("the selection covers the whole history", fix="set ids or since")
-
-
-async def _duplicate_risk(postroom: Postroom, queries: Sequence[Query]) -> str | None:
-    """Guard against replaying messages whose ids consumers may already have pruned."""
-    retention = postroom.settings.retention.inbox
-    cutoff = datetime.now(UTC) - retention
-    for query in queries:
-        old = replace(query, settled_before=min(cutoff, query.settled_before or cutoff))
-        if await postroom.desk.replay(old, limit=1, dry_run=True):
-            return (
-                f"some messages were sent more than {span(retention)} ago (retention.inbox): "
-                "consumers may have pruned their ids, and would repeat the effects"
-            )
-    if (message_id := await _replayed_and_old(postroom.store, queries, cutoff)) is not None:
-        return (
-            f"message {message_id} is older than {span(retention)} (retention.inbox) and may have "
-            "been replayed before: consumers may have pruned its id, and would repeat the effect"
-        )
-    return None
-
-
-async def _replayed_and_old(store: Store, queries: Sequence[Query], cutoff: datetime) -> str | None:
-    """Return the id of a message that may have been sent for the first time before the cutoff.
-
-    A replay renews the time of sending, but the dropped duplicate does not renew the inbox id.
-    """
-    records = await store.audit(limit=_AUDIT_RECORDS)
-    replays = [record.at for record in records if record.action == "replay"]
-    if len(records) == _AUDIT_RECORDS:
-        replays.append(records[-1].at)  # older records may be replays
-    if not replays:
-        return None
-    due_before = min(cutoff, max(replays))
-    for query in queries:
-        old = replace(query, created_before=min(due_before, query.created_before or due_before))
-        async for entry in scan_rows(store, old):
-            if entry.message.deliver_at is None or entry.message.deliver_at < due_before:
-                return entry.message.id
-    return None
-
-
-async def _with_stored_ids(
-    postroom: Postroom, selection: Selection, queries: Sequence[Query]
-) -> list[Query]:
-    """Return the queries with the ids as they are stored; raises MessageNotFound."""
-    if not (spellings := with_spellings(selection).ids):
-        return list(queries)
-    stored = {
-        entry.message.id
-        for query in queries
-        for entry in await postroom.store.find(replace(query, ids=spellings), limit=ALL)
-    }
-    exact = with_stored_ids(selection, stored, "not among the sent or handled messages")
-    return [replace(query, ids=exact.ids or spellings) for query in queries]
+    require_bounds(selection)
+    await sources.require_consumer(consumer)
+    if sources.inbox(consumer).down:
+        return SentPlan(sources, consumer, (), 0)
+    store, sent = sources.inbox(consumer).store, query_of(with_spellings(selection), State.SENT)
+    queries = [sent]
+    if not reprocess:
+        # Handled inbox rows are in the same state, so name each outbox route.
+        routes = [selection.route] if selection.route else (await store.stats()).counts
+        queries = [replace(sent, route=route) for route in routes if consumer_of(route) is None]
+    if selection.ids:
+        stored = {row.message.id for query in queries async for row in scan_rows(store, query)}
+        ids, missing = stored_ids(selection, stored)
+        if missing:
+            problem = f"not among the sent or handled messages: {', '.join(missing)}"
+            raise MessageNotFound(problem, ids=missing)
+        queries = [replace(query, ids=sorted(ids)) for query in queries]
+    plan = SentPlan(sources, consumer, queries, limit)
+    plan.count = await plan.run("", dry_run=True)
+    if reprocess and not plan.count:
+        sources.warnings.append(Notice(code="not_kept", message=KEEP_HANDLED, level="note"))
+    return plan

@@ -7,16 +7,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from itertools import groupby
-from typing import Any, NamedTuple, get_args
+from typing import Any, get_args
 
-from postroom._internal.clock import to_micros
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.errors import InvalidOperation
 from postroom.message import State
 from postroom.operations.changes.model import MAX_PREVIEWED, Action
-from postroom.operations.dead.sources import DeadMessage
-from postroom.operations.search import UNSTORABLE
+from postroom.operations.changes.refs import Location, Pin
+from postroom.operations.selection import UNSTORABLE
 from postroom.operations.sources import Database
 
 MAX_TOKEN = 700_000
@@ -27,29 +26,6 @@ _FORMAT = 1
 _AGAIN = "preview the change again"
 
 
-class Place(NamedTuple):
-    """One route in a database, or one group in a broker."""
-
-    route: str
-    owner: str | None = None
-    """A consumer whose own database has the rows; None for the configured database."""
-    broker: str | None = None
-    group: str | None = None
-
-
-class Pin(NamedTuple):
-    """A message in the state in which it was previewed."""
-
-    place: Place
-    id: str
-    position: int
-    """Its seq, or its position in the broker."""
-    state: State
-    blocks: bool
-    time: int | None
-    """When it died or is due, in microseconds."""
-
-
 @dataclass(frozen=True, slots=True)
 class Token:
     """The content of a token."""
@@ -58,36 +34,19 @@ class Token:
     pins: Sequence[Pin]
     """In the order of the change."""
 
-    def by_place(self) -> dict[Place, list[Pin]]:
-        """Return the pins of each place."""
-        found: dict[Place, list[Pin]] = {}
+    def by_location(self) -> dict[Location, list[Pin]]:
+        """Return the pins of each location."""
+        pins: dict[Location, list[Pin]] = {}
         for pin in self.pins:
-            found.setdefault(pin.place, []).append(pin)
-        return found
-
-
-def pin_of(action: Action, place: Place, found: DeadMessage) -> Pin:
-    """Return the pin of a message, which stays equal while the action still applies to it."""
-    entry = found.entry
-    state = State.DEAD if entry is None else entry.state
-    time = found.dead_at if entry is None or state is State.DEAD else entry.due_at
-    if action == "discard_waiting" and state is not State.SCHEDULED:
-        time = None  # or a message with a short backoff could never be discarded
-    return Pin(
-        place=place,
-        id=found.message.id,
-        position=entry.seq if entry else found.position or 0,
-        state=state,
-        blocks=entry is not None and entry.blocks,
-        time=None if time is None else to_micros(time),
-    )
+            pins.setdefault(pin.location, []).append(pin)
+        return pins
 
 
 def encode(postroom: Postroom, token: Token) -> str | None:
     """Return the token as URL-safe text; None if it is too large."""
     runs = [
-        [*place, [pin[1:] for pin in pins]]
-        for place, pins in groupby(token.pins, key=lambda one: one.place)
+        [*location, [pin[1:] for pin in pins]]
+        for location, pins in groupby(token.pins, key=lambda pin: pin.location)
     ]
     data = json.dumps([_FORMAT, _outbox(postroom), token.action, runs], separators=(",", ":"))
     text = urlsafe_b64encode(zlib.compress(data.encode())).decode().rstrip("=")
@@ -128,7 +87,9 @@ def _parse(data: Any) -> tuple[str, Token]:
             if (
                 action in get_args(Action)
                 and len(pins) <= MAX_PREVIEWED
-                and (action in {"replay", "discard"} or not any(one.place.broker for one in pins))
+                and (
+                    action in {"replay", "discard"} or not any(pin.location.broker for pin in pins)
+                )
             ):
                 return outbox, Token(action, pins)
     raise ValueError("unknown format")
@@ -137,16 +98,16 @@ def _parse(data: Any) -> tuple[str, Token]:
 def _parse_run(run: Any) -> list[Pin]:
     match run:
         case [str(route), str() | None as owner, None, None, list(rows)]:
-            pins = [_parse_pin(Place(route, owner), row) for row in rows]
-            if not any(UNSTORABLE.search(route + one.id) for one in pins):
+            pins = [_parse_pin(Location(route, owner), row) for row in rows]
+            if not any(UNSTORABLE.search(route + pin.id) for pin in pins):
                 return pins
         case [str(route), None, str(broker), str(group), list(rows)] if broker:
-            return [_parse_pin(Place(route, None, broker, group), row) for row in rows]
-    raise ValueError("unknown place")
+            return [_parse_pin(Location(route, None, broker, group), row) for row in rows]
+    raise ValueError("unknown location")
 
 
-def _parse_pin(place: Place, row: Any) -> Pin:
+def _parse_pin(location: Location, row: Any) -> Pin:
     match row:
         case [str(message_id), int(position), str(state), bool(blocks), int() | None as time]:
-            return Pin(place, message_id, position, State(state), blocks, time)
+            return Pin(location, message_id, position, State(state), blocks, time)
     raise ValueError("unknown message")

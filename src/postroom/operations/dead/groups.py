@@ -1,20 +1,45 @@
-"""Group dead messages by where they died and why."""
+"""Group and sort dead messages by their marks, and read only those that a page shows."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass, replace
+import asyncio
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Collection,
+    Sequence,
+)
+from dataclasses import dataclass
 from datetime import datetime
+from typing import NamedTuple
 
-from postroom.app import Postroom
-from postroom.operations.dead.causes import cause_id, cause_of
-from postroom.operations.dead.scan import Scope, search_for
-from postroom.operations.dead.sources import DeadMessage
-from postroom.operations.notices import Notice, counted, first_line
-from postroom.store import consumer_of
+from postroom._internal.browsing import Browsable
+from postroom._internal.clock import nearest_moment, to_micros
+from postroom.message import State
+from postroom.operations.dead.causes import cause_id
+from postroom.operations.dead.index import SEQ_MASK, SHIFT, DeadIndex, Kind, Marks
+from postroom.operations.dead.scan import MessageScan
+from postroom.operations.dead.sources import (
+    DeadMessage,
+    MessageSource,
+    StoreSource,
+    message_of_row,
+)
+from postroom.operations.notices import (
+    Notice,
+    first_line,
+)
+from postroom.operations.sources import Database, Sources
 
-_MAX_GROUPS = 10_000
-"""Bounds the memory if the errors contain values that `cause_of` does not recognize."""
-MAX_TYPES = 5
+_MAX_TYPES = 5
 _MAX_TEXT = 500
+_STEP = 200
+"""How many messages are processed before other tasks get a turn."""
+
+_Name = tuple[str, str]
+"""The route and cause of a group."""
+
+
+_Address = tuple[int, int]
+"""The number of a part, and a seq or position in it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,82 +79,191 @@ class DeadGroups:
     """The number of all matching dead messages."""
     warnings: Sequence[Notice] = ()
     incomplete: bool = False
-    """Whether a broker was unreachable, so that its dead letters were left out."""
+    """Whether a broker or a consumer's database was unreachable, and was left out."""
     unsearched: Sequence[str] = ()
     """The drivers, such as `kafka`, whose dead letters cannot be listed."""
 
 
-def group_of(route: str, cause: str, example: DeadMessage) -> DeadGroup:
-    """Return the group that has only this message."""
-    consumer, message = consumer_of(route), example.message
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeadListing:
+    """One page of dead messages, and the groups of all that match the selection."""
+
+    groups: DeadGroups
+    """The 100 largest groups, whichever cause was asked for; it has the warnings."""
+    messages: Sequence[DeadMessage]
+    """Newest first."""
+    total: int
+    """The number of matches that have the cause."""
+
+
+class _Part(NamedTuple):
+    """The matches in one source."""
+
+    marks: Marks
+    load: Callable[[Collection[int]], Awaitable[list[DeadMessage]]]
+    """Returns the messages with these seqs or positions that are still dead."""
+    source: MessageSource
+
+
+class _Share(NamedTuple):
+    """The messages of one group that have one type and are in one part."""
+
+    part: int
+    type: str
+    marks: Sequence[int]
+    """Sorted."""
+
+
+async def dead_listing(
+    scan: MessageScan,
+    indexes: dict[int, DeadIndex] | None = None,
+    *,
+    max_groups: int = 100,
+    cause: str | None = None,
+    offset: int = 0,
+    limit: int = 0,
+) -> DeadListing:
+    """Return the groups and a page; a message that has just changed is counted, but not shown.
+
+    `indexes` is a cache by the identity of the store, which makes later calls faster.
+    """
+    sources, parts = scan.sources, await _parts(scan, indexes)
+    groups: dict[_Name, list[_Share]] = {}
+    for number, part in enumerate(parts):
+        for kind, marks in part.marks.items():
+            groups.setdefault(kind[:2], []).append(_Share(number, kind.type, sorted(marks)))
+            await asyncio.sleep(0)
+    counts = {name: sum(len(share.marks) for share in shares) for name, shares in groups.items()}
+    largest = sorted(groups, key=lambda name: (-counts[name], name))[:max_groups]
+    chosen = [name for name in groups if cause is None or cause_id(*name) == cause]
+    page = _newest([share for name in chosen for share in groups[name]], offset, limit)
+    await asyncio.sleep(0)
+    for name in largest:
+        groups[name].sort(key=_first)
+    examples = {name: _first(groups[name][0]) for name in largest}
+    loaded = await _load(sources, parts, [*page, *examples.values()])
+    # A running replay may just have taken the first message of a group.
+    newest = {
+        name: _newest(groups[name], 0, 1)[0] for name in largest if examples[name] not in loaded
+    }
+    loaded |= await _load(sources, parts, newest.values())
+    return DeadListing(
+        groups=DeadGroups(
+            groups=tuple(
+                _group(name, groups[name], loaded[address])
+                for name, address in (examples | newest).items()
+                if address in loaded
+            ),
+            total=len(groups),
+            messages=sum(counts.values()),
+            warnings=sources.notices,
+            incomplete=sources.incomplete,
+            unsearched=tuple(sources.unlisted.values()),
+        ),
+        messages=tuple(loaded[address] for address in page if address in loaded),
+        total=sum(counts[name] for name in chosen),
+    )
+
+
+async def _parts(scan: MessageScan, indexes: dict[int, DeadIndex] | None) -> list[_Part]:
+    parts: list[_Part] = []
+    marks: dict[Database, Marks] = {}
+    for source in scan.searched:
+        if (
+            indexes is None
+            or not isinstance(source, StoreSource)
+            or not isinstance(store := source.database.store, Browsable)
+            or source.query.ids
+            or source.query.key is not None
+        ):
+            parts.append(await _scanned(scan, source))
+        elif not (database := source.database).down:
+            with scan.sources.tolerating(database):
+                if database not in marks:
+                    marks[database] = await indexes.setdefault(id(store), DeadIndex(store)).read()
+                parts.append(_indexed(store, marks[database], source))
+    return parts
+
+
+def _indexed(store: Browsable, marks: Marks, source: StoreSource) -> _Part:
+    async def load(numbers: Collection[int]) -> list[DeadMessage]:
+        rows = await store.entries_at(list(numbers))
+        return [message_of_row(row) for row in rows if row.state is State.DEAD]
+
+    query = source.query
+    matching = {
+        kind: within
+        for kind in marks
+        if query.route in {None, kind.route}
+        and kind.route not in source.skipped
+        and query.type in {None, kind.type}
+        and (within := _between(marks[kind], query.settled_from, query.settled_before))
+    }
+    return _Part(matching, load, source)
+
+
+async def _scanned(scan: MessageScan, source: MessageSource) -> _Part:
+    async def load(numbers: Collection[int]) -> list[DeadMessage]:
+        return [dead async for dead in source.read({ids[number] for number in numbers})]
+
+    marks: dict[Kind, list[int]] = {}
+    ids: dict[int, str] = {}
+    async for _, dead in scan.read(only=source):
+        mark = (to_micros(dead.dead_at) if dead.dead_at else 0) << SHIFT | _number(dead)
+        marks.setdefault(Kind(dead.route, scan.cause(dead), dead.message.type), []).append(mark)
+        ids[_number(dead)] = dead.message.id
+        if len(ids) % _STEP == 0:
+            await asyncio.sleep(0)
+    return _Part(marks, load, source)
+
+
+def _newest(shares: Sequence[_Share], offset: int, limit: int) -> list[_Address]:
+    parts, end = 1 + max((share.part for share in shares), default=0), offset + limit
+    marks = [mark * parts + share.part for share in shares if end for mark in share.marks[-end:]]
+    marks.sort(reverse=True)
+    return [(mark % parts, mark // parts & SEQ_MASK) for mark in marks[offset:end]]
+
+
+def _first(share: _Share) -> _Address:
+    return share.part, min(map(SEQ_MASK.__and__, share.marks))
+
+
+async def _load(
+    sources: Sources, parts: Sequence[_Part], addresses: Collection[_Address]
+) -> dict[_Address, DeadMessage]:
+    loaded: dict[_Address, DeadMessage] = {}
+    for index, part in enumerate(parts):
+        if numbers := {number for owner, number in addresses if owner == index}:
+            with sources.tolerating(part.source.server):
+                loaded |= {(index, _number(dead)): dead for dead in await part.load(numbers)}
+    return loaded
+
+
+def _group(name: _Name, shares: Sequence[_Share], example: DeadMessage) -> DeadGroup:
+    (route, cause), message = name, example.message
+    ends = (mark for share in shares for mark in (share.marks[0], share.marks[-1]))
+    times = [mark >> SHIFT for mark in ends if mark >> SHIFT]
     return DeadGroup(
         id=cause_id(route, cause),
         cause=cause,
-        consumer=consumer,
-        route=route if consumer is None else None,
-        count=1,
-        first_at=example.dead_at,
-        last_at=example.dead_at,
-        types=(message.type,),
+        consumer=example.consumer,
+        route=route if example.consumer is None else None,
+        count=sum(len(share.marks) for share in shares),
+        first_at=nearest_moment(min(times)) if times else None,
+        last_at=nearest_moment(max(times)) if times else None,
+        types=tuple(sorted(list(dict.fromkeys(share.type for share in shares))[:_MAX_TYPES])),
         example_id=message.id,
         example_key=message.key and message.key[:_MAX_TEXT],
         example_error=first_line(example.error)[:_MAX_TEXT],
     )
 
 
-class _Tally:
-    """A group while it is counted; it keeps no payload."""
-
-    def __init__(self, start: DeadGroup) -> None:
-        self.count = 0
-        self._start = start
-        self._first = self._last = start.first_at
-        self._types: set[str] = set()
-
-    def add(self, dead: DeadMessage) -> None:
-        self.count += 1
-        if (at := dead.dead_at) is not None:
-            self._first, self._last = min(self._first or at, at), max(self._last or at, at)
-        if len(self._types) < MAX_TYPES:
-            self._types.add(dead.message.type)
-
-    def group(self) -> DeadGroup:
-        return replace(
-            self._start,
-            count=self.count,
-            first_at=self._first,
-            last_at=self._last,
-            types=tuple(sorted(self._types)),
-        )
+def _between(marks: Sequence[int], since: datetime | None, until: datetime | None) -> Sequence[int]:
+    if since is None and until is None:
+        return marks
+    first, end = to_micros(since) if since else 1, to_micros(until) if until else 2**63
+    return [mark for mark in marks if first <= mark >> SHIFT < end]
 
 
-async def find_groups(postroom: Postroom, scope: Scope, limit: int) -> DeadGroups:
-    """Read every match once, and return the largest groups."""
-    search = await search_for(postroom, scope, all_groups=True)
-    tallies: dict[tuple[str, str], _Tally] = {}
-    messages = ungrouped = 0
-    async for _, dead in search.scan():
-        messages += 1
-        name = dead.route, cause_of(dead.error)
-        if name not in tallies:
-            if len(tallies) == _MAX_GROUPS:
-                ungrouped += 1
-                continue
-            tallies[name] = _Tally(group_of(*name, dead))
-        tallies[name].add(dead)
-    warnings = list(search.warnings)
-    if ungrouped:
-        message = (
-            f"there are more than {_MAX_GROUPS} causes, so the groups leave out "
-            f"{counted(ungrouped, 'message')}; select a consumer, a type or a shorter time"
-        )
-        warnings.append(Notice(code="too_many_causes", message=message))
-    largest = sorted(tallies, key=lambda name: (-tallies[name].count, name))[:limit]
-    return DeadGroups(
-        groups=tuple(tallies[name].group() for name in largest),
-        total=len(tallies),
-        messages=messages,
-        warnings=tuple(warnings),
-        incomplete=search.incomplete,
-        unsearched=search.unsearched,
-    )
+def _number(dead: DeadMessage) -> int:
+    return dead.entry.seq if dead.entry else dead.position or 0

@@ -1,1 +1,5 @@
 """Tell what happened to one message, and what it waits for."""
+
+from postroom.operations.timeline.build import Timeline
+
+__all__ = ["Timeline"]

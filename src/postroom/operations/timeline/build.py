@@ -6,10 +6,11 @@ from dataclasses import dataclass
 from postroom.app import Postroom
 from postroom.chain import CORRELATION, header_of
 from postroom.consumer import Consumer
-from postroom.errors import MessageNotFound, StoreError
+from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message
 from postroom.operations.notices import Notice, first_line
-from postroom.operations.search import UNSTORABLE, trace_id_of
+from postroom.operations.search import trace_id_of
+from postroom.operations.selection import UNSTORABLE
 from postroom.operations.timeline.evidence import Evidence, collect
 from postroom.operations.timeline.outcomes import ConsumerOutcome, broker_waits, outcomes_of
 from postroom.operations.timeline.steps import TimelineStep, steps_of
@@ -59,7 +60,7 @@ async def build_timeline(
         steps=tuple(steps),
         consumers=tuple(outcomes),
         waits=(*waits, *broker_waits(evidence, outcomes)),
-        warnings=tuple(dict.fromkeys(evidence.databases.warnings)),
+        warnings=tuple(dict.fromkeys(evidence.sources.warnings)),
     )
 
 
@@ -68,12 +69,8 @@ async def _waits(postroom: Postroom, evidence: Evidence) -> list[Wait]:
     for database, row in evidence.rows:
         if consumer_of(row.route) in evidence.handled:
             continue  # a duplicate took effect
-        try:
+        with evidence.sources.tolerating(database):
             waits += await row_waits(postroom, evidence, database, row)
-        except StoreError as error:
-            if database.owner is None:
-                raise
-            evidence.databases.leave_out(database, error)
     return waits
 
 
@@ -84,6 +81,6 @@ def _not_found(evidence: Evidence, given: str, steps: Sequence[TimelineStep]) ->
         reason = f": {first_line(last.error)}" if last.error else ""
         problem += f"; its last record: {last.text}{reason}"
     error = MessageNotFound(problem, ids=[given])
-    for warning in dict.fromkeys(evidence.databases.warnings):  # where it was not looked for
+    for warning in dict.fromkeys(evidence.sources.warnings):  # where it was not looked for
         error.add_note(warning.message)
     return error

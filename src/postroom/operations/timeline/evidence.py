@@ -8,20 +8,18 @@ from postroom.app import Postroom
 from postroom.broker import DeadLetter, DeadLetterLookup, Keeper, QueueStatus
 from postroom.chain import CAUSATION, header_of
 from postroom.consumer import Consumer
-from postroom.errors import BrokerError, ListingUnavailable, printable
+from postroom.errors import BrokerError, printable
 from postroom.message import Entry, Message, State, made_at
 from postroom.operations.groups import (
     by_consumer,
     consumer_of_group,
-    introduce,
-    own_queues,
     published_topic,
 )
-from postroom.operations.notices import Notice, broker_not_listed, broker_unreachable
+from postroom.operations.notices import Notice, broker_unreachable
 from postroom.operations.passive import broker_not_read, can_browse
-from postroom.operations.search import CLOCK_SKEW, newest, row_identity
-from postroom.operations.selection import ALL, known_consumers, quick_stats, spellings
-from postroom.operations.sources import Database, Databases, open_databases
+from postroom.operations.search import CLOCK_SKEW, newest
+from postroom.operations.selection import ALL, known_consumers, quick_stats, row_identity, spellings
+from postroom.operations.sources import Database, Sources
 from postroom.store import (
     AuditRecord,
     Failure,
@@ -45,7 +43,7 @@ class Evidence:
     """The records of one message, before they are interpreted."""
 
     id: str
-    databases: Databases
+    sources: Sources
     stats: Mapping[Database, Stats]
     queues: Mapping[str, Sequence[QueueStatus]]
     """By the name of each broker that could list them; here and in `letters`, `group` is the
@@ -98,28 +96,26 @@ class Evidence:
 
     def named(self, consumer: str) -> Consumer | None:
         """Return the consumer of this name, if the caller gave it."""
-        return next((one for one in self.databases.consumers if one.name == consumer), None)
+        return next((one for one in self.sources.consumers if one.name == consumer), None)
 
     def home(self, consumer: str) -> Database | None:
         """Return the database that has this consumer's inbox, if it is among those searched."""
         known = (one for one, stats in self.stats.items() if consumer in known_consumers(stats))
-        return self.databases.homes.get(consumer) or next(known, None)
+        return self.sources.homes.get(consumer) or next(known, None)
 
 
 async def collect(
     postroom: Postroom, message_id: str, consumers: Sequence[Consumer], *, passive: bool = False
 ) -> Evidence:
     """Look the id up everywhere; an exact match wins over other spellings."""
-    databases = await open_databases(postroom, consumers)
+    sources = await Sources(postroom, consumers).open()
     # Only the outbox table must be readable: a support role may have no other grant.
-    await _rows(databases, message_id)
-    stats = dict(await databases.optional("the relays and consumers", _stats))
-    await databases.check_migrations()
-    introduce(postroom, (one.name for one in consumers))
-    introduce(postroom, (name for one in stats.values() for name in known_consumers(one)))
-    queues = await _queues(postroom, databases.warnings)
+    await _rows(sources, message_id)
+    stats = dict(await sources.optional("the relays and consumers", _stats))
+    await sources.check_migrations()
+    queues = await sources.queues(name for own in stats.values() for name in known_consumers(own))
     named = {broker: by_consumer(postroom, listed) for broker, listed in queues.items()}
-    evidence = Evidence(id=message_id, databases=databases, stats=stats, queues=named)
+    evidence = Evidence(id=message_id, sources=sources, stats=stats, queues=named)
     ids = spellings(message_id)
     if passive:
         await _read_records(evidence, message_id)  # they may rule out a group's dead letters
@@ -131,7 +127,7 @@ async def collect(
         if evidence.found or evidence.failures:
             evidence.id = spelling
             break
-    audit = await databases.optional("the audit log", lambda one: one.audit(limit=_MAX_AUDITED))
+    audit = await sources.optional("the audit log", lambda one: one.audit(limit=_MAX_AUDITED))
     records = dict.fromkeys(one for _, one in reversed(audit))
     evidence.audit = sorted(records, key=lambda one: one.at)
     if evidence.found:
@@ -159,17 +155,17 @@ async def _read_records(evidence: Evidence, message_id: str) -> None:
     async def failures(store: Store) -> Sequence[Failure]:
         return await store.failures(message_id) if isinstance(store, FailureLog) else ()
 
-    databases = evidence.databases
-    evidence.rows = await _rows(databases, message_id)
-    marks = dict(await databases.optional("the inbox", handled))
+    sources = evidence.sources
+    evidence.rows = await _rows(sources, message_id)
+    marks = dict(await sources.optional("the inbox", handled))
     evidence.inboxes = set(marks)
     evidence.handled = {name: at for found in marks.values() for name, at in found.items()}
-    recorded = await databases.optional("the failed attempts", failures)
+    recorded = await sources.optional("the failed attempts", failures)
     evidence.failures = list(dict.fromkeys(one for _, one in recorded))
 
 
-async def _rows(databases: Databases, message_id: str) -> list[tuple[Database, Entry]]:
-    found = await databases.each(lambda one: one.store.find(Query(ids=[message_id]), limit=ALL))
+async def _rows(sources: Sources, message_id: str) -> list[tuple[Database, Entry]]:
+    found = await sources.each(lambda one: one.store.find(Query(ids=[message_id]), limit=ALL))
     rows: dict[object, tuple[Database, Entry]] = {}
     for database, entries in found.items():
         for entry in entries:
@@ -179,37 +175,21 @@ async def _rows(databases: Databases, message_id: str) -> list[tuple[Database, E
 
 async def _read_chain(evidence: Evidence) -> None:
     """Find the rows of the message's cause, and of the messages that it caused."""
-    databases, message, row = evidence.databases, evidence.message, evidence.outbox_row
+    sources, message, row = evidence.sources, evidence.message, evidence.outbox_row
     if message is not None and (cause := header_of(message.headers, CAUSATION)):
-        evidence.cause = [one for _, one in await _rows(databases, printable(cause))]
+        evidence.cause = [one for _, one in await _rows(sources, printable(cause))]
     # No index has the headers, so read only the rows that can be younger than the message.
     start = (row and row.created_at) or made_at(evidence.id)
     query = Query(created_from=None if start is None else start - CLOCK_SKEW)
-    found = await databases.optional(
+    found = await sources.optional(
         "the messages that it caused",
         lambda one: newest(one, query, limit=_MAX_CAUSED + 1, header=(CAUSATION, evidence.id)),
     )
     caused = list({row_identity(one): one for _, one in found}.values())
     if len(caused) > _MAX_CAUSED:
         text = f"only {_MAX_CAUSED} rows of the messages that it caused are shown"
-        databases.warnings.append(Notice(code="truncated", message=text, level="note"))
+        sources.warnings.append(Notice(code="truncated", message=text, level="note"))
     evidence.caused = caused[:_MAX_CAUSED][::-1]
-
-
-async def _queues(postroom: Postroom, warnings: list[Notice]) -> dict[str, Sequence[QueueStatus]]:
-    found: dict[str, Sequence[QueueStatus]] = {}
-    for name, broker in postroom.brokers.items():
-        if not isinstance(broker, Keeper):
-            text = f"queues and dead letters in {broker.name} are not listed; use its own tools"
-            warnings.append(Notice(code="broker_not_listed", message=text, level="note"))
-            continue
-        try:
-            found[name] = [one for one in own_queues(postroom, await broker.queues()) if one.group]
-        except ListingUnavailable as error:
-            warnings.append(broker_not_listed(name, error.reason))
-        except BrokerError as error:
-            warnings.append(broker_unreachable(name, error.reason))
-    return found
 
 
 def _may_be_letter(evidence: Evidence, consumer: str) -> bool:
@@ -229,7 +209,7 @@ async def _letters(
     *,
     passive: bool,
 ) -> list[tuple[str, DeadLetter]]:
-    found, warnings = [], evidence.databases.warnings
+    found, warnings = [], evidence.sources.warnings
     for name, broker in postroom.brokers.items():
         if not isinstance(broker, Keeper):
             continue

@@ -72,7 +72,7 @@ def _subscribers(postroom: Postroom, evidence: Evidence) -> set[str]:
         return set()  # no broker is involved
     topic = evidence.topic
     brokers = postroom.brokers.keys() if route is None else {route.broker}
-    named = evidence.databases.consumers
+    named = evidence.sources.consumers
     queues = (one for broker in brokers for one in evidence.queues.get(broker, ()))
     return {
         *(one.name for one in named if one.broker in brokers and topic in one.topics),

@@ -16,6 +16,7 @@ from postroom.store import Failure, consumer_of, inbox_route
 
 _DONE: Mapping[str, str] = {
     "replay": "replayed",
+    "reprocess": "replayed",
     "retry": "retried",
     "release": "released",
     "discard": "discarded",

@@ -1,20 +1,21 @@
-"""Find out what became of replayed messages, without taking a write lock."""
+"""Watch each message of a controlled replay until it has a result, without taking a write lock."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Literal, Protocol
+from typing import Literal
 
-from postroom.broker import QueueStatus
 from postroom.consumer.backlog import STILL_RUNNING
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
-from postroom.operations.dead.sources import BrokerSource, DeadRef, message_of_row, ref_of
+from postroom.operations.changes.refs import MessageRef, make_ref
+from postroom.operations.changes.track import unsent_rows
+from postroom.operations.dead.sources import BrokerSource, message_of_row
 from postroom.operations.selection import ALL, live_relays, quick_stats, scan_rows
 from postroom.store import InboxLookup, Query, Store, consumer_of
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class ReplayResult:
     """What became of a replayed message."""
 
     kind: Literal["succeeded", "failed", "blocked"]
@@ -22,20 +23,8 @@ class Outcome:
     reason: str = ""
 
 
-_SUCCEEDED = Outcome("succeeded")
+_SUCCEEDED = ReplayResult("succeeded")
 _UNFINISHED = (State.READY, State.HELD, State.WAITING)
-
-
-class Watcher(Protocol):
-    """Watches the replayed messages of one route in one source."""
-
-    async def not_running(self) -> str | None:
-        """Return why no process would take the messages; None if one would, or if it is unknown."""
-        ...
-
-    async def outcomes(self, refs: Sequence[DeadRef]) -> Mapping[DeadRef, Outcome]:
-        """Return the outcomes of those of these replayed messages that have one."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +35,7 @@ class RowWatcher:
     route: str
 
     async def not_running(self) -> str | None:
-        """Check the heartbeats."""
+        """Return why no process would take the messages, going by the heartbeats."""
         relays = (await quick_stats(self.store)).relays
         serving = live_relays(relays, self.route)
         if any(self.route not in one.paused_routes for one in serving):
@@ -57,25 +46,24 @@ class RowWatcher:
             return f"route {self.route} is paused, because its broker cannot be used"
         return f"no relay is running for route {self.route}"
 
-    async def outcomes(self, refs: Sequence[DeadRef]) -> Mapping[DeadRef, Outcome]:
-        """Read the rows."""
-        query = Query(route=self.route, ids=[one.id for one in refs])
-        rows = {one.message.id: one for one in await self.store.find(query, limit=len(refs))}
+    async def outcomes(self, refs: Sequence[MessageRef]) -> Mapping[MessageRef, ReplayResult]:
+        """Return the results of those of these replayed messages that have one."""
+        rows = await unsent_rows(self.store, self.route, [ref.id for ref in refs])
         held = {one.message.key for one in rows.values() if one.state is State.HELD}
         blocked = {key for key in held if key is not None and await self._is_blocked(key)}
         found = {ref: _outcome(rows.get(ref.id), blocked=ref.key in blocked) for ref in refs}
         return {ref: outcome for ref, outcome in found.items() if outcome is not None}
 
-    async def waiting_behind(self, refs: Sequence[DeadRef]) -> list[DeadRef]:
+    async def waiting_behind(self, refs: Sequence[MessageRef]) -> list[MessageRef]:
         """Return the untried messages that the success of these dead ones may unblock."""
-        keys = {ref.key for ref in refs if ref.parked or ref.version is not None} - {None}
+        keys = {ref.key for ref in refs if ref.blocks or ref.version is not None} - {None}
         waiting = []
         for key in keys:
             query = Query(states=_UNFINISHED, route=self.route, key=key)
             async for row in scan_rows(self.store, query):
                 untried = row.state is not State.WAITING and not row.attempts
                 if untried or waits_for_version(row.error or ""):
-                    waiting.append(ref_of(refs[0].source, message_of_row(row), row.seq))
+                    waiting.append(make_ref(refs[0].source, message_of_row(row)))
         return waiting
 
     async def _is_blocked(self, key: str) -> bool:
@@ -85,18 +73,18 @@ class RowWatcher:
         return any(one.blocks and one.error != STILL_RUNNING.error for one in heads)
 
 
-def _outcome(row: Entry | None, *, blocked: bool) -> Outcome | None:
-    if row is None or row.state is State.SENT:
+def _outcome(row: Entry | None, *, blocked: bool) -> ReplayResult | None:
+    if row is None:
         return _SUCCEEDED
     error = row.error or ""
     if error == STILL_RUNNING.error:
         return None
     if row.state is not State.DEAD and waits_for_version(error):
-        return Outcome("blocked", error)
+        return ReplayResult("blocked", error)
     if row.state in {State.DEAD, State.WAITING} or row.attempts:
-        return Outcome("failed", error)
+        return ReplayResult("failed", error)
     if row.state is State.HELD and blocked:
-        return Outcome("blocked", "is held behind a failed message of its key")
+        return ReplayResult("blocked", "is held behind a failed message of its key")
     return None
 
 
@@ -113,29 +101,30 @@ class LetterWatcher:
 
     async def not_running(self) -> str | None:
         """Check the group's consumers while messages wait: Redis may not count an idle one."""
-        waiting = {one.consumers for one in await self._queues() if one.ready}
+        waiting = {one.consumers for one in await self._source.queues() if one.ready}
         return f"consumer {self._source.consumer} is not running" if waiting == {0} else None
 
-    async def outcomes(self, refs: Sequence[DeadRef]) -> Mapping[DeadRef, Outcome]:
+    async def outcomes(self, refs: Sequence[MessageRef]) -> Mapping[MessageRef, ReplayResult]:
         """Look in the dead letters, the queue and the inbox, where a success overrides the rest."""
         taken = self._untouched.intersection(one.position for one in refs)
         self._untouched -= taken
         self._expected -= len(taken)
-        queues = await self._queues()
-        found: dict[DeadRef, Outcome] = {}
+        queues = await self._source.queues()
+        found: dict[MessageRef, ReplayResult] = {}
         if any(one.delayed for one in queues) and not any(one.ready + one.out for one in queues):
-            found = dict.fromkeys(refs, Outcome("failed", "it waits for a retry in the broker"))
+            found = dict.fromkeys(
+                refs, ReplayResult("failed", "it waits for a retry in the broker")
+            )
         # Reading the dead letters is costly, so do it only when their number is unexpected.
         if sum(one.dead for one in queues) != self._expected:
             letters = await self._source.broker.dead_letters(self._source.group, limit=ALL)
             self._expected = len(letters)
             dead = {one.message.id: one for one in letters if one.position not in self._untouched}
-            found |= {r: Outcome("failed", dead[r.id].reason) for r in refs if r.id in dead}
+            found |= {r: ReplayResult("failed", dead[r.id].reason) for r in refs if r.id in dead}
         for ref in refs:
             if self._source.consumer in await self._inbox.handled(ref.id):
                 found[ref] = _SUCCEEDED
         return found
 
-    async def _queues(self) -> Sequence[QueueStatus]:
-        queues = await self._source.broker.queues()
-        return [one for one in queues if one.group == self._source.group]
+
+Watcher = RowWatcher | LetterWatcher

@@ -1,0 +1,119 @@
+"""Step 3 of a change: apply it in batches, and record each in the audit log."""
+
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Protocol, runtime_checkable
+
+from postroom._internal.arguments import check_arguments
+from postroom._internal.clock import nearest_moment
+from postroom.errors import (
+    InvalidOperation,
+    StoreError,
+)
+from postroom.message import State
+from postroom.operations.changes.model import (
+    Action,
+)
+from postroom.operations.changes.order import batches
+from postroom.operations.changes.refs import MessageRef, by_source, make_ref
+from postroom.operations.dead.sources import (
+    BrokerSource,
+    StoreSource,
+)
+from postroom.operations.notices import (
+    Notice,
+    counted,
+)
+from postroom.operations.sources import Sources
+
+
+@runtime_checkable
+class _ReportsOrderRisk(Protocol):
+    def replay_order_risk(self, group: str) -> str | None: ...
+
+
+def checked_actor(actor: str) -> str:
+    """Return the name for the audit log, which must not be empty."""
+    check_arguments(checked_actor, InvalidOperation, actor=actor)
+    if not actor.strip():
+        raise InvalidOperation("actor is empty", fix='name who makes the change, as in "web:alice"')
+    return actor
+
+
+@dataclass(slots=True)
+class Executor:
+    """Applies one action to selected messages, and counts them."""
+
+    sources: Sources
+    action: Action
+    actor: str
+    exact: bool = False
+    """Skip a waiting message whose pin has changed. A message that is dead again always is."""
+    on_batch: Callable[[], object] | None = None
+    changed: int = field(default=0, init=False)
+    attempted: int = field(default=0, init=False)
+
+    async def run(self, refs: Sequence[MessageRef], size: int) -> None:
+        """Change the messages in this order; a consumer's database that fails is left out."""
+        for batch in batches(refs, size, keep_order=self.action == "replay"):
+            for (source, _), part in by_source(batch).items():
+                if isinstance(source, BrokerSource):
+                    await self.change(part)
+                elif not source.database.down:
+                    with self.sources.tolerating(source.database):
+                        await self.change(part)
+
+    async def change(self, refs: Sequence[MessageRef]) -> int:
+        """Change messages of one source and route, with one audit record; return how many."""
+        if isinstance(source := refs[0].source, StoreSource):
+            count = await self._change_rows(source, refs)
+        else:
+            count = await self._change_letters(source, refs)
+        self.changed += count
+        self.attempted += len(refs)
+        if self.on_batch is not None:
+            self.on_batch()
+        return count
+
+    async def _change_rows(self, source: StoreSource, refs: Sequence[MessageRef]) -> int:
+        action, query = self.action, replace(source.query, route=refs[0].route)
+        before = nearest_moment(max(ref.time or 0 for ref in refs) + 1)
+        timed = all(ref.time is not None for ref in refs)
+        if refs[0].state is State.DEAD:
+            query = replace(query, settled_before=before) if timed else query
+        elif self.exact:
+            # No query can tell a waiting row from its next failure, so read them just before.
+            rows = source.read([ref.id for ref in refs])
+            current = {make_ref(source, row).pin(action) async for row in rows}
+            if not (refs := [ref for ref in refs if ref.pin(action) in current]):
+                return 0
+            states = tuple(dict.fromkeys(ref.state for ref in refs))
+            due_before = before if timed and action == "retry" else None
+            query = replace(query, states=states, due_before=due_before)
+        desk = self.sources.desk(source.database, self.actor)
+        methods = {"replay": desk.replay, "retry": desk.replay, "release": desk.release}
+        query = replace(query, ids=[ref.id for ref in refs])
+        return await methods.get(action, desk.discard)(query, limit=len(refs))
+
+    async def _change_letters(self, source: BrokerSource, refs: Sequence[MessageRef]) -> int:
+        broker, sources, replay = source.broker, self.sources, self.action == "replay"
+        method = broker.replay_dead if replay else broker.discard_dead
+        count = await method(source.group, [ref.position for ref in refs], limit=len(refs))
+        if (
+            replay
+            and count
+            and isinstance(broker, _ReportsOrderRisk)
+            and (risk := broker.replay_order_risk(source.group))
+        ):
+            sources.warnings.append(Notice(code="replay_unlocked", message=risk))
+        ids = [ref.id for ref in refs]
+        detail = {"broker": source.server, "consumer": source.consumer, "ids": ids}
+        try:
+            await sources.desk(sources.main, self.actor).record(
+                self.action, detail=json.dumps(detail, ensure_ascii=False), count=count
+            )
+        except StoreError as error:  # only a warning, because the change cannot be undone
+            text = f"the {self.action} of {counted(count, 'dead letter')} was not audited: {error}"
+            sources.warnings.append(Notice(code="not_audited", message=text))
+        return count

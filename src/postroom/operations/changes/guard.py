@@ -1,0 +1,149 @@
+"""Step 2 of a change: refuse what could repeat an effect or delete too much; warn about order."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+from postroom._internal.clock import span
+from postroom.app import Postroom
+from postroom.consumer import Consumer
+from postroom.errors import DuplicateRisk, InvalidOperation
+from postroom.operations.changes.order import overtaken
+from postroom.operations.changes.refs import MessageRef
+from postroom.operations.dead.scan import Scope
+from postroom.operations.dead.sources import BrokerSource
+from postroom.operations.notices import Notice, counted
+from postroom.operations.selection import Selection, scan_rows
+from postroom.store import Query, Store, consumer_of
+
+_NAMED_CAUSES = 5
+_AUDIT_RECORDS = 1000
+
+
+def enforce(risk: str | None, *, allow_duplicates: bool) -> list[Notice]:
+    """Raise DuplicateRisk for a risk or, if it is allowed, return it as a warning."""
+    if risk is None:
+        return []
+    if not allow_duplicates:
+        raise DuplicateRisk(risk, fix="pass allow_duplicates=True to accept that")
+    return [Notice(code="duplicate_risk", message=risk)]
+
+
+def require_filter(selection: Selection) -> None:
+    """Refuse a selection that would discard all waiting messages."""
+    filters = (selection.ids, selection.type, selection.key, selection.route)
+    if selection.consumer is None and not any(filters):
+        raise InvalidOperation(
+            "the selection would discard all waiting messages",
+            fix="set ids, consumer, type, key or route",
+        )
+
+
+def require_owner(scope: Scope, consumers: Sequence[Consumer]) -> None:
+    """Refuse a discard with `consumers` in place of a filter: they only add databases."""
+    given = scope.selection
+    if consumers and not (scope.causes or given.ids or given.consumer or given.route):
+        raise InvalidOperation(
+            "naming a consumer's object adds its database, but would also delete the dead "
+            "messages of every other consumer and route",
+            fix=f"select the consumer too: --from {consumers[0].name}, or "
+            "Selection(consumer=...) in Python",
+        )
+
+
+def require_bounds(selection: Selection) -> None:
+    """Refuse to send or handle the whole history again."""
+    if not selection.ids and selection.since is None:
+        raise InvalidOperation("the selection covers the whole history", fix="set ids or since")
+
+
+def replay_risk(postroom: Postroom, refs: Iterable[MessageRef]) -> str | None:
+    """Return why a replay of dead messages could repeat an effect.
+
+    A consumer's dead rows are exempt, because it never handled them.
+    """
+    retention = postroom.settings.retention.inbox
+    cutoff = datetime.now(UTC) - retention
+    old = sum(
+        ref.since < cutoff
+        for ref in refs
+        if isinstance(ref.source, BrokerSource) or consumer_of(ref.route) is None
+    )
+    if not old:
+        return None
+    return (
+        f"{counted(old, 'message')} older than {span(retention)} (retention.inbox): a consumer "
+        "that handled a duplicate may have pruned its id, and would repeat the effect"
+    )
+
+
+async def resend_risk(postroom: Postroom, queries: Sequence[Query]) -> str | None:
+    """Return why publishing these sent messages again could repeat an effect."""
+    retention = postroom.settings.retention.inbox
+    cutoff = datetime.now(UTC) - retention
+    for query in queries:
+        old = replace(query, settled_before=min(cutoff, query.settled_before or cutoff))
+        if await postroom.desk.replay(old, limit=1, dry_run=True):
+            return (
+                f"some messages were sent more than {span(retention)} ago (retention.inbox): "
+                "consumers may have pruned their ids, and would repeat the effects"
+            )
+    if (message_id := await _replayed_and_old(postroom.store, queries, cutoff)) is not None:
+        return (
+            f"message {message_id} is older than {span(retention)} (retention.inbox) and may have "
+            "been replayed before: consumers may have pruned its id, and would repeat the effect"
+        )
+    return None
+
+
+async def _replayed_and_old(store: Store, queries: Sequence[Query], cutoff: datetime) -> str | None:
+    """Return the id of a message that may have been sent for the first time before the cutoff.
+
+    A replay renews the time of sending, but the dropped duplicate does not renew the inbox id.
+    """
+    records = await store.audit(limit=_AUDIT_RECORDS)
+    replays = [record.at for record in records if record.action == "replay"]
+    if len(records) == _AUDIT_RECORDS:
+        replays.append(records[-1].at)  # older records may be replays
+    if not replays:
+        return None
+    due_before = min(cutoff, max(replays))
+    for query in queries:
+        old = replace(query, created_before=min(due_before, query.created_before or due_before))
+        async for entry in scan_rows(store, old):
+            if entry.message.deliver_at is None or entry.message.deliver_at < due_before:
+                return entry.message.id
+    return None
+
+
+def prune_risk(*, sent: timedelta, inbox: timedelta | None) -> str | None:
+    """Return why pruning at these ages would let a replay repeat an effect."""
+    if inbox is None or inbox >= sent:
+        return None
+    return (
+        f"inbox ids would be pruned after {span(inbox)}, but sent messages are kept for "
+        f"{span(sent)}: replayed, they would take effect twice"
+    )
+
+
+def order_warnings(
+    refs: Sequence[MessageRef], other_causes: Mapping[MessageRef, str]
+) -> Iterator[Notice]:
+    """Warn if a replay may break the order of a key."""
+    # Successors that were handled leave no row to check.
+    if keys := [ref.key for ref in refs if ref.key is not None and not ref.blocks]:
+        others = " (and others)" if len(set(keys)) > 1 else ""
+        message = (
+            f"the key {keys[0][:100]!r}{others} was released or never parked: if later messages "
+            "of that key were delivered meanwhile, they have overtaken the dead one, and the "
+            "replay is out of order"
+        )
+        yield Notice(code="out_of_order", message=message)
+    if earlier := overtaken(refs, list(other_causes)):
+        causes = sorted({other_causes[ref] for ref in earlier})
+        named = ", ".join(causes[:_NAMED_CAUSES]) + (", ..." if causes[_NAMED_CAUSES:] else "")
+        message = (
+            f"the replay would overtake {counted(len(earlier), 'earlier dead message')} of the "
+            f"same keys with another cause ({named})"
+        )
+        yield Notice(code="overtakes_dead", message=message)

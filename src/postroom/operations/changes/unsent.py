@@ -1,0 +1,120 @@
+"""Plan a change of dead or waiting messages."""
+
+from collections import Counter
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from itertools import takewhile
+
+from postroom.message import Message, State
+from postroom.operations.changes.execute import Executor
+from postroom.operations.changes.forecast import Replayed
+from postroom.operations.changes.guard import order_warnings, replay_risk
+from postroom.operations.changes.model import Action, ReplayProgress
+from postroom.operations.changes.order import MAX_BATCH, in_action_order, in_key_order
+from postroom.operations.changes.pacing import ControlledReplay, ReplayControl
+from postroom.operations.changes.refs import MessageRef, make_ref
+from postroom.operations.changes.select import open_scan, select
+from postroom.operations.dead.scan import MessageScan, Scope
+from postroom.operations.dead.sources import BrokerSource, MessageSource, StoreSource
+from postroom.operations.notices import (
+    Notice,
+    counted,
+)
+from postroom.operations.selection import Selection, count_rows, query_of, with_spellings
+from postroom.operations.sources import Sources
+
+_SAMPLED_HEADS = 500
+
+
+async def plan_unsent(
+    sources: Sources,
+    limit: int,
+    *,
+    action: Action,
+    scope: Scope,
+    control: ReplayControl | None = None,
+) -> "UnsentPlan":
+    """Select the messages, and add what an operator should know to the warnings."""
+    scan = await open_scan(sources, action, scope)
+    selected = await select(scan, limit)
+    refs, pacer = selected.refs[:limit], None
+    if action == "replay":
+        sources.warnings += order_warnings(refs, selected.other_causes)
+    elif action == "retry":
+        query = query_of(with_spellings(scope.selection), State.DEAD)
+        if dead := sum((await sources.each(lambda home: count_rows(home.store, query))).values()):
+            message = f"a retry leaves out {counted(dead, 'dead message')}"
+            sources.warnings.append(Notice(code="dead_skipped", message=message, level="note"))
+    elif action == "release" and not refs:
+        sources.warnings.append(await _why_not_parked(sources, scope.selection))
+    if control is not None:
+        pacer = await ControlledReplay.prepare(sources, refs, control)
+    # They replace letters that the broker cannot replay, which would otherwise use up a limit.
+    spare = takewhile(lambda ref: isinstance(ref.source, BrokerSource), selected.refs[limit:])
+    return UnsentPlan(sources, len(refs), action, scan, refs, list(spare), pacer)
+
+
+async def _why_not_parked(sources: Sources, selection: Selection) -> Notice:
+    query = query_of(selection, State.WAITING)
+    waiting = await sources.each(lambda home: home.store.find(query, limit=_SAMPLED_HEADS))
+    if any(row.blocks and row.message.key for rows in waiting.values() for row in rows):
+        return Notice(code="head_waiting", message="a head is waiting for a retry", level="note")
+    return Notice(code="not_parked", message="no such key is parked", level="note")
+
+
+@dataclass(slots=True)
+class UnsentPlan:
+    """A `Plan` for a list of messages."""
+
+    sources: Sources
+    count: int
+    action: Action
+    scan: MessageScan
+    refs: list[MessageRef]
+    spare: list[MessageRef]
+    pacer: ControlledReplay | None
+    progress: ReplayProgress | None = None
+
+    async def refresh(self) -> None:
+        """Read dead rows again: one that has died again since must not be overtaken."""
+        if self.action == "replay":
+            self.refs = in_key_order([ref async for ref, _ in self._current()])
+
+    async def risk(self) -> str | None:
+        """Check the age of the messages of a replay."""
+        return replay_risk(self.sources.postroom, self.refs) if self.action == "replay" else None
+
+    async def run(self, actor: str) -> int:
+        """Change the messages, at the pace of the replay's control if it has one."""
+        executor = Executor(self.sources, self.action, actor)
+        if self.pacer is not None:
+            self.progress = await self.pacer.run(self.refs, executor)
+            return executor.changed
+        await executor.run(in_action_order(self.action, self.refs), MAX_BATCH)
+        spare = self.spare if self.action == "replay" and not self.sources.incomplete else []
+        while more := spare[: len(self.refs) - executor.changed]:
+            if replay_risk(self.sources.postroom, more) and not await self.risk():
+                break
+            await executor.run(more, MAX_BATCH)
+            spare = spare[len(more) :]
+        return executor.changed
+
+    async def replayed(self) -> AsyncIterator[Replayed]:
+        """Yield the messages of a replay."""
+        if self.action == "replay":
+            async for ref, message in self._current():
+                yield Replayed(ref.route, message, parked=ref.blocks)
+
+    async def _current(self) -> AsyncIterator[tuple[MessageRef, Message]]:
+        """Yield the selected messages that still match, as they are now."""
+        wanted, index = Counter(map(_identity, self.refs)), 0
+        async for source, dead in self.scan.read():
+            ref = make_ref(source, dead, index := index + 1)
+            if wanted[identity := _identity(ref)]:
+                wanted[identity] -= 1
+                yield ref, dead.message
+
+
+def _identity(ref: MessageRef) -> tuple[MessageSource, str, str | int]:
+    """A replay gives a row a new seq, and dead letters can share an id."""
+    return ref.source, ref.route, ref.id if isinstance(ref.source, StoreSource) else ref.position
