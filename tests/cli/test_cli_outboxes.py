@@ -110,7 +110,7 @@ def test_init_writes_no_file_for_outboxes_from_the_environment(empty_shop):
     assert not {"postroom.toml", "postroom.db"} & {one.name for one in empty_shop.path.iterdir()}
 
 
-@pytest.mark.parametrize("command", ["dead list", "held list", "audit", "schema", "retry --yes"])
+@pytest.mark.parametrize("command", ["schema"])
 def test_a_command_for_one_outbox_needs_the_option(tenants, command):
     ended = tenants.cli(*command.split())
 

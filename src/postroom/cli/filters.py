@@ -33,6 +33,7 @@ Causes = Annotated[
     list[str] | None,
     typer.Option("--cause", metavar="ID", help="Only this group of `dead groups`; repeatable."),
 ]
+NAME_CONSUMER = "--consumer MODULE:CONSUMER adds a consumer's own database"
 NamedConsumers = Annotated[
     list[str] | None,
     typer.Option(

@@ -9,9 +9,10 @@ from typer.core import TyperGroup
 
 from postroom._internal.redact import redacted
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
+from postroom.cli.filters import NAME_CONSUMER
 from postroom.cli.output import eprint
 from postroom.cli.runtime import GlobalOptions
-from postroom.errors import OperationError, PostroomError, StoreUnavailable
+from postroom.errors import ConsumerNotFound, OperationError, PostroomError, StoreUnavailable
 from postroom.operations.status.checks import fix_for
 
 _WITH_VALUE = ("--config", "--outbox")
@@ -85,6 +86,8 @@ def _describe(error: Exception) -> tuple[Exit, str, str]:
     match error:
         case CommandFailed():
             return error.code, error.reason, error.fix
+        case ConsumerNotFound():
+            return Exit.NOT_FOUND, error.problem, f"{NAME_CONSUMER}; {error.fix}"
         case OperationError():
             return exit_code_for(error), error.problem, error.fix
         case PostroomError():

@@ -83,7 +83,7 @@ def options(
     ] = None,
     outbox: Annotated[
         str | None,
-        typer.Option("--outbox", metavar="NAME", help="Work on only this one of many outboxes."),
+        typer.Option("--outbox", metavar="NAME", help="Work on one of many outboxes; '*' for all."),
     ] = None,
     debug: Annotated[bool, typer.Option("--debug", help="Show the traceback of an error.")] = False,
     show_version: Annotated[  # noqa: ARG001 - its callback acts
@@ -92,5 +92,8 @@ def options(
     ] = False,
 ) -> None:
     """Take the options of all commands, before or after the command's name."""
-    context.obj = replace(global_options(context), config=config, outbox=outbox, debug=debug)
-    context.with_resource(suggesting_outbox(outbox))
+    name = None if outbox == "*" else outbox
+    context.obj = replace(
+        global_options(context), config=config, outbox=name, all_outboxes=outbox == "*", debug=debug
+    )
+    context.with_resource(suggesting_outbox(name))

@@ -36,7 +36,10 @@ async def settings_of_one(settings: Settings, name: str | None) -> Settings:
 async def _without_name(settings: Settings) -> Settings:
     if not settings.store_is_implicit:
         own = settings.outbox_name or DEFAULT_OUTBOX
-        eprint(f"note: using only outbox {own}, the one in `store`; --outbox NAME chooses another")
+        eprint(
+            f"note: using only outbox {own}, the one in `store`; "
+            "--outbox NAME chooses another, and --outbox '*' all, where a command can"
+        )
         return settings.for_outbox(own)
     names = set(settings.by_outbox)
     with suppress(SettingsError):  # the missing option is the error to report

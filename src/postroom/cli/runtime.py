@@ -63,6 +63,7 @@ class GlobalOptions:
 
     config: Path | None = None
     outbox: str | None = None
+    all_outboxes: bool = False
     debug: bool = False
     given: Settings | None = None
     """The settings of a framework that runs the command line, in place of a file."""

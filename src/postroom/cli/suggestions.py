@@ -9,6 +9,7 @@ from postroom.cli.runtime import global_options
 from postroom.operations import Repair
 from postroom.route import DEFAULT_BROKER
 
+_CHANGES = {"replay_dead", "retry_waiting", "release"}
 _COMMANDS = {
     "replay_dead": ("dead", "replay"),
     "retry_waiting": ("retry",),
@@ -31,7 +32,8 @@ def command_line(
     chosen, arguments = global_options(context), list(arguments)
     config = None if chosen.config is None else str(chosen.config)
     words = [*shlex.split(chosen.program), *_option("--config", config)]
-    words += [*_option("--outbox", chosen.outbox if same_outbox else None), *command]
+    outbox = "*" if chosen.all_outboxes else chosen.outbox
+    words += [*_option("--outbox", outbox if same_outbox else None), *command]
     words += [word for name, value in options for word in _option(name, value)]
     words += ["--"] if any(one.startswith("-") for one in arguments) else []
     return " ".join(map(_quoted, [*words, *arguments]))
@@ -46,7 +48,7 @@ def repair_line(context: typer.Context, repair: Repair, paths: Mapping[str, str]
         group = f"{repair.broker}:{group}"
     ids = [] if repair.message_id is None else [repair.message_id]
     options = [("--from", group), ("--route", repair.route)]
-    if repair.action == "replay_dead" and (path := paths.get(repair.database_of or "")):
+    if repair.action in _CHANGES and (path := paths.get(repair.database_of or "")):
         # Unlike a URL, this needs no password.
         return command_line(context, command, ids, [*options, ("--consumer", path)])
     line = command_line(context, command, ids, options, same_outbox=repair.database_of is None)

@@ -50,16 +50,28 @@ class Operations:
             await change.apply(actor="web:alice")
     """
 
-    def __init__(self, postroom: Postroom, *, passive: bool = False) -> None:
+    def __init__(
+        self,
+        postroom: Postroom,
+        *,
+        passive: bool = False,
+        groups: Callable[[str], bool] | None = None,
+    ) -> None:
         """Use the store, brokers, settings and observers of `postroom`.
 
         With `passive`, no query writes to a database or broker, not even a probe. Dead letters
         that a broker can only read by taking and returning them are left out, with the warning
         `broker_not_read`. Changes are never passive.
+
+        `groups` tells, by its name, whether a group's dead letters are listed and changed. A loop
+        over many outboxes needs it, to take a group that they share only once.
         """
-        check_arguments(Operations.__init__, InvalidOperation, postroom=postroom, passive=passive)
+        check_arguments(
+            Operations.__init__, InvalidOperation, postroom=postroom, passive=passive, groups=groups
+        )
         self._postroom = postroom
         self._passive = passive
+        self._groups = groups
         self._probed: list[Consumer] = []
         """The consumers whose `begin` is known to use the database of their store."""
 
@@ -211,7 +223,9 @@ class Operations:
         return _complete(await Lists(self._postroom, consumers).audit(limit=limit))
 
     async def _sources(self, consumers: Sequence[Consumer]) -> Sources:
-        return await Sources(self._postroom, consumers, passive=self._passive).open()
+        return await Sources(
+            self._postroom, consumers, passive=self._passive, groups=self._groups
+        ).open()
 
     # Changes of exactly the previewed messages
 
@@ -406,7 +420,9 @@ class Operations:
         allow_duplicates: bool = False,
     ) -> Change:
         async def make_plan(count: int) -> Plan:
-            return await plan(await Sources(self._postroom, consumers).open(), count)
+            return await plan(
+                await Sources(self._postroom, consumers, groups=self._groups).open(), count
+            )
 
         _check_consumers(consumers)
         return Change(

@@ -60,14 +60,20 @@ class Sources:
     """Only a failure of the configured database is raised; any other adds to `warnings`."""
 
     def __init__(
-        self, postroom: Postroom, consumers: Sequence[Consumer] = (), *, passive: bool = False
+        self,
+        postroom: Postroom,
+        consumers: Sequence[Consumer] = (),
+        *,
+        passive: bool = False,
+        groups: Callable[[str], bool] | None = None,
     ) -> None:
-        """Assign the consumers to their databases; `open` opens those."""
+        """Assign the consumers to their databases; `groups` tells which groups to read."""
         check_arguments(Sources.__init__, InvalidOperation, consumers=consumers)
         self.postroom = postroom
         self.consumers = [consumer.within(postroom.routes) for consumer in consumers]
         self.passive = passive
         """Whether a query must not write, not even to take and return a dead letter."""
+        self._is_own = groups or bool
         self.main = Database(postroom.store)
         self.databases = [self.main]
         self.homes: dict[str, Database] = {}
@@ -180,7 +186,9 @@ class Sources:
             with self.tolerating(name):
                 try:
                     listed = own_queues(postroom, await driver.queues())
-                    queues[name] = [queue for queue in listed if queue.group]
+                    queues[name] = [
+                        queue for queue in listed if queue.group and self._is_own(queue.group)
+                    ]
                 except ListingUnavailable as error:
                     self.warnings.append(broker_not_listed(name, error.reason))
                     self.unlisted[name] = driver.name

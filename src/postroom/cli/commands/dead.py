@@ -8,9 +8,10 @@ from typing import Annotated, Any
 
 import typer
 
-from postroom.cli.confirmation import Dialog
+from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for, suggesting
 from postroom.cli.filters import (
+    NAME_CONSUMER,
     Causes,
     ChangeLimit,
     DeadIds,
@@ -24,7 +25,7 @@ from postroom.cli.filters import (
     parse_rate,
     parse_selection,
 )
-from postroom.cli.loader import Consumers, load_consumers
+from postroom.cli.loader import Consumers
 from postroom.cli.output import (
     echo,
     entry_document,
@@ -34,17 +35,22 @@ from postroom.cli.output import (
     place_of,
     print_fields,
     print_json,
-    print_notices,
     print_table,
 )
-from postroom.cli.runtime import DryRun, Json, Yes, examples, global_options, opened, run
-from postroom.cli.views.dead_groups import group_document, print_groups, print_next_commands
+from postroom.cli.runtime import DryRun, Json, Yes, examples, global_options
+from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
+from postroom.cli.views.dead_groups import (
+    group_document,
+    merged,
+    outbox_counts,
+    print_groups,
+    print_next_commands,
+)
 from postroom.cli.views.replay import ProgressPrinter, after_error
 from postroom.errors import (
     AmbiguousPosition,
     BrokerError,
     CauseNotFound,
-    ConsumerNotFound,
     DuplicateRisk,
     InboxUnknown,
     MessageNotFound,
@@ -53,14 +59,13 @@ from postroom.errors import (
 )
 from postroom.operations import (
     Change,
-    DeadGroups,
     DeadMessage,
     DeadMessages,
     Operations,
     ReplayControl,
     Selection,
 )
-from postroom.operations.members import for_outbox
+from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import broker_title, first_line
 from postroom.operations.selection import ALL
 
@@ -70,7 +75,6 @@ app = typer.Typer(
 )
 
 _BROKER_POSITION = "postroom-broker-position"
-_NAME_CONSUMER = "--consumer MODULE:CONSUMER adds a consumer's own database"
 _HINTS = {
     "inbox_not_found": "or name it with --consumer MODULE:CONSUMER",
     "overtakes_dead": "to keep the order, add each with --cause",
@@ -110,20 +114,20 @@ def list_dead(  # noqa: PLR0913 - its parameters are its options
     selection = parse_selection(
         consumer=group, type_name=type_name, key=key, route=route, since=since
     )
-    dead = _find(context, selection, limit, causes, paths)
-    found = [_document(one, inbox=group is not None) for one in dead.messages]
-    if as_json:
-        print_json({"count": len(found), "total": dead.total, "messages": found})
-    elif not found:
-        echo(_none_found(group, dead.unsearched))
-        if group is None:
-            eprint("a consumer's dead letters in a broker are listed with --from GROUP")
-    else:
-        _print_list(found)
-        if len(found) < dead.total:
-            eprint(f"the first {len(found)} of {dead.total}; more with --limit")
-    if dead.incomplete:
-        raise typer.Exit(int(Exit.UNREACHABLE))
+
+    def show(messages: Sequence[dict[str, Any]], total: int, unsearched: Sequence[str]) -> None:
+        if as_json:
+            print_json({"count": len(messages), "total": total, "messages": messages})
+        elif not messages:
+            echo(_none_found(group, unsearched))
+            if group is None:
+                eprint("a consumer's dead letters in a broker are listed with --from GROUP")
+        else:
+            _print_list(messages)
+            if len(messages) < total:
+                eprint(f"the first {len(messages)} of {total}; more with --limit")
+
+    _find(context, selection, show, limit=limit, causes=causes, paths=paths)
 
 
 @app.command(
@@ -152,32 +156,34 @@ def list_groups(  # noqa: PLR0913 - one parameter per option
         consumer=group, type_name=type_name, key=key, route=route, since=since
     )
     paths = [*(arguments or ()), *(paths or ())]
-    consumers = load_consumers(paths)
 
-    async def work() -> DeadGroups:
-        async with opened(context) as postroom:
-            with _from_option(context, selection) as (selected, broker):
-                return await Operations(postroom).dead_groups(
-                    selected, broker=broker, limit=limit, consumers=for_outbox(postroom, consumers)
-                )
+    async def command(targets: Targets) -> None:
+        results = await targets.each(
+            lambda target: target.operations.dead_groups(
+                selected,
+                broker=broker,
+                limit=ALL if targets.many else limit,
+                consumers=target.consumers,
+            )
+        )
+        targets.print_notices({name: results[name].warnings for name in results}, _HINTS)
+        dead, outboxes = merged(results, limit), outbox_counts(results)
+        if as_json:
+            groups = [group_document(shown, outboxes.get(shown.id)) for shown in dead.groups]
+            counts = {"count": len(groups), "total": dead.total, "messages": dead.messages}
+            print_json({**counts, "groups": groups})
+        elif not dead.groups:
+            echo(_none_found(group, dead.unsearched))
+            if not paths:
+                eprint(NAME_CONSUMER)
+        else:
+            print_groups(dead, outboxes)
+            given = {"--from": group, "--type": type_name, "--key": key, "--since": since}
+            named = [("--consumer", path) for path in paths]
+            print_next_commands(context, dead.groups[0], [*given.items(), *named])
 
-    found = run(work())
-    print_notices(found.warnings, _HINTS)
-    if as_json:
-        groups = [group_document(one) for one in found.groups]
-        counts = {"count": len(groups), "total": found.total, "messages": found.messages}
-        print_json({**counts, "groups": groups})
-    elif not found.groups:
-        echo(_none_found(group, found.unsearched))
-        if not paths:
-            eprint(_NAME_CONSUMER)
-    else:
-        print_groups(found)
-        given = {"--from": group, "--type": type_name, "--key": key, "--since": since}
-        named = [("--consumer", one) for one in paths]
-        print_next_commands(context, found.groups[0], [*given.items(), *named])
-    if found.incomplete:
-        raise typer.Exit(int(Exit.UNREACHABLE))
+    with _from_option(context, selection) as (selected, broker):
+        run_on_targets(context, paths, command)
 
 
 @app.command(
@@ -196,18 +202,23 @@ def show_dead(
     as_json: Json = False,
 ) -> None:
     """Show one dead message with its payload, its error and the handler's traceback."""
-    dead = _find(context, parse_selection([message_id], consumer=group), ALL, None, paths)
-    if not dead.messages:
-        raise CommandFailed(Exit.NOT_FOUND, f"{message_id} is no longer dead")
-    first, *others = (_document(one, inbox=group is not None) for one in dead.messages)
-    if as_json:
-        print_json(first)
-    else:
-        print_fields(first)
-    if others:
-        eprint(
-            f"also dead: {', '.join(each['where'] for each in others)}; --from shows one of them"
-        )
+
+    def show(messages: Sequence[dict[str, Any]], *_: object) -> None:
+        if not messages:
+            raise CommandFailed(Exit.NOT_FOUND, f"{message_id} is no longer dead")
+        (print_json if as_json else print_fields)(messages[0])
+        if others := ", ".join(message["where"] for message in messages[1:]):
+            eprint(f"also dead: {others}; --from shows one of them")
+        raise typer.Exit  # it was found, so what could not be searched is only a warning
+
+    _find(
+        context,
+        parse_selection([message_id], consumer=group),
+        show,
+        limit=ALL,
+        causes=None,
+        paths=paths,
+    )
 
 
 @app.command(
@@ -274,6 +285,7 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         hints=_HINTS,
         forecasts=True,
         dry_run=dry_run,
+        limit=limit,
         yes=yes,
         as_json=as_json,
     )
@@ -288,15 +300,9 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         )
         if timeout is not None:
             control = replace(control, timeout=parse_duration(timeout, "--timeout"))
-    change = partial(
-        Operations.replay_dead,
-        limit=limit,
-        allow_duplicates=force or dry_run,
-        causes=causes or None,
-        control=control,
-    )
+    change = partial(Operations.replay_dead, allow_duplicates=force or dry_run, control=control)
     try:
-        _change(context, selection, dialog, change, paths)
+        _change(context, selection, dialog, change, causes=causes, paths=paths)
     except (StoreError, BrokerError) as error:
         if printer.last is None:
             raise
@@ -347,36 +353,48 @@ def discard(  # noqa: PLR0913 - its parameters are its options
         outcome="deleted",
         hints=_HINTS,
         dry_run=dry_run,
+        limit=limit,
         yes=yes,
         as_json=as_json,
     )
-    change = partial(Operations.discard_dead, limit=limit, causes=causes or None)
-    _change(context, selection, dialog, change, paths)
+    _change(context, selection, dialog, Operations.discard_dead, causes=causes, paths=paths)
 
 
 def _find(
     context: typer.Context,
     selection: Selection,
+    show: Callable[[Sequence[dict[str, Any]], int, Sequence[str]], None],
+    *,
     limit: int,
     causes: Sequence[str] | None,
     paths: Sequence[str] | None,
-) -> DeadMessages:
-    consumers = load_consumers(paths)
+) -> None:
+    """Call `show` with the oldest matches, the number of all, and the unsearched drivers."""
 
-    async def work() -> DeadMessages:
-        async with opened(context) as postroom:
-            with _from_option(context, selection) as (selected, broker):
-                return await Operations(postroom).dead_letters(
-                    selected,
-                    broker=broker,
-                    limit=limit,
-                    causes=causes or None,
-                    consumers=for_outbox(postroom, consumers),
-                )
+    async def read(target: Target) -> DeadMessages:
+        return await target.operations.dead_letters(
+            target.selection,
+            broker=broker,
+            limit=limit,
+            causes=target.causes,
+            consumers=target.consumers,
+        )
 
-    dead = run(work())
-    print_notices(dead.warnings, _HINTS)
-    return dead
+    async def command(targets: Targets) -> None:
+        results = await targets.each(read, selected, causes)
+        targets.print_notices({name: results[name].warnings for name in results}, _HINTS)
+        messages = [
+            outbox_field(name) | _document(dead, inbox=selection.consumer is not None)
+            for name, result in results.items()
+            for dead in result.messages
+        ]
+        if targets.many:
+            messages.sort(key=lambda message: message["settled_at"] or NEVER)
+        unsearched = {driver for result in results.values() for driver in result.unsearched}
+        show(messages[:limit], sum(result.total for result in results.values()), sorted(unsearched))
+
+    with _from_option(context, selection) as (selected, broker):
+        run_on_targets(context, paths, command)
 
 
 def _change(
@@ -384,17 +402,15 @@ def _change(
     selection: Selection,
     dialog: Dialog,
     change: Callable[..., Change],
+    *,
+    causes: Sequence[str] | None,
     paths: Sequence[str] | None,
 ) -> None:
-    consumers = load_consumers(paths)
+    def make(target: Target) -> Callable[..., Change]:
+        return partial(change, target.operations, broker=broker, causes=target.causes)
 
-    async def work() -> None:
-        async with opened(context) as postroom:
-            with _from_option(context, selection) as (selected, broker):
-                operations, own = Operations(postroom), for_outbox(postroom, consumers)
-                await dialog.run(change(operations, selected, broker=broker, consumers=own))
-
-    run(work())
+    with _from_option(context, selection) as (selected, broker):
+        dialog.run(context, paths, make, selected, causes)
 
 
 @contextmanager
@@ -410,17 +426,13 @@ def _from_option(
         if group is None
         else f"`postroom dead list --from {group}` lists them",
         DuplicateRisk: "`postroom dead list` shows them; --force replays them anyway",
-        CauseNotFound: f"`postroom dead groups` lists the causes; {_NAME_CONSUMER}",
+        CauseNotFound: f"`postroom dead groups` lists the causes; {NAME_CONSUMER}",
         InboxUnknown: "name it with --consumer MODULE:CONSUMER, or replay without --canary, "
         "--rate, --max-failures and --timeout",
     }
     try:
         with suggesting(fixes):
             yield (replace(selection, consumer=consumer), broker) if named else (selection, None)
-    except ConsumerNotFound as error:
-        raise CommandFailed(
-            Exit.NOT_FOUND, error.problem, fix=f"{_NAME_CONSUMER}; {error.fix}"
-        ) from error
     except AmbiguousPosition as error:
         options = " or ".join(f"--from {name}:{group}" for name in error.brokers)
         raise CommandFailed(
@@ -456,6 +468,7 @@ def _print_list(found: Sequence[dict[str, Any]]) -> None:
     # Two dead letters can share an id; the position identifies one.
     numbered = any("position" in each for each in found)
     fields = [*(["position"] if numbered else []), "id", "type", "key", "where", "attempts"]
+    fields = ["outbox", *fields] if "outbox" in found[0] else fields
     found = [{**each, "broker position": each["headers"].get(_BROKER_POSITION)} for each in found]
     if any(each["broker position"] for each in found):
         fields.insert(-1, "broker position")

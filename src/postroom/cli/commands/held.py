@@ -1,18 +1,31 @@
 """The `held` commands: list and release keys that are blocked by an unsent head."""
 
-from collections.abc import Sequence
 from typing import Annotated, Any
 
 import typer
 
-from postroom.cli.confirmation import Dialog
+from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import suggesting
-from postroom.cli.filters import ChangeLimit, Ids, Key, Limit, RouteName, Type, parse_selection
+from postroom.cli.filters import (
+    NAME_CONSUMER,
+    ChangeLimit,
+    Ids,
+    Key,
+    Limit,
+    NamedConsumers,
+    RouteName,
+    Type,
+    parse_selection,
+)
+from postroom.cli.loader import Consumers
 from postroom.cli.output import echo, eprint, format_time, place_of, print_json, print_table
-from postroom.cli.runtime import DryRun, Json, Yes, examples, opened, run
+from postroom.cli.runtime import DryRun, Json, Yes, examples
+from postroom.cli.targets import Target, Targets, outbox_field, run_on_targets
 from postroom.errors import MessageNotFound
-from postroom.operations import BlockedKey, Operations
+from postroom.operations import BlockedKey, Listing, Lists
+from postroom.operations.dead.sources import NEVER
 from postroom.operations.notices import first_line
+from postroom.operations.sources import Sources
 
 app = typer.Typer(
     no_args_is_help=True,
@@ -32,16 +45,19 @@ _SEE_LIST = "`postroom held list` shows the blocked keys"
     epilog=examples(
         "postroom held list",
         "postroom held list --from billing",
+        "postroom held list shop.billing:consumer  # its database too",
         "postroom held list --key order-7 --json",
     ),
 )
 def list_held(
     context: typer.Context,
+    arguments: Consumers = None,
     *,
     group: From = None,
     type_name: Type = None,
     key: Key = None,
     route: RouteName = None,
+    paths: NamedConsumers = None,
     limit: Limit = 100,
     as_json: Json = False,
 ) -> None:
@@ -51,20 +67,32 @@ def list_held(
     """
     selection = parse_selection(consumer=group, type_name=type_name, key=key, route=route)
 
-    async def work() -> Sequence[BlockedKey]:
-        async with opened(context) as postroom:
-            return await Operations(postroom).blocked_keys(selection, limit=limit)
+    paths = [*(arguments or ()), *(paths or ())]
 
-    found = run(work())
-    if as_json:
-        print_json({"count": len(found), "keys": [_document(one) for one in found]})
-    elif not found:
-        echo("no key is blocked")
-    else:
-        columns = ("where", "key", "held", "head", "state", "next retry", "reason")
-        print_table(columns, map(_row, found))
-        if len(found) == limit:
-            eprint(f"the first {limit}; more with --limit")
+    async def read(target: Target) -> Listing[BlockedKey]:
+        await Sources(target.postroom, target.consumers).require_consumer(group)
+        return await Lists(target.postroom, target.consumers).held(selection, limit=limit)
+
+    async def command(targets: Targets) -> None:
+        pages = await targets.each(read, selection)
+        targets.print_notices({name: page.warnings for name, page in pages.items()})
+        keys = [(outbox_field(name), key) for name, page in pages.items() for key in page.items]
+        keys = sorted(keys, key=lambda pair: pair[1].head.created_at or NEVER)[:limit]
+        if as_json:
+            print_json(
+                {"count": len(keys), "keys": [outbox | _document(key) for outbox, key in keys]}
+            )
+        elif not keys:
+            echo("no key is blocked")
+            if not paths:
+                eprint(NAME_CONSUMER)
+        else:
+            columns = (*keys[0][0], "where", "key", "held", "head", "state", "next retry", "reason")
+            print_table(columns, ((*outbox.values(), *_row(key)) for outbox, key in keys))
+            if len(keys) == limit:
+                eprint(f"the first {limit}; more with --limit")
+
+    run_on_targets(context, paths, command)
 
 
 @app.command(
@@ -84,6 +112,7 @@ def release(  # noqa: PLR0913 - its parameters are its options
     type_name: Type = None,
     key: Key = None,
     route: RouteName = None,
+    paths: NamedConsumers = None,
     limit: ChangeLimit = None,
     dry_run: DryRun = False,
     yes: Yes = False,
@@ -102,16 +131,13 @@ def release(  # noqa: PLR0913 - its parameters are its options
         outcome="released",
         hints={"head_waiting": "`postroom retry` retries it now", "not_parked": _SEE_LIST},
         dry_run=dry_run,
+        limit=limit,
         yes=yes,
         as_json=as_json,
     )
 
-    async def work() -> None:
-        async with opened(context) as postroom:
-            await dialog.run(Operations(postroom).release(selection, limit=limit))
-
     with suggesting({MessageNotFound: _SEE_LIST}):
-        run(work())
+        dialog.run(context, paths, lambda target: target.operations.release, selection)
 
 
 def _document(blocked: BlockedKey) -> dict[str, Any]:

@@ -1,32 +1,27 @@
 """The `prune` command: delete old sent messages and inbox ids."""
 
-from collections.abc import Awaitable, Callable, Mapping
 from datetime import timedelta
 from typing import Annotated
 
 import typer
 
 from postroom._internal.clock import span
-from postroom.app import Postroom
 from postroom.cli.confirmation import actor
 from postroom.cli.exit_codes import suggesting
-from postroom.cli.filters import parse_duration
-from postroom.cli.outboxes import Results, about, on_each, outboxes_by_item
-from postroom.cli.output import echo, eprint, print_json, print_notices
+from postroom.cli.filters import NamedConsumers, parse_duration
+from postroom.cli.loader import Consumers
+from postroom.cli.outboxes import Results
+from postroom.cli.output import echo, print_json
 from postroom.cli.runtime import (
     DryRun,
     Json,
-    covers_all,
     examples,
     global_options,
-    opened,
-    opened_all,
-    run,
 )
+from postroom.cli.targets import Target, Targets, run_on_targets
 from postroom.errors import DuplicateRisk
-from postroom.operations import Operations, PruneResult
+from postroom.operations import PruneResult
 from postroom.operations.notices import counted
-from postroom.outboxes.member import unnamed_member
 
 app = typer.Typer()
 
@@ -40,6 +35,7 @@ app = typer.Typer()
 )
 def prune(
     context: typer.Context,
+    arguments: Consumers = None,
     *,
     sent: Annotated[
         str | None, typer.Option("--sent-older-than", help="Delete sent messages older than this.")
@@ -50,6 +46,7 @@ def prune(
     force: Annotated[
         bool, typer.Option("--force", help="Delete ids of messages that can still be replayed.")
     ] = False,
+    paths: NamedConsumers = None,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:
@@ -64,13 +61,27 @@ def prune(
 
     idle = f"if it was removed, run: postroom prune --inbox-older-than {span(retention.inbox)}"
 
-    async def prune_one(postroom: Postroom) -> PruneResult:
-        change = Operations(postroom).prune(
-            sent_older_than=sent_age, inbox_older_than=inbox_age, allow_duplicates=force
+    async def prune_one(target: Target) -> PruneResult:
+        change = target.operations.prune(
+            sent_older_than=sent_age,
+            inbox_older_than=inbox_age,
+            allow_duplicates=force,
+            consumers=target.consumers,
         )
         return await (change.preview() if dry_run else change.apply(actor=actor()))
 
-    def report(total: PruneResult, extra: Mapping[str, object]) -> None:
+    async def command(targets: Targets) -> None:
+        results = await targets.each(prune_one)
+        targets.print_notices(
+            {name: results[name].warnings for name in results}, {"consumer_idle": idle}
+        )
+        total = PruneResult(
+            sent=sum(result.sent for result in results.values()),
+            inbox=sum(result.inbox for result in results.values()),
+        )
+        extra = (
+            {"outboxes": Results(results, targets.failed).document(_counts)} if targets.many else {}
+        )
         if as_json:
             print_json({**_counts(total), "dry_run": dry_run, **extra})
         elif sent is None and inbox is None:
@@ -78,41 +89,8 @@ def prune(
         else:
             _print_counts(total, sent_age, inbox_age, dry_run=dry_run)
 
-    async def work() -> None:
-        if covers_all(context):
-            results = await _prune_all(context, prune_one, idle)
-            total = PruneResult(
-                sent=sum(one.sent for one in results.done.values()),
-                inbox=sum(one.inbox for one in results.done.values()),
-            )
-            report(total, {"outboxes": results.document(_counts)})
-            results.exit_if_failed()
-            return
-        async with opened(context) as postroom:
-            result = await prune_one(postroom)
-        print_notices(result.warnings, {"consumer_idle": idle})
-        report(result, {})
-
     with suggesting({DuplicateRisk: "raise --inbox-older-than, or pass --force"}):
-        run(work())
-
-
-async def _prune_all(
-    context: typer.Context, prune_one: Callable[[Postroom], Awaitable[PruneResult]], idle: str
-) -> Results[PruneResult]:
-    async with opened_all(context) as outboxes:
-        # The guard depends only on the options, so an empty store raises its error once for all.
-        empty = unnamed_member(outboxes.settings, outboxes.brokers)
-        try:
-            await prune_one(await empty.__aenter__())
-        finally:
-            await empty.close()
-        results = await on_each(outboxes, prune_one)
-    notices = outboxes_by_item({name: one.warnings for name, one in results.done.items()})
-    for one, names in notices.items():
-        hint = f"; {idle}" if one.code == "consumer_idle" else ""
-        eprint(f"{one.level}: {about(names, one.message + hint)}")
-    return results
+        run_on_targets(context, [*(arguments or ()), *(paths or ())], command, all_by_default=True)
 
 
 def _counts(result: PruneResult) -> dict[str, int]:

@@ -1,11 +1,12 @@
 """The `replay` command: send or handle finished messages again."""
 
+from functools import partial
 from typing import Annotated
 
 import typer
 
 from postroom._internal.clock import span
-from postroom.cli.confirmation import Dialog
+from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
 from postroom.cli.filters import (
     ChangeLimit,
@@ -16,12 +17,10 @@ from postroom.cli.filters import (
     Type,
     parse_selection,
 )
-from postroom.cli.loader import load_consumers
-from postroom.cli.runtime import DryRun, Json, Yes, examples, opened, run
+from postroom.cli.runtime import DryRun, Json, Yes, examples, global_options
 from postroom.errors import DuplicateRisk, MessageNotFound
 from postroom.operations import Operations
 from postroom.operations.changes.sent import KEEP_HANDLED
-from postroom.operations.members import for_outbox
 
 app = typer.Typer()
 
@@ -68,12 +67,6 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         raise CommandFailed(
             Exit.USAGE, "no messages are selected", fix="give ids or --since, as in --since 2h"
         )
-    if consumer is not None and paths:
-        raise CommandFailed(
-            Exit.USAGE,
-            "--consumer is for the preview of sent messages and does not go with --from",
-            fix="if the consumer has its own database, set POSTROOM_STORE to that",
-        )
     selection = parse_selection(
         ids, consumer=consumer, type_name=type_name, key=key, route=route, since=since, until=until
     )
@@ -87,24 +80,13 @@ def replay(  # noqa: PLR0913 - its parameters are its options
         if consumer is None
         else f"queued for {consumer} again: {_REPEATED}",
         dry_run=dry_run,
+        limit=limit,
         yes=yes,
         as_json=as_json,
         forecasts=consumer is None,
     )
-    consumers = load_consumers(paths)
-
-    async def work() -> None:
-        async with opened(context) as postroom:
-            operations = Operations(postroom)
-            if consumer is None:
-                change = operations.replay_sent(
-                    selection, limit=limit, consumers=for_outbox(postroom, consumers)
-                )
-            else:
-                change = operations.reprocess(selection, limit=limit)
-            recent = f"--since {span(postroom.settings.retention.inbox)} leaves them out"
-            recent += ", unless they were replayed since; then select by id, type or key"
-            with suggesting({MessageNotFound: KEEP_HANDLED, DuplicateRisk: recent}):
-                await dialog.run(change)
-
-    run(work())
+    recent = f"--since {span(global_options(context).settings().retention.inbox)} leaves them out"
+    recent += ", unless they were replayed since; then select by id, type or key"
+    method = Operations.replay_sent if consumer is None else Operations.reprocess
+    with suggesting({MessageNotFound: KEEP_HANDLED, DuplicateRisk: recent}):
+        dialog.run(context, paths, lambda target: partial(method, target.operations), selection)

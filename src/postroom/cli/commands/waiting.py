@@ -1,18 +1,28 @@
 """The `retry` and `discard` commands: retry waiting messages now, or delete them."""
 
-from collections.abc import Callable
 from typing import Annotated
 
 import typer
 
-from postroom.cli.confirmation import Dialog
+from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
-from postroom.cli.filters import ChangeLimit, Ids, Key, RouteName, Type, parse_selection
-from postroom.cli.runtime import DryRun, Json, Yes, examples, opened, run
-from postroom.errors import MessageNotFound
-from postroom.operations import Change, Operations
+from postroom.cli.filters import (
+    ChangeLimit,
+    Ids,
+    Key,
+    NamedConsumers,
+    RouteName,
+    Type,
+    parse_selection,
+)
+from postroom.cli.runtime import DryRun, Json, Yes, examples
+from postroom.errors import MessageNotFound, OperationError
 
 app = typer.Typer()
+
+_FIXES: dict[type[OperationError], str] = {
+    MessageNotFound: "`postroom show ID` shows the state of a message"
+}
 
 Stored = Annotated[
     str | None, typer.Option("--from", metavar="GROUP", help="This consumer's stored messages.")
@@ -33,6 +43,7 @@ def retry(  # noqa: PLR0913 - its parameters are its options
     type_name: Type = None,
     key: Key = None,
     route: RouteName = None,
+    paths: NamedConsumers = None,
     limit: ChangeLimit = None,
     dry_run: DryRun = False,
     yes: Yes = False,
@@ -50,10 +61,12 @@ def retry(  # noqa: PLR0913 - its parameters are its options
         outcome="made ready for a retry",
         hints={"dead_skipped": "use `postroom dead replay`"},
         dry_run=dry_run,
+        limit=limit,
         yes=yes,
         as_json=as_json,
     )
-    _change(context, dialog, lambda operations: operations.retry_waiting(selection, limit=limit))
+    with suggesting(_FIXES):
+        dialog.run(context, paths, lambda target: target.operations.retry_waiting, selection)
 
 
 @app.command(
@@ -71,6 +84,7 @@ def discard(  # noqa: PLR0913 - its parameters are its options
     type_name: Type = None,
     key: Key = None,
     route: RouteName = None,
+    paths: NamedConsumers = None,
     limit: ChangeLimit = None,
     dry_run: DryRun = False,
     yes: Yes = False,
@@ -91,16 +105,9 @@ def discard(  # noqa: PLR0913 - its parameters are its options
         question="Delete {what} permanently? They will never be delivered.",
         outcome="deleted",
         dry_run=dry_run,
+        limit=limit,
         yes=yes,
         as_json=as_json,
     )
-    _change(context, dialog, lambda operations: operations.discard_waiting(selection, limit=limit))
-
-
-def _change(context: typer.Context, dialog: Dialog, change: Callable[[Operations], Change]) -> None:
-    async def work() -> None:
-        async with opened(context) as postroom:
-            await dialog.run(change(Operations(postroom)))
-
-    with suggesting({MessageNotFound: "`postroom show ID` shows the state of a message"}):
-        run(work())
+    with suggesting(_FIXES):
+        dialog.run(context, paths, lambda target: target.operations.discard_waiting, selection)

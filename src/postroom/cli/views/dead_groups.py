@@ -1,8 +1,8 @@
 """Render the groups of dead messages, and the commands to continue with."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any
 
 import typer
@@ -14,19 +14,52 @@ from postroom.operations import DeadGroup, DeadGroups
 from postroom.operations.notices import counted
 
 _CANARY = 5
+_LISTED = 5
 
 
-def group_document(group: DeadGroup) -> dict[str, Any]:
+def merged(results: Mapping[str, DeadGroups], limit: int) -> DeadGroups:
+    """Add up the equal groups of several outboxes."""
+    groups: dict[str, DeadGroup] = {}
+    for group in (group for result in results.values() for group in result.groups):
+        if (known := groups.setdefault(group.id, group)) is not group:
+            groups[group.id] = replace(
+                known,
+                count=known.count + group.count,
+                first_at=min(filter(None, (known.first_at, group.first_at)), default=None),
+                last_at=max(filter(None, (known.last_at, group.last_at)), default=None),
+                types=tuple(sorted({*known.types, *group.types})[:_LISTED]),
+            )
+    return DeadGroups(
+        groups=sorted(groups.values(), key=lambda group: -group.count)[:limit],
+        total=max([len(groups), *(result.total for result in results.values())]),
+        messages=sum(result.messages for result in results.values()),
+        unsearched=sorted({driver for result in results.values() for driver in result.unsearched}),
+    )
+
+
+def outbox_counts(results: Mapping[str, DeadGroups]) -> dict[str, dict[str, int]]:
+    """Return, by the id of each group, its count in each named outbox."""
+    counts: dict[str, dict[str, int]] = {}
+    for name, result in results.items():
+        for group in result.groups if name else ():
+            counts.setdefault(group.id, {})[name] = group.count
+    return counts
+
+
+def group_document(group: DeadGroup, outboxes: Mapping[str, int] | None) -> dict[str, Any]:
     """Return the group as a JSON document."""
-    return {"where": _where(group), **asdict(group)}
+    return {"where": _where(group), **asdict(group), **({"outboxes": outboxes} if outboxes else {})}
 
 
-def print_groups(found: DeadGroups) -> None:
+def print_groups(found: DeadGroups, outboxes: Mapping[str, Mapping[str, int]]) -> None:
     """Write a few lines for each group; causes are too long for a table."""
     for one in found.groups:
         key = "" if one.example_key is None else f", key {one.example_key}"
         fields = {
             "cause": one.cause,
+            "outbox": ", ".join(
+                f"{name} ({count})" for name, count in outboxes.get(one.id, {}).items()
+            ),
             "types": ", ".join(one.types),
             "first": format_time(one.first_at),
             "last": format_time(one.last_at),

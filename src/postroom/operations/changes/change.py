@@ -96,6 +96,7 @@ class Change:
         if plan is None:
             plan = await self._make_plan(self._limit)
         else:
+            await plan.sources.open()  # the outbox may have been closed in between
             await plan.refresh()
         await self._guard(plan)
         return self._result(plan, await plan.run(actor))

@@ -1,0 +1,225 @@
+"""Run an operator command on one outbox or on all, with the consumers that belong to each."""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TypeVar
+
+import typer
+
+from postroom.app import Postroom
+from postroom.cli.exit_codes import CommandFailed, Exit
+from postroom.cli.loader import load_consumers
+from postroom.cli.outboxes import about, discovery_failures, on_each, outboxes_by_item
+from postroom.cli.output import eprint
+from postroom.cli.runtime import covers_all, global_options, opened, opened_all, run
+from postroom.consumer import Consumer
+from postroom.errors import CauseNotFound, ConsumerNotFound, MessageNotFound, OperationError
+from postroom.message import State
+from postroom.operations import Notice, Operations, Selection
+from postroom.operations.groups import tenant_of_group
+from postroom.operations.members import AnyConsumer, belonging_to, for_outbox, for_reading
+from postroom.operations.notices import has_outage
+from postroom.outboxes import Outboxes
+from postroom.store import Query
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """One outbox, and the part of the command's arguments that concerns it."""
+
+    postroom: Postroom
+    operations: Operations
+    consumers: Sequence[Consumer]
+    selection: Selection
+    causes: Sequence[str] | None
+
+
+class Targets:
+    """Results are by the outbox's name, which is empty if the command works on only one."""
+
+    def __init__(self, application: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
+        self.many = isinstance(application, Outboxes)
+        self.failed: dict[str, CommandFailed] = {}
+        """The outboxes that were left out."""
+        self.exit_code = Exit.DONE
+        self._application = application
+        self._consumers = consumers
+        self._host: str | None = None
+        """The outbox that also takes the groups and consumers that belong to none."""
+
+    async def each(
+        self,
+        work: Callable[[Target], Awaitable[T]],
+        selection: Selection | None = None,
+        causes: Sequence[str] | None = None,
+    ) -> dict[str, T]:
+        """Work on every outbox; a consumer, id or cause is missing only if all of them lack it."""
+        application, selection = self._application, selection or Selection()
+        if isinstance(application, Postroom):
+            consumers = for_outbox(application, self._consumers)
+            target = Target(
+                application, Operations(application), consumers, selection, causes or None
+            )
+            return {"": await work(target)}
+        if selection.consumer and any(
+            given.strip(" \"',").isdecimal() for given in selection.ids or ()
+        ):
+            reason = "each outbox has its own positions of dead letters"
+            raise CommandFailed(Exit.USAGE, reason, fix="pass --outbox NAME")
+        errors: list[OperationError] = []
+
+        async def attempt(postroom: Postroom) -> tuple[Target, T] | None:
+            target: Target | None = self._target(application, postroom, selection, causes)
+            while target is not None:
+                try:
+                    return target, await work(target)
+                except (MessageNotFound, ConsumerNotFound) as error:
+                    errors.append(error)
+                    target = _without_missing(target, error)
+            return None
+
+        await self._choose_host(application)
+        attempts = await self.on(set(application) - self.failed.keys(), attempt)
+        done = {name: pair for name, pair in attempts.items() if pair is not None}
+        if errors:
+            _require_all(selection, causes, [target for target, _ in done.values()], errors)
+        return {name: result for name, (_, result) in done.items()}
+
+    async def on(
+        self, names: Iterable[str], work: Callable[[Postroom], Awaitable[T]]
+    ) -> dict[str, T]:
+        """Work on these outboxes; one that fails is a warning, but a refusal is raised."""
+        if isinstance(self._application, Postroom):
+            return {name: await work(self._application) for name in names}
+        refusals: list[OperationError] = []
+
+        async def attempt(postroom: Postroom) -> T:
+            try:
+                return await work(postroom)
+            except OperationError as error:
+                error.add_note(f"refused for outbox {postroom.name}")
+                refusals.append(error)
+                raise
+
+        results = await on_each(self._application, attempt, names)
+        if refusals:
+            raise refusals[0]
+        self.failed |= results.failed
+        for name, failure in results.failed.items():
+            self.warn(about([name], failure.reason), failure.code)
+        return results.done
+
+    def warn(self, text: str, code: Exit) -> None:
+        """Report something that the results leave out."""
+        eprint(f"warning: {text}")
+        self.exit_code = max(self.exit_code, code)
+
+    def print_notices(
+        self, notices: Mapping[str, Iterable[Notice]], hints: Mapping[str, str] | None = None
+    ) -> None:
+        """Write each notice once, with its outboxes and the hint for its code."""
+        for notice, names in outboxes_by_item(notices).items():
+            text = "; ".join(filter(None, (notice.message, (hints or {}).get(notice.code))))
+            eprint(f"{notice.level}: {about(names, text) if self.many else text}")
+            if has_outage([notice]):
+                self.exit_code = max(self.exit_code, Exit.UNREACHABLE)
+
+    async def _choose_host(self, outboxes: Outboxes) -> None:
+        probe = Query(states=(State.DEAD,))
+        for name in sorted(outboxes):
+            if await self.on([name], lambda postroom: postroom.store.find(probe, limit=1)):
+                self._host = name
+                return
+
+    def _target(
+        self,
+        outboxes: Outboxes,
+        postroom: Postroom,
+        selection: Selection,
+        causes: Sequence[str] | None,
+    ) -> Target:
+        name, given = postroom.name, self._consumers
+        consumers = [for_reading(postroom, own) for own in belonging_to(outboxes, name, given)]
+        if name == self._host:
+            consumers += for_outbox(postroom, belonging_to(outboxes, None, given))
+        owners = {
+            consumer.group: outboxes.name_of(consumer.store)
+            for consumer in given
+            if isinstance(consumer, Consumer)
+        }
+
+        def is_own(group: str) -> bool:
+            return (tenant_of_group(group) or owners.get(group) or self._host) == name
+
+        operations = Operations(postroom, groups=is_own)
+        return Target(postroom, operations, consumers, selection, _spelled(causes) or None)
+
+
+def run_on_targets(
+    context: typer.Context,
+    paths: Sequence[str] | None,
+    command: Callable[[Targets], Awaitable[None]],
+    *,
+    all_by_default: bool = False,
+) -> None:
+    """Run the command with the consumers in `paths`, and exit with the code of what it left out.
+
+    Settings with a `store` of their own cover all outboxes only with `--outbox '*'`, because a
+    script that changes that store must not start to change the others.
+    """
+    consumers, options = load_consumers(paths), global_options(context)
+    wants_all = all_by_default or options.all_outboxes or options.settings().store_is_implicit
+
+    async def work() -> Exit:
+        opening = opened_all if wants_all and covers_all(context) else opened
+        async with opening(context) as application:
+            targets = Targets(application, consumers)
+            if isinstance(application, Outboxes):
+                for failure in discovery_failures(application):
+                    targets.warn(failure.reason, failure.code)
+            await command(targets)
+        return targets.exit_code
+
+    if code := run(work()):
+        raise typer.Exit(int(code))
+
+
+def outbox_field(name: str) -> dict[str, str]:
+    """Return the JSON key and table column that only the results of many outboxes have."""
+    return {"outbox": name} if name else {}
+
+
+def _spelled(causes: Sequence[str] | None) -> list[str]:
+    return [cause.strip().lower() for cause in causes or ()]
+
+
+def _without_missing(target: Target, error: OperationError) -> Target | None:
+    """Return the target without the ids or causes that it lacks; None if nothing is left."""
+    if isinstance(error, CauseNotFound):
+        causes = [cause for cause in target.causes or () if cause not in error.ids]
+        return replace(target, causes=causes) if causes else None
+    if isinstance(error, MessageNotFound):
+        ids = [given for given in target.selection.ids or () if given not in error.ids]
+        return replace(target, selection=replace(target.selection, ids=ids)) if ids else None
+    return None
+
+
+def _require_all(
+    selection: Selection,
+    causes: Sequence[str] | None,
+    matched: Sequence[Target],
+    errors: Sequence[OperationError],
+) -> None:
+    """Raise unless each id and cause was matched in some outbox."""
+    if not matched:
+        raise min(errors, key=lambda error: isinstance(error, ConsumerNotFound))
+    seen = {
+        name
+        for target in matched
+        for name in (*(target.selection.ids or ()), *(target.causes or ()))
+    }
+    for wanted, kind in ((selection.ids or (), MessageNotFound), (_spelled(causes), CauseNotFound)):
+        if missing := sorted(set(wanted) - seen):
+            raise kind(f"no outbox has a match for {', '.join(missing)}", ids=missing)

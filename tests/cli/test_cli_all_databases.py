@@ -1,0 +1,166 @@
+"""The operator commands cover all tenants and the consumers' own databases at once."""
+
+import asyncio
+import sqlite3
+from contextlib import closing
+from datetime import timedelta
+
+import pytest
+
+from postroom import Message, Postroom, Settings
+from postroom.connections import run, sqlite3_transactions
+from postroom.outcome import Dead, Retry
+from postroom.store import Kept
+from postroom.stores.sqlite import SqliteStore
+from tests.cli.test_cli_outboxes import discover, put, tenants
+
+__all__ = ["tenants"]
+
+PARKED, WAITING = Dead("broken", blocks=True), Retry(delay=timedelta(days=1), error="later")
+AUDIT = ("--consumer", "tenants:audit")
+
+
+def keep(database, outcome=PARKED, consumer="billing"):
+    message = Message(type="shop.order-placed", key="k", payload=b"{}")
+    with sqlite3_transactions(f"{database}.db")() as connection:
+        run(connection, SqliteStore(f"{database}.db").keep([Kept(consumer, message, outcome)]))
+    return message.id
+
+
+def sql(database, text="select state from postroom_outbox"):
+    with closing(sqlite3.connect(f"{database}.db")) as connection, connection:
+        return [value for (value,) in connection.execute(text)]
+
+
+def reject(group):
+    async def work():
+        async with Postroom(Settings(store="memory:", broker="sqlite:///broker.db")) as postroom:
+            broker, message = (
+                postroom.brokers["default"],
+                Message(type="t", topic=group, payload=b""),
+            )
+            async with broker.subscribe([group], group=group, prefetch=1) as deliveries:
+                await broker.publish([message], timeout=timedelta(seconds=30))
+                await (await anext(deliveries)).reject("broken")
+
+    asyncio.run(work())
+
+
+@pytest.fixture
+def shop(tenants):
+    """The consumer `audit` has a database that is none of the outboxes."""
+    (tenants.path / "audit.toml").write_text('store = "sqlite:///audit.db"')
+    assert tenants.cli("--config", "audit.toml", "init").code == 0
+    return tenants
+
+
+@pytest.mark.parametrize(
+    ("command", "outcome", "states"),
+    [
+        ("dead replay", PARKED, ["ready"]),
+        ("held release", PARKED, ["dead"]),
+        ("retry", WAITING, ["ready"]),
+        ("discard --key k", WAITING, []),
+    ],
+)
+def test_a_change_reaches_every_database_that_is_up(shop, command, outcome, states):
+    for database, consumer in (("acme", "billing"), ("bolt", "billing"), ("audit", "audit")):
+        keep(database, outcome, consumer)
+    discover(shop, "bolt", a_broken="sqlite:///tenants.py")
+    assert shop.cli("held", "list", *AUDIT, "--json").json["count"] == 3
+
+    ended = shop.cli(*command.split(), *AUDIT, "--yes", "--json")
+
+    assert (ended.code, ended.json["count"]) == (3, 3)
+    assert "warning: outbox a_broken: " in ended.err
+    assert ended.json["outboxes"]["a_broken"]["error"]
+    assert [sql(database) for database in ("acme", "bolt", "audit")] == [states] * 3
+    assert shop.cli("held", "list", *AUDIT, "--json").json["count"] == 0
+    assert shop.cli("audit", *AUDIT, "--json").json["count"] == 3
+
+
+@pytest.mark.parametrize(
+    "command", ["dead groups", "dead list", "held list", "audit", "prune", "dead replay --yes"]
+)
+def test_a_consumers_database_that_is_down_is_a_warning(shop, command):
+    keep("acme")
+    (shop.path / "audit.db").write_text("not a database" * 100)
+
+    ended = shop.cli(*command.split(), *AUDIT, "--outbox", "acme", "--json")
+
+    assert (ended.code, ended.json.get("count", 1)) == (3, command != "audit")
+    assert "warning: the database of audit cannot be used" in ended.err
+
+
+def test_groups_add_up_and_a_shared_group_counts_once(shop):
+    keep("acme"), keep("bolt"), reject("billing@bolt"), reject("mail")
+
+    billing, mail = shop.cli("dead", "groups", "--json").json["groups"]
+    causes = ("--cause", billing["id"], "--cause", mail["id"].upper())
+
+    assert (billing["count"], billing["outboxes"], mail["count"]) == (3, {"acme": 1, "bolt": 2}, 1)
+    assert "acme (1), bolt (2)" in shop.cli("dead", "groups").out
+    assert shop.cli("dead", "list", *causes, "--json").json["total"] == 4
+    assert shop.cli("dead", "discard", "--from", "billing", "1", "--yes").code == 2
+    assert shop.cli("dead", "discard", *causes, "--yes", "--json").json["count"] == 4
+
+
+def test_an_id_or_consumer_is_unknown_only_if_no_outbox_has_it(shop):
+    ids = keep("acme"), keep("bolt", consumer="mail")
+
+    assert shop.cli("dead", "discard", *ids, "other", "--yes").code == 4
+    assert shop.cli("held", "list", "--from", "other").code == 4
+    assert "bolt" in shop.cli("held", "list", "--from", "mail").out
+    assert shop.cli("dead", "show", ids[1], "--json").json["outbox"] == "bolt"
+    assert shop.cli("dead", "discard", *ids, "--yes", "--json").json["count"] == 2
+
+
+@pytest.mark.parametrize(("limit", "left"), [(1, 2), (2, 1)])
+def test_the_limit_is_for_all_outboxes_together(shop, limit, left):
+    keep("acme"), keep("bolt"), keep("bolt", consumer="mail")
+
+    ended = shop.cli("dead", "discard", "--limit", str(limit), "--yes", "--json")
+
+    assert (ended.json["count"], sql("acme"), sql("bolt")) == (limit, [], ["dead"] * left)
+
+
+def test_a_guard_of_one_outbox_refuses_the_whole_change(shop):
+    put("acme", size=2000), put("bolt", size=2000), shop.cli("relay", "--once")
+    sql("bolt", "update postroom_outbox set created_at = 1")
+
+    ended = shop.cli("dead", "replay", "--yes")
+
+    assert (ended.code, sql("acme")) == (2, ["dead"])
+    assert "outbox bolt" in ended.err
+
+
+def test_a_controlled_replay_that_stops_leaves_the_other_outboxes(shop):
+    keep("acme"), keep("bolt")
+
+    ended = shop.cli("dead", "replay", "--canary", "1", "--timeout", "10ms", "--yes", "--json")
+
+    assert (ended.code, ended.json["stopped"], ended.json["left"]) == (1, "not_running", 2)
+    assert list(ended.json["outboxes"]) == ["acme"]
+
+
+def test_settings_with_a_store_change_the_others_only_on_request(shop):
+    keep("acme"), keep("bolt"), keep("audit")
+    discard, store = (
+        ("dead", "discard", "--yes", "--json"),
+        {"POSTROOM_STORE": "sqlite:///audit.db"},
+    )
+
+    assert shop.cli(*discard, **store).json["count"] == 1
+    assert "--outbox '*' dead replay" in shop.cli("dead", "groups", "--outbox", "*", **store).err
+    assert shop.cli(*discard, "--outbox", "*", **store).json["count"] == 2
+
+
+def test_reprocessing_and_pruning_in_a_consumers_database(shop):
+    handled = "update postroom_outbox set state = 'sent', settled_at = 1"
+    message_id = keep("audit", None, "audit")
+    sql("audit", handled)
+
+    assert shop.cli("replay", message_id, "--from", "audit", *AUDIT, "--yes").code == 0
+    assert sql("audit", "select action from postroom_audit") == ["reprocess"]
+    sql("audit", handled)
+    assert shop.cli("prune", *AUDIT, "--json").json["sent"] == 1
