@@ -255,3 +255,19 @@ def test_find_suggests_the_timeline_of_the_row_that_is_stuck(shop):
     shop.cli("relay", "--until-empty")
 
     assert f"timeline: postroom show {dead}" in shop.cli("find", "--key", "a").err
+
+
+def test_a_long_search_prints_how_to_continue(shop, monkeypatch):
+    monkeypatch.setattr("postroom.operations.search_scan._STEP", 2)
+    monkeypatch.setattr("postroom.operations.search._QUICK_SECONDS", 0)
+    oldest, *_ = shop.put(*(shop.order(number) for number in range(3)))
+    find = ("find", "--correlation-id", oldest)
+
+    first = shop.cli(*find)
+
+    assert "no messages found so far" in first.out
+    assert oldest in execute(shop, first.err.partition("next page: ")[2]).out
+    assert oldest in shop.cli(*find, "--complete").out
+    assert shop.cli(*find, "--json").json["count"] == 1
+    assert "--complete" in shop.cli("show", oldest).err
+    assert "--complete" not in shop.cli("show", oldest, "--complete").err

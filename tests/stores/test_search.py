@@ -50,6 +50,12 @@ async def search_in_every_way(store, clock):
     assert ids([*first, *rest]) == OF_KEY
     assert ids(await store.search(Query(route="default"), limit=1)) == [f"m{ROWS}"]
     assert not await store.search(Query(created_from=clock.now()), limit=9, header_text="x")
+    assert await store.seq_at(from_micros(5000)) == 5000
+    assert await store.seq_before(from_micros(5000)) == 4999
+    rare = Query(states=[State.SENT], type="rare", after_seq=5000)
+    assert not await store.search_range(rare, limit=9, before_seq=5020)
+    assert not await store.search_range(rare, limit=9, id_range=("m700", "m701"))
+    assert await store.participants() == ((), sorted((await store.quick_stats()).inbox))
     assert not await store.handled("m1")
     assert not await store.search(Query(created_from=clock.now(), states=[State.SENT]), limit=9)
     assert not await store.blocked_heads(Query(), limit=9)

@@ -1,10 +1,11 @@
 """An internal addition to the store contract: narrow reads that keep long lists fast."""
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from postroom.message import Entry
-from postroom.store import Query
+from postroom.store import Query, RelayStatus
 
 BLOCK = 4096
 """The seqs that share a checksum; the number of a row's block is `seq // BLOCK`."""
@@ -73,4 +74,41 @@ class Browsable(Protocol):
 
     async def held_behind(self, seqs: Sequence[int]) -> Mapping[int, int]:
         """Return, for each of these rows, the number of held rows with its route and key."""
+        ...
+
+
+class Participants(NamedTuple):
+    """Who uses a database."""
+
+    relays: Sequence[RelayStatus]
+    consumers: Sequence[str]
+    """Those with inbox ids, unfinished stored messages or a heartbeat."""
+
+
+@runtime_checkable
+class RangeSearchable(Protocol):
+    """Optional: a store that searches a part of its table. Its `header_text` may have quotes."""
+
+    async def seq_at(self, moment: datetime) -> int | None:
+        """Return the seq of the first row to be sent of those put since then."""
+        ...
+
+    async def seq_before(self, moment: datetime) -> int:
+        """Return a seq below all rows put since then, unless the clock was set back."""
+        ...
+
+    async def search_range(
+        self,
+        query: Query,
+        *,
+        limit: int,
+        before_seq: int | None = None,
+        header_text: str = "",
+        id_range: tuple[str, str] | None = None,
+    ) -> Sequence[Entry]:
+        """Like `search`, but read only the rows between the seqs, or those in `id_range`."""
+        ...
+
+    async def participants(self) -> Participants:
+        """Return the relays and consumers; one with only held or dead rows may be missing."""
         ...

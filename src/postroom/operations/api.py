@@ -141,27 +141,41 @@ class Operations:
         *consumers: Consumer,
         limit: int = 50,
         cursor: str | None = None,
+        quick: bool = False,
     ) -> SearchResult:
         """Return one page of outbox rows and stored messages in any state, newest first.
 
         The own databases of `consumers` are searched too; one that is down is a warning. For the
-        next page, repeat the call with the result's `next_cursor`.
+        next page, repeat the call with the result's `next_cursor`. With `quick`, only a part of a
+        large table is read: a page may be short or empty, and a note says what was left out.
         """
-        check_arguments(Operations.find, InvalidOperation, search=search, cursor=cursor)
+        check_arguments(
+            Operations.find, InvalidOperation, search=search, cursor=cursor, quick=quick
+        )
         _check_consumers(consumers)
         return await find_messages(
-            self._postroom, search or Search(), consumers, limit=checked_limit(limit), cursor=cursor
+            self._postroom,
+            search or Search(),
+            consumers,
+            limit=checked_limit(limit),
+            cursor=cursor,
+            quick=quick,
         )
 
-    async def timeline(self, message_id: str, *consumers: Consumer) -> Timeline:
+    async def timeline(
+        self, message_id: str, *consumers: Consumer, quick: bool = False
+    ) -> Timeline:
         """Return what happened to a message, what it waits for, and what frees it.
 
         The own databases of `consumers` are searched too; one that is down is a warning, and so is
-        a broker. Raises MessageNotFound if no row, inbox or dead letter has the id.
+        a broker. Raises MessageNotFound if no row, inbox or dead letter has the id. With `quick`,
+        only parts of a large table are searched for the messages that it caused; a note says so.
         """
-        check_arguments(Operations.timeline, InvalidOperation, message_id=message_id)
+        check_arguments(Operations.timeline, InvalidOperation, message_id=message_id, quick=quick)
         _check_consumers(consumers)
-        return await build_timeline(self._postroom, message_id, consumers, passive=self._passive)
+        return await build_timeline(
+            self._postroom, message_id, consumers, passive=self._passive, quick=quick
+        )
 
     async def dead_letters(
         self,

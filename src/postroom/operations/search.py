@@ -2,28 +2,27 @@
 
 import heapq
 import re
-from collections import deque
-from collections.abc import Collection, Iterable, Sequence
+import time
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from itertools import islice
 
 from postroom._internal.arguments import check_fields
 from postroom.app import Postroom
-from postroom.chain import CORRELATION, header_of, trace_of
+from postroom.chain import CORRELATION, trace_of
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation
 from postroom.message import Entry, Message, State
 from postroom.operations.notices import Notice
+from postroom.operations.search_scan import CLOCK_SKEW, Scan, newest
 from postroom.operations.selection import UNSTORABLE, Selection, row_identity
 from postroom.operations.sources import Database, Sources
-from postroom.store import Query, Searchable, Store, consumer_of
+from postroom.store import Query, consumer_of
 
-CLOCK_SKEW = timedelta(minutes=5)
-"""How much older than its cause a message may appear in another database."""
+_QUICK_SECONDS = 1.0
+"""After this time, a quick search starts no further step."""
 _PAGE = 500
-_UNESCAPED = re.compile(r"[A-Za-z0-9_.:-]+")
-"""Text that every JSON encoder writes as it is."""
 _CURSOR = re.compile(r"(?:\d{1,18}|x)(?:\.(?:\d{1,18}|x))*", re.ASCII)
 """For each database, the seq below which the next page starts; `x` for its newest row."""
 
@@ -76,6 +75,7 @@ async def find_messages(
     *,
     limit: int,
     cursor: str | None,
+    quick: bool = False,
 ) -> SearchResult:
     """Return the page that starts at the cursor."""
     sources = await Sources(postroom, consumers).open()
@@ -84,18 +84,37 @@ async def find_messages(
     if search.correlation_id is not None and search.since is None and search.until is None:
         search = replace(search, since=await _start_of_chain(sources, search.correlation_id))
 
-    async def read(database: Database) -> Sequence[Entry]:
-        return await _matches(database.store, search, positions[database], limit + 1)
+    query, correlation = _query(search), search.correlation_id
+    header = None if correlation is None else (CORRELATION, correlation)
+    scans = {
+        database: Scan(
+            store=database.store, query=query, header=header, limit=limit + 1, position=seq
+        )
+        for database, seq in positions.items()
+    }
 
-    found = await sources.each(read)
+    async def matches(database: Database) -> Sequence[Entry]:
+        scan = scans[database]
+        rows = {row.seq: row for row in scan.entries}
+        if correlation is not None:
+            first, before = replace(query, ids=[correlation]), positions[database]
+            by_id = await newest(scan.store, first, limit=scan.limit, before_seq=before)
+            rows |= {row.seq: row for row in by_id if row.seq >= (scan.position or 0)}
+        return sorted(rows.values(), key=lambda row: -row.seq)[: scan.limit]
+
+    deadline = time.monotonic() + _QUICK_SECONDS
+    running = await sources.each(lambda database: scans[database].start(quick=quick))
+    while any(scans[database].active for database in running) and time.monotonic() < deadline:
+        running = await sources.each(lambda database: scans[database].step())
+    results = await sources.each(matches)
     await sources.check_migrations()
-    merged = heapq.merge(*found.values(), key=_created, reverse=True)
-    page = dict(islice({row_identity(one): one for one in merged}.items(), limit))
-    more = False
-    for database, entries in found.items():
-        rest = [one for one in entries if row_identity(one) not in page]
-        positions[database] = rest[0].seq + 1 if rest else 0
-        more = more or bool(rest)
+    merged = heapq.merge(*results.values(), key=_created, reverse=True)
+    page = dict(islice({row_identity(row): row for row in merged}.items(), limit))
+    for database, entries in results.items():
+        rest = [row for row in entries if row_identity(row) not in page]
+        positions[database] = rest[0].seq + 1 if rest else scans[database].position
+        sources.warnings += _left_out(database, scans[database])
+    more = any(positions[database] for database in results)
     following = ".".join("x" if one is None else str(one) for one in positions.values())
     return SearchResult(
         entries=tuple(page.values()),
@@ -110,40 +129,6 @@ def trace_id_of(message: Message) -> str | None:
     return None if found is None else found[0][3:35]
 
 
-async def newest(
-    store: Store,
-    query: Query,
-    *,
-    limit: int,
-    before_seq: int | None = None,
-    header: tuple[str, str] | None = None,
-) -> list[Entry]:
-    """Return the matching rows with the highest seqs; `header` is a name and its value."""
-
-    def has_header(entry: Entry) -> bool:
-        return header is None or header_of(entry.message.headers, header[0]) == header[1]
-
-    if not isinstance(store, Searchable):
-        # `find` starts at the oldest row, so all matches must be read.
-        last: deque[Entry] = deque(maxlen=limit)
-        while True:
-            read = await store.find(query, limit=_PAGE)
-            rows = [one for one in read if before_seq is None or one.seq < before_seq]
-            last.extend(filter(has_header, rows))
-            if len(rows) < _PAGE:
-                return list(reversed(last))
-            query = replace(query, after_seq=rows[-1].seq)
-    text = max(_UNESCAPED.findall(header[1]), key=len, default="") if header else ""
-    size = limit if header is None else max(limit, _PAGE)
-    found: list[Entry] = []
-    while True:
-        read = await store.search(query, limit=size, before_seq=before_seq, header_text=text)
-        found += filter(has_header, read)
-        if len(found) >= limit or len(read) < size:
-            return found[:limit]
-        before_seq = read[-1].seq
-
-
 async def _start_of_chain(sources: Sources, first_id: str) -> datetime | None:
     """Return a time before the chain's first message, so that older rows need not be read."""
     found = await sources.each(lambda one: one.store.find(Query(ids=[first_id]), limit=_PAGE))
@@ -151,10 +136,23 @@ async def _start_of_chain(sources: Sources, first_id: str) -> datetime | None:
     return min((one.created_at - CLOCK_SKEW for one in rows if one.created_at), default=None)
 
 
-async def _matches(store: Store, search: Search, before_seq: int | None, limit: int) -> list[Entry]:
-    if before_seq == 0:
-        return []
-    query = Query(
+def _left_out(database: Database, scan: Scan) -> Iterator[Notice]:
+    if scan.skipped:
+        text = (
+            f"later rows of {database.title} were looked up by the time in their ids; a message "
+            "with a custom id may be missing if it was replayed or scheduled, or a clock jumped"
+        )
+        yield Notice(code="search_bounded", message=text, level="note")
+    if scan.unfinished:
+        reached = f"a row of {scan.reached:%Y-%m-%d %H:%M} UTC" if scan.reached else "this page"
+        text = f"{database.title} was searched back to {reached}; the next page continues there"
+        if scan.reached and (since := scan.query.created_from) and scan.reached < since:
+            text += ", but that is before the time that was searched for"
+        yield Notice(code="search_paused", message=text, level="note")
+
+
+def _query(search: Search) -> Query:
+    return Query(
         states=[State(one) for one in search.states],
         route=search.route,
         key=search.key,
@@ -162,12 +160,6 @@ async def _matches(store: Store, search: Search, before_seq: int | None, limit: 
         created_from=search.since,
         created_before=search.until,
     )
-    if (correlation := search.correlation_id) is None:
-        return await newest(store, query, limit=limit, before_seq=before_seq)
-    header, first = (CORRELATION, correlation), replace(query, ids=[correlation])
-    found = await newest(store, query, limit=limit, before_seq=before_seq, header=header)
-    found += await newest(store, first, limit=limit, before_seq=before_seq)
-    return sorted({one.seq: one for one in found}.values(), key=lambda one: -one.seq)[:limit]
 
 
 def _parse(cursor: str | None, count: int) -> Sequence[int | None]:

@@ -198,6 +198,8 @@ async def test_every_filter_and_search_is_valid(checker):
         (Query(states=sent_rows, created_from=MOMENT), "order_7"),
     ):
         await search.search(tx, one, before_seq=None, header_text=text, limit=10)
+    for id_range in (None, ("a", "b")):
+        await search.search_range(tx, Query(), id_range, before_seq=9, header_text="", limit=10)
     await browsing.blocked_heads(tx, query, 10)
     await browsing.next_scheduled(tx, query, 10)
     await browsing.entries_at(tx, [1])

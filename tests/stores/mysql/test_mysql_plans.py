@@ -61,7 +61,7 @@ async def rows_read(store):
 
 @pytest.mark.parametrize("analyzed", [False, pytest.param(True, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("server", BOTH)
-async def test_no_step_reads_a_whole_state(server, analyzed):
+async def test_no_step_reads_a_whole_state(server, analyzed):  # noqa: PLR0915 - one per query
     with database(server.url) as url:
         async with stage_on(url, connections=1, timeouts=None) as stage:
             store, now = stage.store, stage.clock.now()
@@ -93,6 +93,12 @@ async def test_no_step_reads_a_whole_state(server, analyzed):
             await measured("find key", store.find(Query(states=[State.HELD], key="x"), limit=20))
             await measured("search key", store.search(Query(key="rare"), limit=20))
             await measured("newest", store.search(Query(states=[State.READY], key="x"), limit=20))
+            await measured("seq before", store.seq_before(now + timedelta(milliseconds=2)))
+            await measured("seq at", store.seq_at(now + timedelta(seconds=1)))
+            await measured("last row", store.search_range(Query(), limit=1))
+            rare = Query(states=[State.SENT], type="rare", after_seq=2000)
+            await measured("seq range", store.search_range(rare, limit=20, before_seq=2030))
+            await measured("id range", store.search_range(rare, limit=20, id_range=("due", "e")))
             await measured("inboxes", store.inboxes(window=timedelta(milliseconds=1)))
             await measured("handled", store.handled("7"))
             later, step = now + timedelta(seconds=1), timedelta(seconds=5)

@@ -28,9 +28,14 @@ from postroom.message import Entry, State
 from postroom.operations import Operations, Search, SearchResult
 from postroom.operations.dead.sources import NEVER
 from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
-from postroom.operations.notices import first_line
+from postroom.operations.notices import Notice, first_line
 
 app = typer.Typer()
+
+Complete = Annotated[
+    bool,
+    typer.Option("--complete", help="Search all of a large table, as --json does; may be slow."),
+]
 
 _PAGE = 50
 _COLUMNS = ("id", "created", "type", "key", "where", "state", "attempts", "reason")
@@ -76,6 +81,7 @@ def find(  # noqa: PLR0913 - its parameters are its options
     cursor: Annotated[
         str | None, typer.Option("--cursor", help="Continue where the previous page ended.")
     ] = None,
+    complete: Complete = False,
     as_json: Json = False,
 ) -> None:
     """List messages in every state, in the outbox and in the inboxes, newest first."""
@@ -100,21 +106,30 @@ def find(  # noqa: PLR0913 - its parameters are its options
     async def work() -> SearchResult:
         async with opened(context) as postroom:
             return await Operations(postroom).find(
-                search, *for_outbox(postroom, consumers), limit=limit, cursor=cursor
+                search,
+                *for_outbox(postroom, consumers),
+                limit=limit,
+                cursor=cursor,
+                quick=not (complete or as_json),
             )
 
     found = run(work())
-    print_notices(found.warnings)
+    print_search_notices(found.warnings)
     following = None
     if found.next_cursor is not None:
         options = [*_options(search, limit), ("--cursor", found.next_cursor)]
-        command = ["find", "--json"] if as_json else ["find"]
+        command = (
+            ["find", "--json"] if as_json else ["find", "--complete"] if complete else ["find"]
+        )
         following = command_line(context, command, paths or (), options)
     if as_json:
         messages = [{"where": place_of(one.route), **entry_document(one)} for one in found.entries]
         page = {"next_cursor": found.next_cursor, "next_command": following}
         warnings = [one.message for one in found.warnings]
         print_json({"count": len(messages), "messages": messages, **page, "warnings": warnings})
+        return
+    if not found.entries and following:
+        echo("no messages found so far")
     elif not found.entries:
         echo("no messages found")
         eprint(_NOT_FOUND)
@@ -123,8 +138,15 @@ def find(  # noqa: PLR0913 - its parameters are its options
         stuck = min(found.entries, key=lambda one: one.state is State.SENT)
         first = [stuck.message.id, *(paths or ())]
         eprint(f"timeline: {command_line(context, ['show'], first)}", wrap=False)
-        if following is not None:
-            eprint(f"next page: {following}", wrap=False)
+    if following is not None:
+        eprint(f"next page: {following}", wrap=False)
+
+
+def print_search_notices(notices: Sequence[Notice]) -> None:
+    """Print the notices, and how to search the rows that were left out."""
+    print_notices(notices)
+    if any(notice.code in {"search_bounded", "search_paused"} for notice in notices):
+        eprint("add --complete to search all rows")
 
 
 async def _find_in_all(

@@ -8,6 +8,7 @@ from typing import Annotated, Any
 import typer
 
 from postroom.app import Postroom
+from postroom.cli.commands.find import Complete, print_search_notices
 from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
 from postroom.cli.loader import Consumers, load_consumer
 from postroom.cli.outboxes import on_each
@@ -20,7 +21,6 @@ from postroom.cli.output import (
     place_of,
     print_fields,
     print_json,
-    print_notices,
     print_table,
     suggesting_outbox,
 )
@@ -63,6 +63,7 @@ def show(
         str | None,
         typer.Option("--route", help="Show its row in this route, if there are several."),
     ] = None,
+    complete: Complete = False,
     as_json: Json = False,
 ) -> None:
     """Show one message, its timeline and, if it waits, why and the command that frees it."""
@@ -75,13 +76,15 @@ def show(
             context.obj = replace(global_options(context), outbox=outbox)
         async with opened(context) as postroom:
             return await Operations(postroom).timeline(
-                message_id, *for_outbox(postroom, consumers.values())
+                message_id,
+                *for_outbox(postroom, consumers.values()),
+                quick=not (complete or as_json),
             )
 
     with suggesting({MessageNotFound: _FULL_ID if _ID_PREFIX.fullmatch(message_id) else _DELETED}):
         timeline = run(work())
     context.with_resource(suggesting_outbox(global_options(context).outbox))
-    print_notices(timeline.warnings)
+    print_search_notices(timeline.warnings)
     rows = [one for one in timeline.entries if route in {None, one.route}]
     if route is not None and not rows:
         raise CommandFailed(

@@ -40,12 +40,17 @@ class Timeline:
 
 
 async def build_timeline(
-    postroom: Postroom, message_id: str, consumers: Sequence[Consumer], *, passive: bool = False
+    postroom: Postroom,
+    message_id: str,
+    consumers: Sequence[Consumer],
+    *,
+    passive: bool = False,
+    quick: bool = False,
 ) -> Timeline:
     """Return the timeline; raises MessageNotFound."""
     if UNSTORABLE.search(message_id):
         raise MessageNotFound(f"no message can have the id {message_id!a:.80}", ids=[message_id])
-    evidence = await collect(postroom, message_id, consumers, passive=passive)
+    evidence = await collect(postroom, message_id, consumers, passive=passive, quick=quick)
     steps = steps_of(evidence)
     if not evidence.found:
         raise _not_found(evidence, message_id, steps)

@@ -3,21 +3,24 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from functools import partial
 
+from postroom._internal.browsing import Participants, RangeSearchable
 from postroom.app import Postroom
-from postroom.broker import DeadLetter, DeadLetterLookup, Keeper, QueueStatus
+from postroom.broker import DeadLetter, DeadLetterLookup, Introduced, Keeper, QueueStatus
 from postroom.chain import CAUSATION, header_of
 from postroom.consumer import Consumer
-from postroom.errors import BrokerError, printable
+from postroom.errors import printable
 from postroom.message import Entry, Message, State, made_at
+from postroom.operations.dead.sources import BrokerSource
 from postroom.operations.groups import (
     by_consumer,
     consumer_of_group,
     published_topic,
 )
-from postroom.operations.notices import Notice, broker_unreachable
+from postroom.operations.notices import Notice
 from postroom.operations.passive import broker_not_read, can_browse
-from postroom.operations.search import CLOCK_SKEW, newest
+from postroom.operations.search_scan import CLOCK_SKEW, newest, newest_near
 from postroom.operations.selection import ALL, known_consumers, quick_stats, row_identity, spellings
 from postroom.operations.sources import Database, Sources
 from postroom.store import (
@@ -26,16 +29,17 @@ from postroom.store import (
     FailureLog,
     InboxLookup,
     Query,
-    Stats,
     Store,
     consumer_of,
     inbox_route,
 )
 
-_MAX_LETTERS = 10_000
-"""How many dead letters of a group are read: brokers cannot look one up by its id."""
 _MAX_AUDITED = 1000
 _MAX_CAUSED = 100
+_NEAR = (
+    "the messages that it caused were searched only around the times when it was put, sent and "
+    "handled; later, scheduled or replayed ones may be missing"
+)
 
 
 @dataclass(slots=True, kw_only=True)
@@ -44,7 +48,7 @@ class Evidence:
 
     id: str
     sources: Sources
-    stats: Mapping[Database, Stats]
+    participants: Mapping[Database, Participants]
     queues: Mapping[str, Sequence[QueueStatus]]
     """By the name of each broker that could list them; here and in `letters`, `group` is the
     consumer's name."""
@@ -100,26 +104,34 @@ class Evidence:
 
     def home(self, consumer: str) -> Database | None:
         """Return the database that has this consumer's inbox, if it is among those searched."""
-        known = (one for one, stats in self.stats.items() if consumer in known_consumers(stats))
+        known = (home for home, users in self.participants.items() if consumer in users.consumers)
         return self.sources.homes.get(consumer) or next(known, None)
 
 
 async def collect(
-    postroom: Postroom, message_id: str, consumers: Sequence[Consumer], *, passive: bool = False
+    postroom: Postroom,
+    message_id: str,
+    consumers: Sequence[Consumer],
+    *,
+    passive: bool = False,
+    quick: bool = False,
 ) -> Evidence:
     """Look the id up everywhere; an exact match wins over other spellings."""
-    sources = await Sources(postroom, consumers).open()
+    sources = await Sources(postroom, consumers, passive=passive).open()
     # Only the outbox table must be readable: a support role may have no other grant.
     await _rows(sources, message_id)
-    stats = dict(await sources.optional("the relays and consumers", _stats))
+    # Some brokers list only the groups that they are told of, so no consumer may be missing.
+    exact = not quick or any(isinstance(broker, Introduced) for broker in postroom.brokers.values())
+    read = partial(_participants, exact=exact)
+    users = dict(await sources.optional("the relays and consumers", read))
     await sources.check_migrations()
-    queues = await sources.queues(name for own in stats.values() for name in known_consumers(own))
+    queues = await sources.queues(name for own in users.values() for name in own.consumers)
     named = {broker: by_consumer(postroom, listed) for broker, listed in queues.items()}
-    evidence = Evidence(id=message_id, sources=sources, stats=stats, queues=named)
+    evidence = Evidence(id=message_id, sources=sources, participants=users, queues=named)
     ids = spellings(message_id)
     if passive:
         await _read_records(evidence, message_id)  # they may rule out a group's dead letters
-    letters = await _letters(postroom, queues, ids, evidence, passive=passive)
+    letters = await _letters(evidence, queues, ids)
     for spelling in ids:
         evidence.letters = [one for one in letters if one[1].message.id == spelling]
         if not (passive and spelling == message_id):
@@ -131,7 +143,7 @@ async def collect(
     records = dict.fromkeys(one for _, one in reversed(audit))
     evidence.audit = sorted(records, key=lambda one: one.at)
     if evidence.found:
-        await _read_chain(evidence)
+        await _read_chain(evidence, quick=quick)
     evidence.topic = _topic(postroom, evidence)
     return evidence
 
@@ -144,8 +156,11 @@ def _topic(postroom: Postroom, evidence: Evidence) -> str | None:
     return None if message is None else message.topic or message.type
 
 
-async def _stats(store: Store) -> Sequence[Stats]:
-    return [await quick_stats(store)]
+async def _participants(store: Store, *, exact: bool) -> Sequence[Participants]:
+    if not exact and isinstance(store, RangeSearchable):
+        return [await store.participants()]
+    stats = await quick_stats(store)
+    return [Participants(stats.relays, known_consumers(stats))]
 
 
 async def _read_records(evidence: Evidence, message_id: str) -> None:
@@ -173,7 +188,7 @@ async def _rows(sources: Sources, message_id: str) -> list[tuple[Database, Entry
     return sorted(rows.values(), key=lambda one: consumer_of(one[1].route) is not None)
 
 
-async def _read_chain(evidence: Evidence) -> None:
+async def _read_chain(evidence: Evidence, *, quick: bool) -> None:
     """Find the rows of the message's cause, and of the messages that it caused."""
     sources, message, row = evidence.sources, evidence.message, evidence.outbox_row
     if message is not None and (cause := header_of(message.headers, CAUSATION)):
@@ -181,11 +196,22 @@ async def _read_chain(evidence: Evidence) -> None:
     # No index has the headers, so read only the rows that can be younger than the message.
     start = (row and row.created_at) or made_at(evidence.id)
     query = Query(created_from=None if start is None else start - CLOCK_SKEW)
-    found = await sources.optional(
-        "the messages that it caused",
-        lambda one: newest(one, query, limit=_MAX_CAUSED + 1, header=(CAUSATION, evidence.id)),
-    )
-    caused = list({row_identity(one): one for _, one in found}.values())
+    # A handler puts its messages in the transaction that marks this one as handled.
+    times = [start, *evidence.handled.values(), *(entry.settled_at for _, entry in evidence.rows)]
+    header, limit = (CAUSATION, evidence.id), _MAX_CAUSED + 1
+
+    async def read(store: Store) -> Sequence[Entry]:
+        if not quick:
+            return await newest(store, query, limit=limit, header=header)
+        near, bounded = await newest_near(
+            store, query, filter(None, times), limit=limit, header=header
+        )
+        if bounded:
+            sources.warnings.append(Notice(code="search_bounded", message=_NEAR, level="note"))
+        return near
+
+    rows = await sources.optional("the messages that it caused", read)
+    caused = list({row_identity(entry): entry for _, entry in rows}.values())
     if len(caused) > _MAX_CAUSED:
         text = f"only {_MAX_CAUSED} rows of the messages that it caused are shown"
         sources.warnings.append(Notice(code="truncated", message=text, level="note"))
@@ -202,38 +228,28 @@ def _may_be_letter(evidence: Evidence, consumer: str) -> bool:
 
 
 async def _letters(
-    postroom: Postroom,
-    queues: Mapping[str, Sequence[QueueStatus]],
-    ids: Sequence[str],
-    evidence: Evidence,
-    *,
-    passive: bool,
+    evidence: Evidence, queues: Mapping[str, Sequence[QueueStatus]], ids: Sequence[str]
 ) -> list[tuple[str, DeadLetter]]:
-    found, warnings = [], evidence.sources.warnings
-    for name, broker in postroom.brokers.items():
+    letters, sources = [], evidence.sources
+    for name, broker in sources.postroom.brokers.items():
         if not isinstance(broker, Keeper):
             continue
-        for group in sorted({one.group for one in queues.get(name, ()) if one.dead}):
-            consumer = consumer_of_group(postroom.name, group)
-            try:
-                if passive and isinstance(broker, DeadLetterLookup):
-                    letters = await broker.dead_letters_with(group, ids)
-                elif passive and not _may_be_letter(evidence, consumer):
-                    continue
-                elif passive and not can_browse(broker):
-                    count = sum(one.dead for one in queues[name] if one.group == group)
-                    warnings.append(broker_not_read(name, group, count))
-                    evidence.unread.add(consumer)
-                    continue
-                else:
-                    letters = await broker.dead_letters(group, limit=_MAX_LETTERS)
-            except BrokerError as error:
-                warnings.append(broker_unreachable(name, error.reason))
-                break
-            found += [
-                (name, replace(one, group=consumer)) for one in letters if one.message.id in ids
-            ]
-            if len(letters) == _MAX_LETTERS:
-                text = f"only the oldest {_MAX_LETTERS} dead letters of {group} were searched"
-                warnings.append(Notice(code="truncated", message=text))
-    return found
+        with sources.tolerating(name):
+            for group in sorted({queue.group for queue in queues.get(name, ()) if queue.dead}):
+                consumer = consumer_of_group(sources.postroom.name, group)
+                if sources.passive and not isinstance(broker, DeadLetterLookup):
+                    if not _may_be_letter(evidence, consumer):
+                        continue
+                    if not can_browse(broker):
+                        count = sum(queue.dead for queue in queues[name] if queue.group == group)
+                        sources.warnings.append(broker_not_read(name, group, count))
+                        evidence.unread.add(consumer)
+                        continue
+                letters += [
+                    (name, replace(letter, group=consumer))
+                    for letter in await BrokerSource(
+                        broker, name, group, consumer, ids=ids
+                    ).letters()
+                    if letter.message.id in ids
+                ]
+    return letters

@@ -165,8 +165,8 @@ def _backlog(evidence: Evidence, name: str) -> int | None:
 
 def _consumer_waits(evidence: Evidence, name: str) -> Iterator[Wait]:
     route, home = inbox_route(name), evidence.home(name)
-    stats = None if home is None else evidence.stats.get(home)
-    serving = live_relays(stats.relays, route) if stats else []
+    known = None if home is None else evidence.participants.get(home)
+    serving = live_relays(known.relays, route) if known else []
     counts = [one.consumers for one in _queues(evidence, name) if one.consumers is not None]
     if serving:
         if all(route in one.paused_routes for one in serving):

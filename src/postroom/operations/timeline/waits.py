@@ -1,6 +1,6 @@
 """Explain why a message has not arrived, and name the change that frees it."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
@@ -9,11 +9,11 @@ from postroom.app import Postroom
 from postroom.consumer.versions import waits_for_version
 from postroom.message import Entry, State
 from postroom.operations.notices import first_line
-from postroom.operations.search import newest
+from postroom.operations.search_scan import newest
 from postroom.operations.selection import ALL, live_relays
 from postroom.operations.sources import Database
 from postroom.operations.timeline.evidence import Evidence
-from postroom.store import Query, Stats, consumer_of
+from postroom.store import Query, RelayStatus, consumer_of
 
 Action = Literal["replay_dead", "retry_waiting", "release", "run_relay", "run_consumer", "status"]
 
@@ -63,8 +63,8 @@ async def row_waits(
         return []
     head = await _head(database, row) if row.state in {State.READY, State.HELD} else None
     own = _own_wait(row, head)
-    stats = evidence.stats.get(database)
-    stopped = [] if stats is None else list(_process_waits(postroom, stats, row.route))
+    known = evidence.participants.get(database)
+    stopped = [] if known is None else list(_process_waits(postroom, known.relays, row.route))
     waits = stopped if stopped and own.code == "queued" else [own, *stopped]
     return [
         replace(wait, repairs=tuple(_in(database, one) for one in wait.repairs)) for wait in waits
@@ -138,8 +138,8 @@ def _behind(route: str, head: Entry) -> Wait:
     )
 
 
-def _process_waits(postroom: Postroom, stats: Stats, route: str) -> Iterator[Wait]:
-    serving = live_relays(stats.relays, route)
+def _process_waits(postroom: Postroom, relays: Sequence[RelayStatus], route: str) -> Iterator[Wait]:
+    serving = live_relays(relays, route)
     if any(route not in one.paused_routes for one in serving):
         return
     if (consumer := consumer_of(route)) is not None:

@@ -484,6 +484,14 @@ and entry.seq < :before_seq order by entry.seq desc;
 -- `+ 0` rules out the primary key, which would lead through all sent rows.
 and entry.seq + 0 < :before_seq order by entry.seq + 0 desc;
 
+-- name: last-sent-before
+select top (1) seq from {by-state} where state = 'sent' and settled_at < :since
+order by settled_at desc;
+
+-- name: seq-at
+select top (1) seq from {by-state}
+where state = 'sent' and settled_at >= :since and created_at >= :since order by settled_at;
+
 -- name: count-sent-since
 select count(*) from (
     select top (:limit) 1 as one from {by-state} where state = 'sent' and settled_at >= :since
@@ -523,6 +531,10 @@ charindex(
 
 -- name: has-key-index
 select 1;
+
+-- name: unsent-routes
+select route from {by-state}
+where state in ('ready', 'scheduled', 'waiting', 'held', 'dead') group by route;
 
 -- name: count-rows
 select route, state, count(*), iif(state in ('scheduled', 'dead'), null, min(created_at))

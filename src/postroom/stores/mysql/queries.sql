@@ -466,6 +466,10 @@ locate(:header_text, entry.headers) > 0;
 -- name: has-key-index
 select 1;
 
+-- name: unsent-routes
+select route from {by-state}
+where state in ('ready', 'scheduled', 'waiting', 'held', 'dead') group by route;
+
 -- name: count-rows
 select route, state, count(*), if(state in ('scheduled', 'dead'), null, min(created_at))
 from postroom_outbox force index (by_state)

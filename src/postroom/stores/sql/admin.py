@@ -5,9 +5,10 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, 
 from datetime import datetime, timedelta
 from typing import Any
 
+from postroom._internal.browsing import Participants
 from postroom._internal.clock import nearest_moment
 from postroom.message import Entry, State
-from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats
+from postroom.store import AuditRecord, InboxStatus, Query, RelayStatus, Stats, consumer_of
 from postroom.stores.actions import IDLE_INTERVALS, Action, audit_detail, idle_interval
 from postroom.stores.rows import entry_of, inbox_status, micros, record_of
 from postroom.stores.sql.dialect import Dialect, Match, Transaction
@@ -38,6 +39,15 @@ async def stats(tx: Transaction, *, quick: bool = False) -> Stats:
         dead_since=_earliest(dead_since),
         blocked_by_route=blocked,
     )
+
+
+async def participants(tx: Transaction) -> Participants:
+    """Return the relays and consumers, without counting rows."""
+    relays = await _relays(tx)
+    routes = [route for (route,) in await tx.rows("unsent-routes")]
+    routes += [route for relay in relays for route in relay.routes]
+    consumers = {consumer for consumer, _, _ in await tx.rows("inboxes")}
+    return Participants(relays, sorted(consumers.union(filter(None, map(consumer_of, routes)))))
 
 
 async def _backlog(tx: Transaction) -> tuple[list[Any], dict[str, int], list[Any], list[Any]]:

@@ -40,6 +40,17 @@ select count(*) from (
     order by settled_at limit :limit
 ) as sent;
 
+-- name: seq-at
+select seq from {by-state} where state = 'sent' and settled_at >= :since and created_at >= :since
+order by settled_at limit 1;
+
+-- name: last-sent-before
+select seq from {by-state} where state = 'sent' and settled_at < :since
+order by settled_at desc limit 1;
+
+-- name: seq-before
+select coalesce(({last-sent-before}), (select min(seq) - 1 from postroom_outbox), 0);
+
 -- name: key-range
 -- The highest range up to :top that has rows in the index of sent keys.
 select seq / 4096 from postroom_outbox
@@ -58,6 +69,15 @@ entry.settled_at >= :sent_from;
 
 -- name: where-after_seq
 entry.seq > :after_seq;
+
+-- name: where-seq_filter
+entry.seq + 0 > :seq_filter;
+
+-- name: where-id_from
+entry.id >= :id_from;
+
+-- name: where-id_before
+entry.id < :id_before;
 
 -- name: where-route
 entry.route = :route;
@@ -137,6 +157,16 @@ from postroom_outbox where due_at is not null group by route, state
 union all
 select route, 'dead', count(*), null
 from postroom_outbox where state = 'dead' group by route;
+
+-- name: unsent-routes
+-- No held rows and only the newest dead ones, because PostgreSQL's indexes lack their route.
+select distinct route from postroom_outbox where state = 'ready'
+union all
+select distinct route from postroom_outbox where due_at is not null
+union all
+select distinct route from (
+    select route from postroom_outbox where state = 'dead' order by seq desc limit 1000
+) as dead;
 
 -- name: count-sent
 select route, count(*) from postroom_outbox where state = 'sent' group by route;

@@ -43,6 +43,28 @@ async def search(
     return sorted(latest.values(), key=lambda one: -one.seq)[:limit]
 
 
+async def search_range(
+    tx: Transaction,
+    query: Query,
+    id_range: tuple[str, str] | None,
+    *,
+    before_seq: int | None,
+    header_text: str,
+    limit: int,
+) -> list[Entry]:
+    """Search all states at once, through the index of seqs or, with `id_range`, that of ids."""
+    scan = _Scan(tx, query, _MAX_SEQ if before_seq is None else before_seq, header_text, limit)
+    states = list(query.states)
+    # A plain condition on one state would let the planner choose that state's index.
+    state = str(states.pop()) if len(states) == 1 else None
+    if id_range is None:
+        select = scan.select(states, "newest", state_filter=state, after_seq=query.after_seq)
+    else:
+        bounds = {"id_from": id_range[0], "id_before": id_range[1], "seq_filter": query.after_seq}
+        select = scan.select(states, "newest-sorted", state_filter=state, after_seq=None, **bounds)
+    return sorted(await scan.run([select]), key=lambda entry: -entry.seq)
+
+
 _Select = tuple[str, Mapping[str, object]]
 
 
@@ -88,15 +110,14 @@ async def _sent(scan: _Scan, floor: int) -> list[Entry]:
     query, sent = scan.query, [State.SENT]
     if query.key is not None and await scan.tx.value("has-key-index"):
         return await _sent_by_key(scan)
-    if scan.header_text:
-        # Few rows will match, so all candidates are read: forwards, which allows readahead.
-        return await scan.run(
-            [scan.select(sent, "newest-sorted", sent_from=micros(query.created_from))]
-        )
     if (since := micros(query.created_from)) is not None:
         since -= _SKEW
-        if await scan.tx.value("count-sent-since", since=since, limit=_FEW_SENT) < _FEW_SENT:
-            return await scan.run([scan.select(sent, "newest-sorted", sent_from=since)])
+    # Few rows will match a header, so all candidates are read: forwards, which allows readahead.
+    if scan.header_text or (
+        since is not None
+        and await scan.tx.value("count-sent-since", since=since, limit=_FEW_SENT) < _FEW_SENT
+    ):
+        return await scan.run([scan.select(sent, "newest-sorted", sent_from=since)])
     after = max(floor, query.after_seq) or None
     return await scan.run(
         [scan.select((), "newest", state_filter=str(State.SENT), after_seq=after)]

@@ -4,7 +4,8 @@ from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 
-from postroom._internal.browsing import Checksum, DeadRows, Place
+from postroom._internal.browsing import Checksum, DeadRows, Participants, Place
+from postroom._internal.clock import to_micros
 from postroom.lane import Lane
 from postroom.message import Entry
 from postroom.store import Activity, AuditRecord, Failure, InboxStatus, Query, Stats
@@ -214,6 +215,37 @@ class SqlStore(SqlWriter):
         await self._dialect.write(
             lambda tx: admin.record(tx, action, actor, detail, count), admin=True
         )
+
+    # The methods of `RangeSearchable`
+
+    async def seq_at(self, moment: datetime) -> int | None:
+        """Return the seq of the first row to be sent of those put since then."""
+        since = to_micros(moment)
+        return await self._dialect.read(lambda tx: tx.value("seq-at", since=since), admin=True)
+
+    async def seq_before(self, moment: datetime) -> int:
+        """Return a seq below all rows put since then, unless the clock was set back."""
+        since = to_micros(moment)
+        return int(await self._dialect.read(lambda tx: tx.value("seq-before", since=since)))
+
+    async def search_range(
+        self,
+        query: Query,
+        *,
+        limit: int,
+        before_seq: int | None = None,
+        header_text: str = "",
+        id_range: tuple[str, str] | None = None,
+    ) -> Sequence[Entry]:
+        """Like `search`, but read only the rows between the seqs, or those in `id_range`."""
+        find = partial(search.search_range, before_seq=before_seq, header_text=header_text)
+        return await self._dialect.read(
+            lambda tx: find(tx, query, id_range, limit=limit), admin=True
+        )
+
+    async def participants(self) -> Participants:
+        """Return the relays and consumers, without counting rows."""
+        return await self._dialect.read(admin.participants, admin=True)
 
     # The methods of `Browsable`
 

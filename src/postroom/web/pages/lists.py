@@ -32,7 +32,11 @@ async def search(context: Context) -> Response:
         return context.redirect("search", key=typed)
     try:
         found = await operations.find(
-            _search(context), *target.consumers, limit=PAGE_SIZE, cursor=context.text("cursor")
+            _search(context),
+            *target.consumers,
+            limit=PAGE_SIZE,
+            cursor=context.text("cursor"),
+            quick=context.text("complete") is None,
         )
     except (OperationError, PageError) as error:
         return _invalid(context, "search.html", error, states=_STATES)
@@ -102,7 +106,7 @@ async def _is_id(context: Context, target: Target, text: str) -> bool:
     if made_at(text) is not None:
         return True
     try:
-        await context.operations(target).timeline(text, *target.consumers)
+        await context.operations(target).timeline(text, *target.consumers, quick=True)
     except MessageNotFound:
         return False
     return True
