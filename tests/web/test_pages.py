@@ -291,3 +291,18 @@ def test_a_chart_scales_its_lines_and_leaves_gaps():
 
     assert (chart.minutes, chart.top) == (10, "20.0")
     assert chart.lines[0].path == "M0 100.0h0L30 0.0M600 40.0h0"
+
+
+async def test_a_long_search_can_be_continued_or_completed(system, visitor, monkeypatch):
+    monkeypatch.setattr("postroom.operations.search_scan._STEP", 2)
+    monkeypatch.setattr("postroom.operations.search._QUICK_SECONDS", 0)
+    messages = [Message(type=name, payload=b"{}") for name in ("rare", "a", "b")]
+    await system.publish(*messages)
+
+    first = await visitor.get("search?type=rare")
+
+    assert "Nothing found so far" in first.text
+    for label in ("Continue the search", "Search all rows"):
+        page = await visitor.get(dict(first.links)[label])
+        assert any(messages[0].id in str(url) for _, url in page.links)
+        assert "searched back to" not in page.text

@@ -42,7 +42,9 @@ async def message(redact: Redact | None, context: Context) -> Response:
         return context.redirect("search")
     target = await context.target()
     try:
-        timeline = await context.operations(target).timeline(message_id, *target.consumers)
+        timeline = await context.operations(target).timeline(
+            message_id, *target.consumers, quick=context.text("complete") is None
+        )
     except MessageNotFound as error:
         unread = not context.posted and any(
             isinstance(one, Keeper) and not can_browse(one)
