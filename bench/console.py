@@ -1,6 +1,8 @@
 """The pages of the web console, among many sent rows and dead letters."""
 
 import asyncio
+import html
+import re
 import sqlite3
 import statistics
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -44,6 +46,8 @@ class _Page:
     path: str
     expected: str
     goal: float | None = _GOAL
+    follow: bool = False
+    """Whether the time includes the next pages, up to the one with the expected text."""
 
 
 def measure_sqlite(directory: Path, scale: Scale) -> Iterator[Result]:
@@ -80,6 +84,7 @@ def _pages(incident: Incident) -> list[_Page]:
     hour = urlencode({"since": since.isoformat(), "until": until.isoformat()})
     in_hour = incident.id_of(incident.number_at(to_micros(until)) - 1)
     old, new = incident.id_of(0), incident.id_of(incident.rows - 2)
+    chain, in_chain = "/search?correlation=checkout-1", incident.id_of(PER_KEY)
     late_page = incident.dead * 9 // 10 // 50
     newest = incident.id_of(2 * incident.rows + incident.dead // 5 - 1)
     return [
@@ -87,17 +92,23 @@ def _pages(incident: Incident) -> list[_Page]:
         _Page("search", "/search", newest),
         _Page("search by key", "/search?key=order-1", incident.id_of(PER_KEY)),
         _Page("search by type", f"/search?type={stage.topic()}", newest),
-        _Page("search by a rare type", f"/search?type={RARE_TYPE}", old),
+        _Page("search by a rare type", f"/search?type={RARE_TYPE}", old, follow=True),
         _Page("search, the last hour", "/search?since=1h", newest),
         _Page("search, an hour three days ago", f"/search?{hour}", in_hour),
+        _Page(
+            "search, an hour three days ago, all rows", f"/search?{hour}&complete=1", in_hour, None
+        ),
+        _Page("search by correlation id, one page", chain, "checkout-1", 2000.0),
+        _Page("search by correlation id, to the match", chain, in_chain, None, follow=True),
         _Page("dead letters", "/dead", cause),
         _Page("dead letters of a cause", f"/dead?cause={cause}", "PaymentDeclined"),
         _Page(f"dead letters, page {late_page}", f"/dead?page={late_page}", "message?id="),
         _Page("held keys", "/held", "order-10"),
         _Page("scheduled", "/scheduled", incident.id_of(2 * incident.rows)),
         _Page("audit log", "/audit", "web:alice"),
-        _Page("message, new", f"/message?id={new}", "article-0006", None),
-        _Page("message, six days old", f"/message?id={old}", "article-0006", None),
+        _Page("message, new", f"/message?id={new}", "article-0006"),
+        _Page("message, six days old", f"/message?id={old}", "article-0006"),
+        _Page("message, six days old, all rows", f"/message?id={old}&complete=1", old, None),
         _Page("preview of a cause", f"/preview?action=replay&cause={cause}", "token", None),
     ]
 
@@ -138,6 +149,10 @@ async def _client(postroom: Postroom) -> AsyncIterator[httpx.AsyncClient]:
 
 async def _get(client: httpx.AsyncClient, page: _Page) -> None:
     response = await client.get(page.path)
+    while page.follow and page.expected not in response.text:
+        link = re.search(r'rel="next" href="([^"]+)"', response.text)
+        assert link, f"no page of {page.path} has {page.expected}"
+        response = await client.get(response.url.join(html.unescape(link[1])))
     assert response.status_code == httpx.codes.OK, f"{page.path}: {response.status_code}"
     assert page.expected in response.text, f"{page.path} lacks {page.expected}"
 

@@ -123,8 +123,10 @@ async def _searches(store: Store, count: int, suffix: str) -> list[Result]:
         async def find(search: Search) -> None:
             assert len((await operations.find(search)).entries) == PER_KEY
 
-        def show(number: int) -> Callable[[int], Awaitable[object]]:
-            return lambda _: operations.timeline(f"01950000-0000-7000-8000-{number:012x}")
+        def show(number: int, *, quick: bool = False) -> Callable[[int], Awaitable[object]]:
+            return lambda _: operations.timeline(
+                f"01950000-0000-7000-8000-{number:012x}", quick=quick
+            )
 
         measurements = (
             ("find by key", lambda n: find(Search(key=f"order-{n}")), 1000.0),
@@ -135,6 +137,7 @@ async def _searches(store: Store, count: int, suffix: str) -> list[Result]:
             ),
             ("show, an hour old", show(count - count // (DAYS * 24)), None),
             ("show, six days old", show(0), None),
+            ("show without --json, six days old", show(0, quick=True), 300.0),
         )
         scrape = Result(
             name=f"scrape, {count:,} sent rows{suffix}",
