@@ -1,6 +1,8 @@
 """Previews, confirmations and progress."""
 
 import asyncio
+from datetime import timedelta
+from functools import partial
 
 import pytest
 
@@ -170,3 +172,56 @@ async def test_an_outage_is_not_reported_as_done_before(system, monkeypatch):
     assert "The action is incomplete" in failed.text
     assert "The messages cannot be read" in unread.text
     assert "Discarded 1 of 1" in repeated.text
+
+
+@pytest.mark.parametrize("in_broker", [False, True])
+async def test_the_rest_follows_a_canary_that_succeeds(system, in_broker):
+    kind = "bill" if in_broker else "order"
+    billing = await named(system, "billing", "shop.db", kind, poll=timedelta(milliseconds=20))
+    for _ in range(3):
+        if in_broker:
+            await system.dead_letter()
+        else:
+            system.stored(Dead("broken", blocks=False))
+
+    async with (
+        system.postroom.running_consumer(billing),
+        visiting(console_of(system.postroom, billing)) as visitor,
+    ):
+        page = await visitor.submit(await visitor.get("preview", action="replay"), canary="1")
+
+    assert "Replayed 3 of 3 dead letters 3 of 3 succeeded" in page.text
+    assert await audited(system) == [("web:alice", "replay", 2), ("web:alice", "replay", 1)]
+
+
+async def test_a_canary_that_fails_stops_the_replay(system, visitor):
+    first, *_ = await system.dead(3)
+    preview = await visitor.get("preview", action="replay")
+
+    async with system.postroom.running_relay():
+        await visitor.submit(preview, canary="1")
+        page = await visitor.submit(preview, canary="1")
+
+    assert f"1 canary message failed again. Not replayed: 2 dead letters. {first}" in page.text
+    assert "Skipped" not in page.text
+    assert await audited(system) == [("web:alice", "replay", 1)]
+
+
+async def test_a_canary_needs_a_running_relay(system, visitor, monkeypatch):
+    impatient = partial(actions.ReplayControl, timeout=timedelta(milliseconds=10))
+    monkeypatch.setattr(actions, "ReplayControl", impatient)
+    await system.dead(2)
+
+    page = await visitor.submit(await visitor.get("preview", action="replay"), canary="1")
+
+    assert "Replayed 0 of 2 dead letters The replay stopped: no relay" in page.text
+    assert not await audited(system)
+
+
+async def test_an_invalid_canary_changes_nothing(system, visitor):
+    await system.dead(2)
+
+    for action, canary in [("replay", "-1"), ("replay", "²"), ("replay", "1.5"), ("discard", "1")]:
+        await visitor.submit(await visitor.get("preview", action=action), canary=canary, status=400)
+
+    assert not await audited(system)

@@ -107,6 +107,7 @@ async def test_keyboard_theme_live_updates_and_phone_width(tmp_path):
         await expect(tile).to_have_text("Dead letters16")
         await shop.postroom.desk.discard(Query(states=[State.DEAD]), limit=1)
         await expect(tile).to_have_text("Dead letters15")
+        await expect(page.locator("nav [data-page=dead]")).to_have_text("15")
 
         await page.set_viewport_size({"width": 360, "height": 740})
         await page.goto("search?key=order-1007&state=dead")

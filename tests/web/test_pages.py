@@ -4,13 +4,14 @@ import asyncio
 import json
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from unittest.mock import AsyncMock
 
 import pytest
 
 from postroom import Message, Postroom, Settings
 from postroom._internal.payloads import Payload
 from postroom.connections import run
-from postroom.errors import StoreUnavailable
+from postroom.errors import BrokerUnavailable, StoreUnavailable
 from postroom.operations import Selection
 from postroom.operations.status import history, snapshot
 from postroom.outcome import Dead, Retry
@@ -109,7 +110,7 @@ async def test_an_empty_system_says_so(visitor):
         "Healthy",
         "No messages",
         "No dead letters",
-        "No held keys",
+        "No blocked keys",
         "Nothing is scheduled",
         "No problems in the configuration",
         "No changes yet",
@@ -126,7 +127,7 @@ async def test_the_overview_links_each_problem_to_its_messages(system, visitor):
     page = await visitor.get("")
 
     assert "Degraded" in page.text
-    assert "Dead letters 2 Held keys 1" in page.text
+    assert "Dead letters 2 Blocked keys 1" in page.text
     assert "Outbox 1 Broker 0 Inbox 0" in page.text
     assert head in (await visitor.follow(page, "Route parcels: 1 dead")).text
     assert letter in (await visitor.follow(page, "Group billing: 1 dead letter")).text
@@ -228,7 +229,7 @@ async def test_a_consumers_row_counts_its_dead_letters_in_the_broker(system, vis
     system.stored(Dead("broken", blocks=False))
     await system.dead_letter()
 
-    assert "billing no heartbeat 0 0 0 0 2" in (await visitor.get("")).text
+    assert "billing no heartbeat 0 0 0 0 0 2" in (await visitor.get("")).text
 
 
 async def test_a_consumers_row_finds_the_group_of_a_named_outbox(system):
@@ -237,7 +238,7 @@ async def test_a_consumers_row_finds_the_group_of_a_named_outbox(system):
     system.postroom.name = "acme"
 
     async with visiting(console_of(system.postroom)) as visitor:
-        assert "billing no heartbeat 0 0 0 0 2" in (await visitor.get("")).text
+        assert "billing no heartbeat 0 0 0 0 0 2" in (await visitor.get("")).text
 
 
 def test_json_is_indented_without_changing_it():
@@ -287,7 +288,60 @@ def test_a_chart_scales_its_lines_and_leaves_gaps():
     values = {600: 0, 570: 20, 0: 12}
     samples = {now - timedelta(seconds=age): {"a": value} for age, value in values.items()}
 
-    chart = charts.chart("A", samples, {"a": "A"}, text=str, round_up=charts.round_count)
+    axis = charts.time_axis(samples)
+    chart, shorter = (
+        charts.chart("A", series, {"a": "A"}, axis=axis, text=str, round_up=charts.round_count)
+        for series in (samples, {now - timedelta(seconds=30): {"a": 5}})
+    )
 
     assert (chart.minutes, chart.top) == (10, "20.0")
     assert chart.lines[0].path == "M0 100.0h0L30 0.0M600 40.0h0"
+    assert (shorter.minutes, shorter.lines[0].path) == (10, "M570 0.0h0")
+
+
+async def test_a_consumers_row_has_its_backlog_in_the_broker(system, visitor):
+    system.stored()
+    await system.dead_letter()
+    await system.publish(*(Message(type="bill", payload=b"{}") for _ in range(8)))
+
+    assert "billing no heartbeat 8 1 0 0 0 1" in (await visitor.get("")).text
+
+
+@pytest.mark.parametrize(
+    ("down", "expected"),
+    [(None, ["2", "1", "0"]), ("broker", ["≥ 1", "1", "0"]), ("store", ["unknown"] * 3)],
+)
+async def test_what_cannot_be_read_is_not_counted_as_zero(
+    system, visitor, monkeypatch, down, expected
+):
+    await system.parked("a")
+    await system.dead_letter()
+    system.stored()
+    if down == "broker":
+        failing = AsyncMock(side_effect=BrokerUnavailable("refused"))
+        monkeypatch.setattr(system.postroom.broker, "queues", failing)
+    elif down == "store":
+        failing = AsyncMock(side_effect=StoreUnavailable("refused"))
+        monkeypatch.setattr(system.postroom.store, "quick_stats", failing)
+
+    counts, overview = (await visitor.client.get("counts")).json(), await visitor.get("")
+
+    assert [counts[page] for page in ("dead", "held", "scheduled")] == expected
+    for text in ("Backlog ≥ 2", "Broker unknown", "billing no heartbeat unknown 1 0 0 0 unknown"):
+        assert (text in overview.text) == (down == "broker")
+
+
+async def test_a_message_starts_with_its_key(system, visitor):
+    head = await system.parked("order-7")
+
+    assert f"parcel Key order-7 {head}" in (await visitor.get("message", id=head)).text
+
+
+async def test_the_audit_log_explains_a_reprocessing_and_shortens_its_ids(system, visitor):
+    detail = json.dumps({"ids": [f"id-{number}" for number in range(1000)]})
+    await system.postroom.desk.record("reprocess", detail=detail, count=1000)
+
+    page = await visitor.get("audit")
+
+    assert "reprocess effects are repeated 1,000 id-0 id-1 id-2 and 997 more id-3" in page.text
+    assert "id-199 postroom audit --json also has the last 800" in page.text

@@ -70,6 +70,7 @@ class Console:
         self._jobs = Jobs()
         self._pages: Mapping[str, Callable[[Context], Awaitable[Response]]] = {
             "": overview.overview,
+            "counts": overview.navigation_counts,
             "doctor": overview.doctor,
             "search": lists.search,
             "dead": lists.dead,
@@ -182,7 +183,8 @@ class Console:
             context = replace(context, posted=True, form=form)
         elif request.method not in {"GET", "HEAD"}:
             return Response(status_code=405, headers=HEADERS | {"allow": "GET, HEAD, POST"})
-        if context.page and self._targets.names is not None and context.outbox is None:
+        needs_outbox = context.page not in {"", "counts"}
+        if needs_outbox and self._targets.names is not None and context.outbox is None:
             return context.render("choose.html")
         return await page(context)
 

@@ -1,15 +1,15 @@
 """Turn samples into the coordinates of a line chart."""
 
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 
 WIDTH, HEIGHT = 600, 100
 MAX_GAP = 60.0
 """Seconds without a sample after which a line is interrupted."""
 _WINDOWS = (1, 2, 3, 5, 10, 15)
-"""Minutes; a chart takes the longest that its samples fill."""
+"""Minutes."""
 _DURATIONS = (10, 30, 60, 120, 300, 600, 1800, 3600, 7200, 21_600, 43_200, 86_400)
 
 Samples = Mapping[datetime, Mapping[str, float]]
@@ -37,27 +37,43 @@ class Chart:
     view_box: str = f"0 0 {WIDTH} {HEIGHT}"
 
 
+@dataclass(frozen=True, slots=True)
+class TimeAxis:
+    """The period that all charts of a page show."""
+
+    end: datetime
+    minutes: int
+
+
+def time_axis(times: Collection[datetime]) -> TimeAxis:
+    """Return the longest window that samples at these times fill."""
+    end = max(times, default=datetime.now(UTC))
+    filled = round((end - min(times, default=end)).total_seconds() / 60)
+    return TimeAxis(end, max((size for size in _WINDOWS if size <= filled), default=_WINDOWS[0]))
+
+
 def chart(
     title: str,
     samples: Samples,
     labels: Mapping[str, str],
     *,
+    axis: TimeAxis,
     text: Callable[[float], str],
     round_up: Callable[[float], float],
 ) -> Chart:
     """Return the chart of the series in `labels`; `samples` are oldest first."""
-    if not samples:
-        return Chart(title=title, lines=(), top=text(round_up(0)), minutes=_WINDOWS[0])
-    end = max(samples)
-    ages = [((end - at).total_seconds(), values) for at, values in samples.items()]
-    minutes = max((one for one in _WINDOWS if one <= round(ages[0][0] / 60)), default=_WINDOWS[0])
-    ages = [one for one in ages if one[0] <= minutes * 60]
+    minutes = axis.minutes
+    ages = [((axis.end - at).total_seconds(), values) for at, values in samples.items()]
+    ages = [(age, values) for age, values in ages if age <= minutes * 60]
+    if not ages:
+        return Chart(title=title, lines=(), top=text(round_up(0)), minutes=minutes)
+    _, latest = ages[-1]
     top = round_up(max(values.get(name, 0) for _, values in ages for name in labels))
     lines = [
         Line(
             name=name,
             label=label,
-            latest=text(samples[end][name]) if name in samples[end] else "unknown",
+            latest=text(latest[name]) if name in latest else "unknown",
             path=_path(
                 ((age, values[name] / top) for age, values in ages if name in values), minutes * 60
             ),

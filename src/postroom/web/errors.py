@@ -8,6 +8,7 @@ from postroom.errors import (
     BrokerError,
     ConsumerNotFound,
     DuplicateRisk,
+    InboxUnknown,
     MessageNotFound,
     OperationError,
     PostroomError,
@@ -52,6 +53,9 @@ def _library_error(error: PostroomError) -> PageError:
         case DuplicateRisk():
             fix = "Nothing was changed. Open the preview again to accept the risk."
             return PageError(409, "Risk of a repeated effect", error.problem, fix)
+        case InboxUnknown():
+            fix = "Name the consumer when you start the console, or replay without a canary."
+            return PageError(400, "The canary cannot be checked", error.problem, fix)
         case OperationError():
             return PageError(400, "Invalid request", error.problem, error.fix)
         case StoreError() | BrokerError():

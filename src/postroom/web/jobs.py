@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
-from postroom.operations.changes.model import Applied
+from postroom.operations.changes.model import Applied, ReplayProgress
 from postroom.operations.notices import has_outage
 from postroom.web.errors import PageError, page_error
 
@@ -21,6 +21,8 @@ class Job:
     """The message to link to, if the action has only one."""
     result: Applied | None = None
     """What it has done so far; None until the messages were checked."""
+    replay: ReplayProgress | None = None
+    """The state of a replay with a canary."""
     error: PageError | None = None
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -33,6 +35,10 @@ class Job:
     def report(self, result: Applied) -> None:
         """Record the progress."""
         self.result = result
+
+    def report_replay(self, replay: ReplayProgress) -> None:
+        """Record the outcomes of a replay with a canary."""
+        self.replay = replay
 
 
 class Jobs:

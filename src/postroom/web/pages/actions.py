@@ -1,6 +1,7 @@
 """Actions: a preview, its confirmation, and the progress."""
 
 import asyncio
+import re
 import secrets
 from collections.abc import Mapping
 from contextlib import suppress
@@ -11,7 +12,7 @@ from starlette.background import BackgroundTask
 from starlette.responses import Response
 
 from postroom.errors import PostroomError
-from postroom.operations import Operations
+from postroom.operations import Operations, ReplayControl
 from postroom.operations.changes.model import Action, Applied
 from postroom.store import consumer_of
 from postroom.web.context import Context
@@ -126,7 +127,7 @@ async def apply(jobs: Jobs, context: Context) -> Response:
     if not context.posted:
         return context.redirect("audit")
     target, form = await context.target(), context.form
-    token = form.get("token", "")
+    token, canary = form.get("token", ""), _canary(form)
 
     async def work(job: Job) -> Applied:
         return await Operations(target.postroom).apply(
@@ -135,6 +136,7 @@ async def apply(jobs: Jobs, context: Context) -> Response:
             consumers=target.consumers,
             allow_duplicates="allow_duplicates" in form,
             progress=job.report,
+            control=ReplayControl(canary=canary, on_progress=job.report_replay) if canary else None,
         )
 
     job_id = sha256(repr((context.outbox, token, form.get("submission"))).encode()).hexdigest()[:20]
@@ -147,6 +149,13 @@ async def apply(jobs: Jobs, context: Context) -> Response:
     # Servers wait for a response's background task before they shut down.
     response.background = BackgroundTask(job.ended.wait)
     return response
+
+
+def _canary(form: Mapping[str, str]) -> int:
+    text = form.get("canary", "").strip() or "0"
+    if not re.fullmatch("[0-9]{1,5}", text):
+        raise PageError(400, "Invalid request", "canary must be a number of messages, or empty")
+    return int(text)
 
 
 async def progress(jobs: Jobs, context: Context) -> Response:
@@ -177,6 +186,7 @@ async def _progress(context: Context, job_id: str, job: Job) -> Response:
         url=context.url("progress", id=job_id),
         wording=None if result is None else _WORDINGS[result.action],
         result=result,
+        replay=job.replay,
         message_id=job.message_id,
         error=job.error,
         ended=ended,

@@ -1,4 +1,4 @@
-"""The lists: search, dead letters, held keys, scheduled messages and the audit log."""
+"""The lists: search, dead letters, blocked keys, scheduled messages and the audit log."""
 
 import json
 from collections.abc import Mapping

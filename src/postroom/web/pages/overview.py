@@ -1,28 +1,30 @@
 """The overview and the doctor."""
 
 import re
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 
-from starlette.responses import Response
+from starlette.responses import JSONResponse, Response
 
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.errors import StoreError
 from postroom.message import State
-from postroom.operations import ConsumerStatus, RouteStatus, Status
-from postroom.operations.groups import consumer_of_group
+from postroom.operations import RouteStatus, Status
 from postroom.operations.notices import broker_title
 from postroom.operations.status.history import History, sample_of
 from postroom.operations.status.overview import Overview
-from postroom.operations.status.totals import totals
 from postroom.store import consumer_of, inbox_route
-from postroom.web.charts import Chart, chart, round_count, round_seconds
+from postroom.web.charts import Chart, chart, round_count, round_seconds, time_axis
 from postroom.web.context import Context
-from postroom.web.rendering import number, seconds
+from postroom.web.figures import consumer_rows, figures_of
+from postroom.web.rendering import HEADERS, number, seconds
 
 _STAGES = {"unsent": "Outbox", "queued": "Broker", "stored": "Inbox"}
 _RATES = {"sent": "Sent", "handled": "Handled", "failed": "Failed"}
+_COUNTED_PAGES = {"dead": "dead", "held": "blocked_keys", "scheduled": "scheduled"}
 _COMMAND = re.compile(
     r" \(postroom (?P<page>dead|held) list"
     r"(?: --(?P<option>route|from) (?P<name>.+?))?(?: --consumer MODULE:CONSUMER)?\)$"
@@ -51,7 +53,7 @@ async def overview(context: Context) -> Response:
         status, charts = f"cannot read the database: {error.reason}", []
     else:
         status = await history.read()
-        charts = _charts(history)
+        charts = _charts(history, status)
     if isinstance(status, str):
         return context.render(
             "overview.html", health="unhealthy", reasons=[_reason(context, status)], charts=charts
@@ -63,10 +65,11 @@ async def overview(context: Context) -> Response:
         health=status.health,
         reasons=list(_reasons(context, status)),
         sample=sample_of(status),
+        figures=figures_of(status),
         charts=charts,
         parts=parts,
         unread=list(_unread(status)),
-        consumers=list(_consumer_rows(parts, None if postroom is None else postroom.name)),
+        consumers=list(consumer_rows(parts, None if postroom is None else postroom.name)),
         routes=() if postroom is None else _routes(postroom, parts),
         outboxes=None if isinstance(status, Status) else list(_outbox_rows(status)),
     )
@@ -85,14 +88,33 @@ async def doctor(context: Context) -> Response:
     )
 
 
-def _charts(history: History) -> Sequence[Chart]:
-    counts = {one.at: one.counts for one in history.samples}
-    ages = {one.at: one.ages for one in history.samples}
+async def navigation_counts(context: Context) -> Response:
+    """Return the counts by page; the browser asks separately, so that no page waits for them."""
+    counts = dict.fromkeys(_COUNTED_PAGES, "unknown")
+    with suppress(StoreError):
+        source = context.targets if context.outbox is None else await context.target()
+        if not isinstance(status := await source.history.read(), str):
+            figures = figures_of(status)
+            counts = {page: str(figures[name]) for page, name in _COUNTED_PAGES.items()}
+    return JSONResponse(counts, headers=HEADERS)
+
+
+def _charts(history: History, status: Status | Overview | str) -> Sequence[Chart]:
+    figures = {} if isinstance(status, str) else figures_of(status)
+    # A sample has 0 for a stage that could not be read, which must not be drawn.
+    known = {name for name, figure in figures.items() if figure.complete or figure.value}
+
+    def of_known(values: Mapping[str, float]) -> Mapping[str, float]:
+        return {name: value for name, value in values.items() if name in known}
+
+    counts = {sample.at: of_known(sample.counts) for sample in history.samples}
+    ages = {sample.at: of_known(sample.ages) for sample in history.samples}
     rates = history.throughput.rates
+    draw = partial(chart, axis=time_axis([*counts, *rates]))
     return [
-        chart("Backlog", counts, _STAGES, text=number, round_up=round_count),
-        chart("Age of the oldest message", ages, _STAGES, text=seconds, round_up=round_seconds),
-        chart("Messages per second", rates, _RATES, text=number, round_up=round_count),
+        draw("Backlog", counts, _STAGES, text=number, round_up=round_count),
+        draw("Age of the oldest message", ages, _STAGES, text=seconds, round_up=round_seconds),
+        draw("Messages per second", rates, _RATES, text=number, round_up=round_count),
     ]
 
 
@@ -122,16 +144,6 @@ def _unread(status: Status | Overview) -> Iterator[str]:
         yield from (f"the {broker_title(one.name)}" for one in status.brokers if one.error)
 
 
-def _consumer_rows(status: Status, outbox: str | None) -> Iterator[ConsumerStatus]:
-    """Add what only a broker knows: in `broker` mode, its processes and its dead letters."""
-    queues = [queue for broker in status.brokers for queue in broker.queues or ()]
-    for one in status.consumers:
-        own = [queue for queue in queues if consumer_of_group(outbox, queue.group) == one.name]
-        dead = one.counts[State.DEAD] + sum(queue.dead for queue in own)
-        running = one.running or max((queue.consumers or 0 for queue in own), default=0)
-        yield replace(one, counts={**one.counts, State.DEAD: dead}, running=running)
-
-
 def _worst_first(status: Overview) -> Sequence[str]:
     def rank(name: str) -> tuple[bool, bool]:
         return isinstance(status.outboxes[name], Status), not status.problems_of(name)
@@ -143,7 +155,12 @@ def _outbox_rows(status: Overview) -> Iterator[dict[str, object]]:
     for name in _worst_first(status):
         one = status.outboxes[name]
         if isinstance(one, Status):
-            yield {"name": name, "health": one.health, "totals": totals(one), "relays": one.relays}
+            yield {
+                "name": name,
+                "health": one.health,
+                "totals": figures_of(one),
+                "relays": one.relays,
+            }
         else:
             yield {"name": name, "health": "unhealthy", "totals": None, "relays": ()}
 

@@ -77,6 +77,24 @@ async function keepUpdated() {
   }
 }
 
+async function keepCounted() {
+  const url = document.querySelector("[data-counts]").dataset.counts;
+  for (;;) {
+    const start = performance.now();
+    if (!paused && !document.hidden) {
+      const counts = await fetch(url, { redirect: "error", signal: AbortSignal.timeout(35000) })
+        .then((response) => (response.ok ? response.json() : null))
+        .catch(() => null);
+      for (const label of all("nav .count")) {
+        const text = counts ? (counts[label.dataset.page] ?? "") : label.textContent && "unknown";
+        label.textContent = label.dataset.value = text;
+      }
+    }
+    const delay = Math.min(Math.max(5000, (performance.now() - start) * 100), 30000);
+    await new Promise((resume) => setTimeout(resume, delay));
+  }
+}
+
 // Keyboard
 
 function moveFocus(step) {
@@ -143,4 +161,5 @@ addEventListener("DOMContentLoaded", () => {
   all("[data-selection]").forEach(followSelection);
   all("form.filters").forEach((form) => form.addEventListener("formdata", dropEmptyFields));
   keepUpdated();
+  keepCounted();
 });
