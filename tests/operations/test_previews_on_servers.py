@@ -17,6 +17,8 @@ from tests.stores.postgresql import fixtures as postgresql
 from tests.support.mysql import database
 from tests.support.servers import mysql_servers, needed, postgresql_servers
 
+pytestmark = pytest.mark.parametrize("served", [True, pytest.param(False, marks=pytest.mark.soak)])
+
 DEAD, WAITING = Dead("broken", blocks=True), Retry(delay=DAY, error="later")
 ACTIONS = {
     "replay": DEAD,
@@ -38,14 +40,13 @@ async def two_processes(url, make_store=lambda: None):
         yield one, other
 
 
-async def apply_twice(one, other, run):
+async def apply_twice(one, other, run, served):
     for action, outcome in ACTIONS.items():
         messages = [Message(type="order", key=f"k{n}", payload=b"{}") for n in range(5)]
         await run(one.store.keep([Kept(action, each, outcome) for each in messages]))
-        # As a consumer does when it starts: this creates the lanes, which a change locks.
-        await one.store.lease(
-            "consumer", routes={inbox_route(action): True}, lease=DAY, renewal=DAY
-        )
+        if served:  # a consumer creates the lanes when it starts
+            routes = {inbox_route(action): True}
+            await one.store.lease("consumer", routes=routes, lease=DAY, renewal=DAY)
         token = (await Operations(one).preview(action, Selection(consumer=action))).token
 
         results = await asyncio.gather(
@@ -57,7 +58,7 @@ async def apply_twice(one, other, run):
 
 
 @pytest.mark.parametrize("server", needed(postgresql_servers(), "PostgreSQL"))
-async def test_on_postgresql(server):
+async def test_on_postgresql(server, served):
     url, schema = server.url, f"previews_{uuid4().hex[:8]}"
 
     async def run(statement):
@@ -66,17 +67,17 @@ async def test_on_postgresql(server):
 
     try:
         async with two_processes(url, lambda: PostgresqlStore(url, schema=schema)) as both:
-            await apply_twice(*both, run)
+            await apply_twice(*both, run, served)
     finally:
         await postgresql.drop(url, schema)
 
 
 @pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
-async def test_on_mysql(server):
+async def test_on_mysql(server, served):
     async def run(statement):
         async with mysql.transaction(url) as execute:
             await execute(statement)
 
     with database(server.url) as url:
         async with two_processes(url) as both:
-            await apply_twice(*both, run)
+            await apply_twice(*both, run, served)

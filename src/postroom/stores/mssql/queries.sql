@@ -420,6 +420,11 @@ delete from postroom_outbox where seq = :seq and state = 'dead';
 -- name: new-seqs
 select next value for postroom_seq from openjson(:numbers) with (number int '$');
 
+-- name: lock-rows
+select entry.state
+from {seq-list} join postroom_outbox as entry with ({seek-seq}, updlock, rowlock)
+    on entry.seq = chosen.seq;
+
 -- name: lock-stored
 select entry.route, entry.id, entry.state, entry.[key], entry.version
 from {seq-list} join postroom_outbox as entry with ({seek-seq}, updlock, rowlock)

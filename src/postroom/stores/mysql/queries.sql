@@ -386,6 +386,9 @@ insert into postroom_outbox (id, route, lane, type, topic, payload) values;
 select seq from postroom_outbox force index (primary)
 where id = concat(0xFF, connection_id()) order by seq;
 
+-- name: lock-rows
+select entry.state from {chosen} for update;
+
 -- name: lock-stored
 select entry.route, entry.id, entry.state, entry.key, entry.version
 from {chosen} where left(entry.route, 6) = 'inbox:' for update;

@@ -125,9 +125,15 @@ async def apply(
     if matches and not tx.single_writer:
         # Every writer locks lanes before rows, which prevents deadlocks. The rows may have
         # changed before the lock was granted, so select them again.
+        selected = {one.seq for one in matches}
         locked = {(one.route, one.lane) for one in matches}
         await tx.change_many("lock-lanes", _lane_rows(matches))
+        if "lock-rows" in tx.sql:
+            # A route that no process has served yet has no lanes to lock.
+            await tx.rows("lock-rows", seqs=[one.seq for one in matches])
         matches = await matching(tx, action, query, limit, seqs)
+        if "lock-rows" in tx.sql:
+            matches = [one for one in matches if one.seq in selected]
         matches = [one for one in matches if (one.route, one.lane) in locked]
     if not matches:
         return 0
