@@ -29,7 +29,7 @@ from postroom.errors import InvalidMessage, NoTransaction, PutRefused, SettingsE
 from postroom.message import Limits, Message
 from postroom.route import Routes
 from postroom.statement import Statement
-from postroom.store import Addressed, Local, Writer, driver_of
+from postroom.store import Addressed, DueCheck, Local, Writer, driver_of
 from postroom.tracing import tracer
 
 _log = logging.getLogger(__name__)
@@ -118,7 +118,7 @@ class SyncOutbox:
         the caller's transaction, and no relay sends the messages until that ends.
         """
         self._check(connection)
-        store, groups = self._encoder.store, self._encoder.id_groups(message_ids)
+        store, groups = self._encoder.store, self._in_time(connection, message_ids)
         return sum(min(run(connection, store.cancel(ids)), len(ids)) for ids in groups)
 
     def move(self, connection: SyncConnection, *message_ids: str, deliver_at: datetime) -> int:
@@ -129,7 +129,7 @@ class SyncOutbox:
         """
         check_moment("deliver_at", deliver_at)
         self._check(connection)
-        store, groups = self._encoder.store, self._encoder.id_groups(message_ids)
+        store, groups = self._encoder.store, self._in_time(connection, message_ids)
         return sum(min(run(connection, store.move(ids, deliver_at)), len(ids)) for ids in groups)
 
     def bind(self, connection: SyncConnection) -> "SyncBoundOutbox":
@@ -148,6 +148,15 @@ class SyncOutbox:
         with spans:
             self._encoder.require_routes(messages)
         return messages
+
+    def _in_time(
+        self, connection: SyncConnection, message_ids: tuple[str, ...]
+    ) -> list[tuple[str, ...]]:
+        return [
+            ids
+            for ids in self._encoder.id_groups(message_ids)
+            if (check := self._encoder.due_check(ids)) is None or not run(connection, check)
+        ]
 
     def _check(self, connection: SyncConnection) -> None:
         require_transaction(connection, self._encoder.driver)
@@ -196,7 +205,7 @@ class Outbox:
         """
         await self._check(connection)
         store, count = self._encoder.store, 0
-        for ids in self._encoder.id_groups(message_ids):
+        for ids in await self._in_time(connection, message_ids):
             count += min(await run_async(connection, store.cancel(ids)), len(ids))
         return count
 
@@ -211,7 +220,7 @@ class Outbox:
         check_moment("deliver_at", deliver_at)
         await self._check(connection)
         store, count = self._encoder.store, 0
-        for ids in self._encoder.id_groups(message_ids):
+        for ids in await self._in_time(connection, message_ids):
             count += min(await run_async(connection, store.move(ids, deliver_at)), len(ids))
         return count
 
@@ -221,6 +230,16 @@ class Outbox:
         The same as `SyncOutbox.bind`; do not await it.
         """
         return BoundOutbox(self, connection)
+
+    async def _in_time(
+        self, connection: AsyncConnection, message_ids: tuple[str, ...]
+    ) -> list[tuple[str, ...]]:
+        return [
+            ids
+            for ids in self._encoder.id_groups(message_ids)
+            if (check := self._encoder.due_check(ids)) is None
+            or not await run_async(connection, check)
+        ]
 
     def _check(self, connection: AsyncConnection) -> Awaitable[None]:
         return require_transaction_async(connection, self._encoder.driver)
@@ -330,7 +349,9 @@ class _Encoder:
         self.tenant = tenant_check(store)
         self._limits = limits
         self._destination_of = _by_type(routes)
-        self._fans_out = any(len(route.places) > 1 for route in routes)
+        self._fan_out_places = sorted(
+            {place for route in routes if len(route.places) > 1 for place in route.places}
+        )
         self._local = store if isinstance(store, Local) else None
         self._external = frozenset(route.name for route in routes.external)
         self._unsupported = {name: unsupported(store, name) for name in self._external}
@@ -385,7 +406,17 @@ class _Encoder:
         route has several destinations, each id needs its own statement to be counted once.
         """
         ids = tuple(dict.fromkeys(_checked_ids(message_ids)))
-        return [(one,) for one in ids] if self._fans_out else [ids]
+        return [(one,) for one in ids] if self._fan_out_places else [ids]
+
+    def due_check(self, ids: tuple[str, ...]) -> Statement | None:
+        """Return a statement that affects a row if it is too late to change one of `id_groups`.
+
+        The rows of a message become ready separately, and a delivered one may be deleted at once.
+        So only the time tells that no destination has the message yet.
+        """
+        if self._fan_out_places and isinstance(self.store, DueCheck):
+            return self.store.overdue(ids[0], self._fan_out_places)
+        return None
 
     def require_routes(self, messages: tuple[Message, ...]) -> None:
         """Raise PutRefused if one of the messages matches no route."""

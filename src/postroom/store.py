@@ -545,6 +545,18 @@ def driver_of(store: object) -> str:
 
 
 @runtime_checkable
+class DueCheck(Protocol):
+    """A store that can tell when it is too late to cancel a message with several rows."""
+
+    def overdue(self, message_id: str, routes: Collection[str]) -> Statement:
+        """Return the statement that locks the message's scheduled rows, and changes nothing.
+
+        It affects those on these routes whose time has come once all of them are locked.
+        """
+        ...
+
+
+@runtime_checkable
 class Local(Protocol):
     """A store that can identify its database without querying it."""
 

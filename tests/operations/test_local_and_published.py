@@ -14,14 +14,16 @@ from postroom.consumer import Result
 from postroom.doctor import implicit_broker
 from postroom.errors import SettingsError
 from postroom.operations import Operations, Search, Selection
-from postroom.store import Query
+from postroom.store import Addressed, Query
 from postroom.stores.memory import MemoryStore
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.delivering import deliver
 from postroom.testing.scripted import ScriptedBroker
 from tests.observe.monitored import monitored
+from tests.stores.mysql import fixtures as mysql
+from tests.support.mysql import database
 from tests.support.postgresql import ground
-from tests.support.servers import needed, postgresql_servers
+from tests.support.servers import mysql_servers, needed, postgresql_servers
 from tests.support.waiting import until
 
 BOTH = Route(name="orders", types=("order",), consumers=("mail",), publish=True)
@@ -171,7 +173,7 @@ async def test_cancel_and_move_count_messages_and_change_all_rows(service):
     ]
 
 
-async def test_a_late_cancel_removes_only_the_rows_that_are_still_scheduled(service):
+async def test_a_late_cancel_or_move_changes_no_row(service):
     message = order(deliver_at=datetime.now(UTC) + DAY)
     async with service.postroom() as postroom:
         service.put(postroom, message)
@@ -181,9 +183,11 @@ async def test_a_late_cancel_removes_only_the_rows_that_are_still_scheduled(serv
             await service.reaches({"orders": "scheduled"})
 
         with service.begin() as connection:
-            assert postroom.sync_outbox.cancel(connection, message.id) == 1
+            assert postroom.sync_outbox.cancel(connection, message.id) == 0
+            later = message.deliver_at
+            assert postroom.sync_outbox.move(connection, message.id, deliver_at=later) == 0
 
-        assert (service.seen(), await service.states()) == ([message.id], {})
+        assert (service.seen(), await service.states()) == ([message.id], {"orders": "scheduled"})
 
 
 async def test_the_local_consumer_does_not_wait_for_the_broker(service):
@@ -279,3 +283,19 @@ async def test_the_monitor_and_the_relay_command_count_a_publishing_route(publis
 
     assert any("route=default" in one for one in series) == publish
     assert ("all routes lead to consumers" in capsys.readouterr().err) != publish
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("server", needed(mysql_servers(), "MySQL"))
+async def test_mysql_counts_the_scheduled_rows_that_are_due(server):
+    message = order(deliver_at=datetime.now(UTC) + DAY)
+    with database(server.url) as url:
+        async with Postroom(Settings(store=url, broker="memory:")) as postroom:
+            store = postroom.store
+            await store.migrate()
+            async with mysql.transaction(url) as execute:
+                await execute(store.insert([Addressed(place, message) for place in BOTH.places]))
+                assert await execute(store.overdue(message.id, BOTH.places)) == 0
+                await execute(store.move([message.id], datetime.now(UTC) - DAY))
+                assert await execute(store.overdue(message.id, BOTH.places)) == 2
+                assert await execute(store.overdue(message.id, ["other"])) == 0

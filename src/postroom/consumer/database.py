@@ -52,6 +52,8 @@ _PROBES: Mapping[str, Callable[[Writer, str], Statement]] = {
     "insert": lambda store, name: store.insert([Addressed(inbox_route(name), _probe_message())]),
     "cancel": lambda store, _: store.cancel([_probe_message().id]),
     "move": lambda store, _: store.move([_probe_message().id], datetime.now(UTC)),
+    # Not every store has `overdue`; `move` needs the same grants.
+    "overdue": lambda store, _: store.move([_probe_message().id], datetime.now(UTC)),
     "start": lambda store, name: store.start(name, probe_id(), 0, most=1),
     "advance": lambda store, name: store.advance(name, probe_id(), 1),
     "advance-by-one": lambda store, name: store.advance(name, probe_id(), 1, gapless_from=1),

@@ -31,6 +31,7 @@ BY_ID = "postroom_outbox USING INDEX sqlite_autoindex_postroom_outbox_1 (id=?)"
 PLANS = {
     "cancel": [BY_ID],
     "move": [BY_ID],
+    "overdue": [BY_ID, BY_ID],
     "mark-behind": [STORED],
     "hurry": [STORED],
     "keep": ["postroom_inbox USING PRIMARY KEY (consumer=? AND message_key=?)"],

@@ -80,6 +80,13 @@ class Changes:
             if row.message.expires_at is None or row.message.expires_at > moment
         )
 
+    def overdue(self, message_id: str, routes: Collection[str]) -> int:
+        """Count the scheduled rows on these routes whose time has come."""
+        rows = list(self._scheduled([message_id]))
+        self._change((row, row) for row in rows)  # locks them
+        now = self.clock.now()
+        return sum(row.route in routes and (row.due_at or now) <= now for row in rows)
+
     def mark(self, consumer: str, message_id: str, key: str | None) -> int:
         """Mark a new message in the inbox, unless a stored message of its key must go first."""
         mark = consumer, message_id

@@ -33,6 +33,10 @@ class MemoryWriter:
         """Return the statement that reschedules messages unless they expire first; 1 row each."""
         return _statement("move", lambda changes: changes.move(message_ids, deliver_at))
 
+    def overdue(self, message_id: str, routes: Collection[str]) -> Statement:
+        """Return the statement that counts a message's scheduled rows whose time has come."""
+        return _statement("overdue", lambda changes: changes.overdue(message_id, routes))
+
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:
         """Return the statement that marks a message in the inbox; 1 row if new, else 0."""
         return _statement("mark", lambda changes: changes.mark(consumer, message_id, key))

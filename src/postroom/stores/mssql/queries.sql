@@ -100,6 +100,9 @@ where id = :id and state = 'scheduled';
 -- name: lock-scheduled
 {lock-scheduled-routes} and route = :route;
 
+-- name: overdue
+{lock-scheduled} and due_at <= {now};
+
 -- name: cancel
 delete entry from postroom_outbox as entry with ({seek-id}, rowlock) where {one-row};
 

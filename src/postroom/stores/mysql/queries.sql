@@ -72,6 +72,9 @@ consumer = unhex(:consumer) and key_hash = unhex(:key_hash);
 select route, expires_at from postroom_outbox force index (primary)
 where id = unhex(:id) and state = 'scheduled' for update;
 
+-- name: overdue
+select 1 from postroom_outbox force index (primary) where {one-row} and due_at <= {now} for update;
+
 -- name: cancel
 delete from postroom_outbox where {one-row};
 

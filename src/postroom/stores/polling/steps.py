@@ -14,6 +14,7 @@ from typing import Any, ClassVar, cast
 
 from postroom.statement import Executor, Row
 from postroom.stores.polling.transaction import repeated
+from postroom.stores.rows import text_of
 from postroom.stores.sql.statements import Values
 
 _INSERT_BYTES = 1_000_000
@@ -68,6 +69,8 @@ async def insert(rows: Sequence[Values], caller: Caller) -> int:
 
 async def each_row(name: str, rows: Sequence[Values], caller: Caller) -> int:
     """Run the named statement's steps for each row; return the total of affected rows."""
+    if name == "overdue":
+        return await _overdue(rows, caller) if rows else 0
     if name == "mark":
         rows = await _not_behind(rows, caller)
     step = _STEPS[name]
@@ -114,8 +117,8 @@ async def _update(create: str, update: str, caller: Caller, row: Values) -> int:
     return await caller.change(caller.sql[update], row)
 
 
-async def _reschedule(query: str, caller: Caller, row: Values) -> int:
-    """Cancel or move a message; with `routes-of`, rows in another state are not locked."""
+async def _lock_scheduled(caller: Caller, row: Values) -> Sequence[Sequence[Any]]:
+    """Return each scheduled row's route and expiry; with `routes-of`, no other row is locked."""
     locked: list[Sequence[Any]] = []
     visible = await caller.rows(caller.sql["routes-of"], row) if "routes-of" in caller.sql else ()
     if not visible:
@@ -124,6 +127,18 @@ async def _reschedule(query: str, caller: Caller, row: Values) -> int:
     for route, scheduled in visible:
         if scheduled:
             locked += await caller.rows(caller.sql["lock-scheduled"], {**row, "route": route})
+    return locked
+
+
+async def _overdue(rows: Sequence[Values], caller: Caller) -> int:
+    """Count the due rows of one message; `rows` has its id with each route."""
+    locked = {text_of(route) for route, _ in await _lock_scheduled(caller, rows[0])}
+    return sum([await _count("overdue", caller, row) for row in rows if row["route"] in locked])
+
+
+async def _reschedule(query: str, caller: Caller, row: Values) -> int:
+    """Cancel or move a message."""
+    locked = await _lock_scheduled(caller, row)
     moment = row.get("deliver_at")
     routes = [route for route, end in locked if moment is None or end is None or end > moment]
     for route in routes:

@@ -69,6 +69,17 @@ from (select {now} + {wake} as now) as clock,
          headers, payload, place)
 order by new.place;
 
+-- name: overdue
+-- The aggregate reads the clock only after all rows are locked.
+with locked as materialized (
+    select due_at from postroom_outbox
+    where id = any (cast(:id as text[])) and state = 'scheduled' for update
+)
+update postroom_outbox set due_at = due_at
+where id = any (cast(:id as text[])) and state = 'scheduled'
+    and array_position(cast(:route as text[]), route) is not null
+    and (select min(due_at) <= {now} from locked);
+
 -- name: cancel
 delete from postroom_outbox where id = any (cast(:id as text[])) and state = 'scheduled';
 

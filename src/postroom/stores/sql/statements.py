@@ -30,6 +30,10 @@ class SqlWriter:
         moment = to_micros(deliver_at)
         return self._statement("move", [{"id": one, "deliver_at": moment} for one in message_ids])
 
+    def overdue(self, message_id: str, routes: Collection[str]) -> Statement:
+        """Return the statement that counts a message's scheduled rows whose time has come."""
+        return self._statement("overdue", [{"id": message_id, "route": route} for route in routes])
+
     def mark(self, consumer: str, message_id: str, *, key: str | None = None) -> Statement:
         """Return the statement that marks a message in the inbox; 1 row if new, else 0."""
         row = message_mark(consumer, message_id)

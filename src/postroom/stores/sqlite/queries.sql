@@ -15,6 +15,13 @@ values
     (:id, :route, :lane, :state, :version, :due_at, :deliver_at, :expires_at, :created_at,
      :key, :type, :topic, :content_type, :headers, :payload);
 
+-- name: overdue
+-- The time was read before the wait for the write lock, during which another row may become due.
+update postroom_outbox set due_at = due_at
+where id = :id and +route = :route and state = 'scheduled' and (
+    due_at <= :now or exists (select 1 from postroom_outbox where id = :id and state != 'scheduled')
+);
+
 -- name: cancel
 delete from postroom_outbox where id = :id and state = 'scheduled';
 
