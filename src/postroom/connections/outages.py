@@ -149,6 +149,16 @@ def caused_by_server(error: BaseException) -> bool:
     return in_class or interrupted or mysql_errors.interrupted(mysql_number(error))
 
 
+def caused_by_setup(error: BaseException) -> bool:
+    """Return whether a table, column, schema or grant is missing."""
+    code, mysql, mssql = code_of(error), mysql_number(error), _mssql_number(error)
+    if _sqlite_code(error) == sqlite3.SQLITE_ERROR:  # one code for most errors
+        text = str(_original(error))
+        return any(part in text for part in ("no such table", "no such column", "has no column"))
+    denied = code == "42501" or mysql in {1044, 1142, 1143} or mssql in {229, 230}
+    return denied or missing(code) or mysql_errors.missing(mysql) or mssql_errors.missing(mssql)
+
+
 def caused_by_data(error: BaseException) -> bool:
     """Return whether a type, limit, constraint or trigger rejected a statement's values."""
     original = _original(error)

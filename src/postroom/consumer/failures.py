@@ -10,6 +10,7 @@ from typing import Literal
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import Clock
 from postroom.connections import outage
+from postroom.connections.outages import caused_by_setup
 from postroom.connections.redaction import error_text
 from postroom.consumer.versions import VersionGapError
 from postroom.errors import (
@@ -210,6 +211,8 @@ def inbox_error(consumer: str, error: BaseException) -> PostroomError:
         return SettingsError(
             f"consumer {consumer!r} cannot begin a transaction: {reason}; {BEGIN_HINT}"
         )
+    if not caused_by_setup(error):
+        return SchemaMismatch(f"consumer {consumer} cannot write to its inbox: {reason}")
     return SchemaMismatch(
         f"consumer {consumer} cannot write to its inbox: {reason}; `begin` and `store` must use "
         "the same database, with the tables that `postroom init` or `await store.migrate()` "
