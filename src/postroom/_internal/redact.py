@@ -1,7 +1,7 @@
 """Redact secrets from URLs, errors and log lines."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 _USERINFO = re.compile(
     r"(?<=://)(?P<user>[^\s:/@'\"]*)"
@@ -28,6 +28,22 @@ _ODBC = re.compile(r"odbc_connect=(?P<value>[^&\s]+)", re.IGNORECASE)
 """SQLAlchemy's option for a percent-encoded connection string, which may have a password."""
 _BARE_KEY = re.compile(r"(?<![\w+/])(?P<value>[A-Za-z0-9+/]{43}=)(?![\w=])")
 """An Azure access key, copied in place of its connection string."""
+_SCHEME = r"(?<![\w.-])(?:postg|mysql|maria|mssql|amq|redis|nats|kafka|servicebus|http)[\w+]{0,20}+"
+_MANGLED = tuple(
+    re.compile(pattern, re.IGNORECASE)
+    for pattern in (
+        # Something else in place of `://`.
+        _SCHEME + r"(?!://[^/\s])[:;/\\]++ ?/*+[^\s:/@]*+:(?!//)(?P<value>\S{1,2000})@",
+        # No `@`, so that the password is where a port belongs.
+        _SCHEME + r"://[\w.%-]*+:(?!(?:\d{1,5}|port)(?![\w%]))(?P<value>[^\s@'\"]++)(?!@)",
+        # No scheme. The port or path tells it from a name such as `inbox:billing@acme`.
+        r"(?<![^\s'\"=(])[:/]*+[\w.-]++:(?!//)(?P<value>\S{1,2000})@[\w.-]++(?::\d|/)",
+    )
+)
+_BEARER = re.compile(
+    r"\b(?:bearer|authorization\W{1,4}basic) (?P<value>[\w.~+/=-]{16,})", re.IGNORECASE
+)
+_SECRET_NAME = re.compile(r"[\w.-]*?(?:passw|pwd|secret|token|api.?key)", re.IGNORECASE)
 _NEXT_URL = re.compile(r"(?=[,;](?:amqps?|nats|tls|kafka(?:\+ssl)?|rediss?)://)", re.IGNORECASE)
 _HIDDEN = "***"
 _OF_USERS = ("postgresql://", "postgres://", "mysql://", "mariadb://", "amqp://", "amqps://")
@@ -43,12 +59,27 @@ def redacted(text: str) -> str:
         >>> redacted("amqp://ann:s3/cret@host/vhost?heartbeat=5")
         'amqp://ann:***@host/vhost?heartbeat=5'
     """
+    return _hide(text, [*_FIELD.finditer(text), *_BARE_KEY.finditer(text)])
+
+
+def without_credentials(error: str) -> str:
+    """Return an error text to store; unlike `redacted`, it keeps a `key=42` outside of a URL."""
+    fields = (
+        field
+        for field in _FIELD.finditer(error)
+        if error.endswith(("?", "&", ";"), 0, field.start()) or _SECRET_NAME.match(field[0])
+    )
+    return _hide(error, fields)
+
+
+def _hide(text: str, fields: Iterable[re.Match[str]]) -> str:
     # All patterns see the original text: hiding one secret may remove the start of another.
     spans = [
         match.span("value")
-        for pattern in (_FIELD, _QUOTED_PASSWORD, _ENCODED_USERINFO, _ODBC, _BARE_KEY)
+        for pattern in (_QUOTED_PASSWORD, _ENCODED_USERINFO, _ODBC, _BEARER, *_MANGLED)
         for match in pattern.finditer(text)
     ]
+    spans += [field.span("value") for field in fields]
     visible, position = [], 0
     for start, end in sorted([*spans, *_userinfo_spans(text)]):
         if start > position:

@@ -32,7 +32,7 @@ class RootGroup(TyperGroup):
             try:
                 arg.encode()
             except UnicodeEncodeError:
-                raise typer.BadParameter(f"{arg!a} is not valid UTF-8", ctx=ctx) from None
+                raise typer.BadParameter(f"{redacted(arg)!a} is not valid UTF-8", ctx=ctx) from None
         return super().parse_args(ctx, _globals_first(args))
 
     def invoke(self, ctx: Any) -> Any:
@@ -41,6 +41,8 @@ class RootGroup(TyperGroup):
             return super().invoke(ctx)
         except Exception as error:
             if isinstance(error, _HANDLED_BY_TYPER) or hasattr(error, "exit_code"):
+                if isinstance(usage := vars(error).get("message"), str):  # it quotes arguments
+                    vars(error)["message"] = redacted(usage)
                 raise
             code, reason, fix = _describe(error)
             if isinstance(ctx.obj, GlobalOptions) and ctx.obj.debug:

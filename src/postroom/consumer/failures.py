@@ -9,6 +9,7 @@ from typing import Literal
 
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import Clock
+from postroom._internal.redact import without_credentials
 from postroom.connections import outage
 from postroom.connections.outages import caused_by_setup
 from postroom.connections.redaction import error_text
@@ -165,10 +166,10 @@ class FailurePolicy:
 
 
 def reason_of(error: BaseException) -> str:
-    """Return printable text for any error, with row values redacted."""
+    """Return printable text for any error, without row values and credentials."""
     if isinstance(error, PostroomError):
-        return error.reason
-    return printable(f"{type(error).__name__}: {error_text(error)}")
+        return without_credentials(error.reason)
+    return printable(f"{type(error).__name__}: {without_credentials(error_text(error))}")
 
 
 def reason_without_sql(error: BaseException) -> str:
@@ -189,7 +190,7 @@ def _with_traceback(error: BaseException) -> str:
         trace = "".join(traceback.format_tb(_from_handler(error), _FRAMES))
     except Exception:
         trace = "(its traceback cannot be formatted)"
-    return printable(f"{reason_of(error)}\n{trace}".rstrip())
+    return printable(f"{reason_of(error)}\n{without_credentials(trace)}".rstrip())
 
 
 def _from_handler(error: BaseException) -> TracebackType | None:

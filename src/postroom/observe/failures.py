@@ -8,6 +8,7 @@ from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from postroom import events
+from postroom._internal.redact import without_credentials
 from postroom.errors import StoreUnavailable
 from postroom.store import Failure, FailureLog, Store, Writer, inbox_route
 
@@ -72,7 +73,7 @@ def _failure_of(event: events.Event) -> Failure | None:
         route=route,
         at=datetime.now(UTC),
         outcome="retry" if attempt is not None else "dropped" if dropped else "dead",
-        error=event.error[:_MAX_ERROR],
+        error=without_credentials(event.error)[:_MAX_ERROR],
         attempt=attempt,
     )
 

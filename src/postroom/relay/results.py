@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from postroom import events
 from postroom._internal.observers import Observers
+from postroom._internal.redact import without_credentials
 from postroom.errors import (
     BrokerError,
     NotAttempted,
@@ -182,7 +183,10 @@ class ResultClassifier:
                 case RefusedForNow():
                     settled.append(self.refused(entry, error.reason))
                 case RefusedForGood():
-                    dead = Dead(error=error.reason, blocks=self._route.on_dead == "park")
+                    dead = Dead(
+                        error=without_credentials(error.reason),
+                        blocks=self._route.on_dead == "park",
+                    )
                     settled.append(Settled(entry=entry, outcome=dead))
                 case NotAttempted():
                     pass
@@ -221,7 +225,7 @@ class ResultClassifier:
     def refused(self, entry: Entry, error: str) -> Settled:
         """Apply the retry policy to a message that the broker refused temporarily."""
         outcome = self._route.retry.decide(
-            entry.attempts + 1, error, blocks=self._route.on_dead == "park"
+            entry.attempts + 1, without_credentials(error), blocks=self._route.on_dead == "park"
         )
         return Settled(entry=entry, outcome=outcome)
 
