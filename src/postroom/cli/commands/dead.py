@@ -8,6 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
+from postroom._internal.redact import redacted
 from postroom.cli.confirmation import Dialog
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for, suggesting
 from postroom.cli.filters import (
@@ -447,7 +448,7 @@ def _document(dead: DeadMessage, *, inbox: bool) -> dict[str, Any]:
         "group": dead.consumer,
         "position": dead.position,
         "attempts": dead.attempts,
-        "error": dead.error,
+        "error": dead.error and redacted(dead.error),
         "settled_at": dead.dead_at,
     }
 

@@ -5,6 +5,7 @@ from typing import Annotated, Any
 
 import typer
 
+from postroom._internal.redact import redacted
 from postroom.cli.confirmation import Dialog
 from postroom.cli.exit_codes import suggesting
 from postroom.cli.filters import ChangeLimit, Ids, Key, Limit, RouteName, Type, parse_selection
@@ -125,7 +126,7 @@ def _document(blocked: BlockedKey) -> dict[str, Any]:
         "state": head.state.value,
         "due_at": head.due_at,
         "attempts": head.attempts,
-        "error": head.error,
+        "error": head.error and redacted(head.error),
     }
 
 

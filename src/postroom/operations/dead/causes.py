@@ -34,6 +34,7 @@ _PART = re.compile(
     re.VERBOSE,
 )
 """What to keep, then URLs, quoted text, `key=(values)`, dates, and words with a digit or an @."""
+_MAY_HAVE_SECRET = re.compile(r"[=@]|://|(?i:bearer|basic) ")
 _REPEATED = re.compile(r"\*(?:[ ,:;/]+\*)+")
 _NAME = re.compile(r"[^\W\d]+(?:[.-][^\W\d]+)*\d?")
 _QUOTED_STATUS = re.compile(_STATUS_LINE)
@@ -141,7 +142,7 @@ def _other_id(found: re.Match[str]) -> str:
 
 @lru_cache(maxsize=1000)
 def _normalized(line: str) -> str:
-    safe = redacted(line) if "=" in line or "://" in line else line  # redacting is slow
+    safe = redacted(line) if _MAY_HAVE_SECRET.search(line) else line  # redacting is slow
     cause = _REPEATED.sub(_ANY, _PART.sub(_replacement, safe))
     return cause.strip()[:_MAX_CAUSE] or "no error was recorded"
 
