@@ -15,7 +15,7 @@ from postroom.errors import BrokerUnavailable, StoreUnavailable
 from postroom.operations import Selection
 from postroom.operations.status import history, snapshot
 from postroom.outcome import Dead, Retry
-from postroom.store import Kept
+from postroom.store import Failure, Kept
 from postroom.web import charts
 from tests.operations.system import DAY
 from tests.operations.test_dead_groups import named
@@ -345,3 +345,30 @@ async def test_the_audit_log_explains_a_reprocessing_and_shortens_its_ids(system
 
     assert "reprocess effects are repeated 1,000 id-0 id-1 id-2 and 997 more id-3" in page.text
     assert "id-199 postroom audit --json also has the last 800" in page.text
+
+
+@pytest.mark.parametrize(
+    ("options", "shown"),
+    [
+        ({"redact": masked}, "ValueError: (redacted)"),
+        ({"redact_error": lambda text, user: text.replace("swordfish", user.name)}, "alice at"),
+    ],
+)
+async def test_errors_are_redacted_on_every_page(system, options, shown):
+    error = 'ValueError: swordfish at amqp://a:hunter2@h\nswordfish\n  File "a.py", line 1, in pay'
+    for key, outcome in {"a": Dead(error, blocks=True), "b": Retry(DAY, error)}.items():
+        head, behind = (Message(type="order", key=key, payload=b"{}") for _ in range(2))
+        keep(system, Kept("billing", head, outcome, 2), Kept("billing", behind))
+    now = datetime.now(UTC)
+    dropped = Failure(message_id="gone", route="default", at=now, outcome="dropped", error=error)
+    await system.postroom.store.record_failures([dropped])
+
+    async with visiting(console_of(system.postroom, **options)) as visitor:
+        pages = [*await crawl(visitor), await visitor.get("message", id="gone", status=404)]
+
+    for page in pages:
+        assert "swordfish" not in page.response.text, page.response.url
+        assert "hunter2" not in page.response.text, page.response.url
+    paths = {page.response.url.path for page in pages if shown in page.text}
+    assert paths == {"/", "/dead", "/held", "/message", "/preview", "/doctor"}
+    assert any("line 1, in pay" in page.text for page in pages)

@@ -45,6 +45,8 @@ _BEARER = re.compile(
 )
 _SECRET_NAME = re.compile(r"[\w.-]*?(?:passw|pwd|secret|token|api.?key)", re.IGNORECASE)
 _NEXT_URL = re.compile(r"(?=[,;](?:amqps?|nats|tls|kafka(?:\+ssl)?|rediss?)://)", re.IGNORECASE)
+_ERROR_CLASS = re.compile(r"(?:\w+\.)*[A-Z]\w*: ")
+_FRAME = re.compile(r'^  File "[^"\n]+", line \d+, in [\w<>]+$', re.MULTILINE)
 _HIDDEN = "***"
 _OF_USERS = ("postgresql://", "postgres://", "mysql://", "mariadb://", "amqp://", "amqps://")
 """Schemes in which a name without a colon is a user; in others it may be a token."""
@@ -70,6 +72,12 @@ def without_credentials(error: str) -> str:
         if error.endswith(("?", "&", ";"), 0, field.start()) or _SECRET_NAME.match(field[0])
     )
     return _hide(error, fields)
+
+
+def error_outline(error: str) -> str:
+    """Return only the class and the traceback's locations; the rest may quote a payload."""
+    kind = match[0] if (match := _ERROR_CLASS.match(error)) else ""
+    return "\n".join([f"{kind}(redacted)", *_FRAME.findall(error)]) if error else ""
 
 
 def _hide(text: str, fields: Iterable[re.Match[str]]) -> str:

@@ -1,6 +1,7 @@
 """`Console`: the ASGI application, which checks each request and passes it to its page."""
 
 import asyncio
+import inspect
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
@@ -15,6 +16,7 @@ from starlette.routing import Router
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.asgi_paths import path_below_mount, slash_redirect
+from postroom._internal.redact import error_outline
 from postroom.app import Postroom
 from postroom.consumer import Consumer
 from postroom.errors import SettingsError
@@ -22,7 +24,7 @@ from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.web import access
 from postroom.web.access import Authorize, User
 from postroom.web.charts import MAX_GAP
-from postroom.web.context import Context, read_form
+from postroom.web.context import Context, RedactError, read_form
 from postroom.web.errors import PageError, page_error
 from postroom.web.jobs import Jobs
 from postroom.web.pages import actions, lists, message, overview
@@ -49,6 +51,7 @@ class Console:
         *consumers: Consumer | TenantConsumer,
         authorize: Authorize,
         redact: Redact | None = None,
+        redact_error: RedactError | None = None,
         allowed_hosts: Collection[str] = (),
     ) -> None:
         """Show `postroom`, and the databases and queues of `consumers`; opens nothing.
@@ -57,12 +60,20 @@ class Console:
         response such as a redirect to a login page. `redact` gets a message and the user, and
         returns the message to show, or a text to show as its payload. `allowed_hosts` are the names
         in users' URLs, besides those of the loopback interface.
+
+        An error may quote a payload, so with `redact` only its class and location are shown, unless
+        `redact_error` is given. That gets the text and the user, and returns the text to show.
         """
         check_arguments(_arguments, SettingsError, postroom=postroom, consumers=consumers)
         if not callable(authorize):
             raise SettingsError("authorize must be a function from a request to a User or None")
         if redact is not None and not callable(redact):
             raise SettingsError("redact must be a function of a message and a user")
+        if redact_error is None:
+            redact_error = None if redact is None else lambda error, _: error_outline(error)
+        elif not callable(redact_error) or inspect.iscoroutinefunction(redact_error):
+            raise SettingsError("redact_error must be a synchronous function of a text and a user")
+        self._redact_error = redact_error
         self._postroom = postroom
         self._authorize = authorize
         self._hosts = access.checked_hosts(allowed_hosts)
@@ -158,6 +169,7 @@ class Console:
             csrf=access.csrf_token(request),
             targets=self._targets,
             posted=False,
+            redact_error=self._redact_error,
         )
         try:
             async with asyncio.timeout(_TIMEOUT):

@@ -1,7 +1,7 @@
 """What a page knows about its request: the user, the outbox, the parameters, and how to link."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from urllib.parse import parse_qsl, urlencode
@@ -10,6 +10,7 @@ from starlette.datastructures import QueryParams
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 
+from postroom._internal.redact import redacted
 from postroom._internal.times import parse_time
 from postroom.operations import Operations, Selection
 from postroom.operations.selection import UNSTORABLE, in_route
@@ -17,6 +18,8 @@ from postroom.web.access import User
 from postroom.web.errors import PageError
 from postroom.web.rendering import HEADERS, html
 from postroom.web.targets import Target, Targets
+
+RedactError = Callable[[str, User], str]
 
 PAGE_SIZE = 50
 _FILTERS = ("key", "type", "route", "state", "correlation", "cause", "since", "until")
@@ -40,6 +43,7 @@ class Context:
     targets: Targets
     posted: bool
     form: Mapping[str, str] = field(default_factory=dict)
+    redact_error: RedactError | None = None
 
     @property
     def can_act(self) -> bool:
@@ -63,6 +67,16 @@ class Context:
         """Raise PageError for a viewer."""
         if not self.can_act:
             raise PageError(403, "Read-only access", "Only an operator can change messages.")
+
+    def error_text(self, error: str | None) -> str:
+        """Return a message's error as this user may see it."""
+        text = redacted(error or "")
+        return self.redact_error(text, self.user) if text and self.redact_error else text
+
+    def quoting_error(self, sentence: str, lead_in: str) -> str:
+        """Apply `error_text` to what follows the pattern `lead_in`, if the sentence has that."""
+        end = match.end() if (match := re.search(lead_in, sentence)) else len(sentence)
+        return redacted(sentence[:end]) + self.error_text(sentence[end:])
 
     # Parameters
 

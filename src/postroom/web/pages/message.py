@@ -48,7 +48,11 @@ async def message(redact: Redact | None, context: Context) -> Response:
             isinstance(one, Keeper) and not can_browse(one)
             for one in target.postroom.brokers.values()
         )
-        return context.render("missing.html", error=page_error(error), unread=unread, status=404)
+        shown = page_error(error)
+        shown.lines = [
+            context.quoting_error(line, "its last record: .*?: ") for line in shown.lines
+        ]
+        return context.render("missing.html", error=shown, unread=unread, status=404)
     found = timeline.message
     held = await _held_behind(context, target, timeline)
     return context.render(

@@ -8,7 +8,6 @@ from functools import partial
 
 from starlette.responses import JSONResponse, Response
 
-from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.errors import StoreError
 from postroom.message import State
@@ -30,6 +29,7 @@ _COMMAND = re.compile(
     r"(?: --(?P<option>route|from) (?P<name>.+?))?(?: --consumer MODULE:CONSUMER)?\)$"
 )
 _WAITING = re.compile(r"(?:outbox \S+ )?(?P<kind>route|consumer) (?P<name>.+?): messages wait, ")
+_BEFORE_ERROR = r"messages wait, because |consumer .*?\bpaused\b.*?(?:: |because )"
 _BLOCKED_KEYS = re.compile(r"blocked keys? in its database$")
 
 
@@ -177,7 +177,7 @@ def _reasons(context: Context, status: Status | Overview) -> Iterator[Reason]:
 
 def _reason(context: Context, problem: str, outbox: str | None = None) -> Reason:
     """Replace the command that a problem suggests with a link."""
-    text, outbox = redacted(problem), outbox or context.outbox
+    text, outbox = context.quoting_error(problem, _BEFORE_ERROR), outbox or context.outbox
     if _BLOCKED_KEYS.search(text):
         return Reason(text, context.url("held", outbox=outbox))
     if found := _WAITING.match(text):

@@ -335,6 +335,19 @@ class FurtherTests(AdminCase):
         assert "/admin/postroom" not in text(page) + detail
         assert self.confirm(page).redirect_chain == [(SUPPORT, 302)]
 
+    def test_a_site_that_redacts_hides_the_text_of_errors(self):
+        fail(dead := message("7"), error=ValueError("swordfish is refused"))
+
+        listed = self.client.get(SUPPORT)
+        for page in (
+            listed,
+            self.client.get(link(listed, dead.id)),
+            self.preview("replay", SUPPORT),
+        ):
+            assert "ValueError: (redacted)" in text(page)
+            assert "swordfish" not in text(page)
+        assert "swordfish" in text(self.client.get(LIST))
+
     def test_bad_input_gets_a_page(self):
         fail(message("7"))
         listed = self.client.get(LIST)

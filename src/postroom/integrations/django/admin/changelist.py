@@ -1,8 +1,9 @@
 """The admin's list, filled from `Lists` in place of a queryset."""
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, cast
 
 from django.contrib.admin.views.main import ChangeList
 from django.core.paginator import Paginator
@@ -23,7 +24,7 @@ from postroom.integrations.django.admin.queries import (
 from postroom.integrations.django.admin.references import instance_of
 from postroom.integrations.django.admin.text import explanation, place_of
 from postroom.operations.dead.groups import DeadGroup
-from postroom.operations.notices import Notice
+from postroom.operations.notices import Notice, first_line
 from postroom.store import inbox_route
 
 _MAX_PAGE = 1_000_000
@@ -43,6 +44,7 @@ class DeadLetterList(ChangeList):
 
     def get_results(self, request: HttpRequest) -> None:
         """Read the page; an error is shown in its place."""
+        self._redact_error = partial(cast("Any", self.model_admin).redact_error, request)
         filters = Filters.of(request)
         outbox = OutboxChoice(filters.outbox)
         page, number = None, min(self.page_num, _MAX_PAGE)
@@ -61,7 +63,12 @@ class DeadLetterList(ChangeList):
 
     def _set_page(self, filters: Filters, outbox: OutboxChoice, page: Page | None) -> None:
         messages = page.listing.messages if page else ()
-        self.result_list = [instance_of(outbox.name, dead) for dead in messages]
+        self.result_list = [
+            instance_of(
+                outbox.name, replace(dead, error=self._redact_error(first_line(dead.error)))
+            )
+            for dead in messages
+        ]
         self.result_count = page.listing.total if page else 0
         self.page_num = page.number if page else 1
         self.paginator = Paginator(range(self.result_count), self.list_per_page)
@@ -78,7 +85,10 @@ class DeadLetterList(ChangeList):
             specs.append(_Filter("outbox", OUTBOX, outbox.name, names, resets=(ROUTE, CAUSE)))
         if page and (page.groups or filters.route or filters.cause):
             routes = {route: place_of(route) for route in sorted(map(_route_of, page.groups))}
-            causes = {one.id: _label(one, filters) for one in page.listing.groups.groups}
+            causes = {
+                one.id: _label(replace(one, cause=self._redact_error(one.cause)), filters)
+                for one in page.listing.groups.groups
+            }
             specs += [
                 _Filter("consumer or route", ROUTE, filters.route, _all(routes), resets=(CAUSE,)),
                 _Filter("cause", CAUSE, filters.cause, _all(causes)),

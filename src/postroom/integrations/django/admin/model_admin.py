@@ -16,6 +16,7 @@ from django.template.response import TemplateResponse
 from django.urls import URLPattern, path, reverse, reverse_lazy
 from django.views.decorators.http import require_POST, require_safe
 
+from postroom._internal.redact import error_outline, redacted
 from postroom.errors import (
     DuplicateRisk,
     InvalidOperation,
@@ -66,6 +67,10 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
     def redact(self, request: HttpRequest, message: Message) -> Message:  # noqa: ARG002
         """Return the message as this user may see it on the detail page."""
         return message
+
+    def redact_error(self, request: HttpRequest, error: str) -> str:  # noqa: ARG002
+        """Return an error as this user may see it; with `redact`, only its class and location."""
+        return error if type(self).redact is DeadLetterAdmin.redact else error_outline(error)
 
     # Permissions
 
@@ -161,7 +166,8 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
         outbox = OutboxChoice(reference.outbox)
         dead = outbox.run(lambda postroom: queries.read_one(postroom, reference))
         letter = instance_of(outbox.name, dead)
-        letter.dead = replace(dead, message=self.redact(request, dead.message))
+        error = self.redact_error(request, redacted(dead.error or ""))
+        letter.dead = replace(dead, message=self.redact(request, dead.message), error=error)
         return letter
 
     # Actions
@@ -198,7 +204,8 @@ class DeadLetterAdmin(Columns, _ModelAdmin):
             "preview": preview,
             "rows": [
                 [
-                    *map(encodable, (one.id, one.type, one.key or "-", one.error)),
+                    *map(encodable, (one.id, one.type, one.key or "-")),
+                    encodable(self.redact_error(request, one.error)),
                     place_of(one.route),
                 ]
                 for one in preview.messages[:_SHOWN]
