@@ -109,7 +109,7 @@ async def test_many_outboxes(tmp_path):
 
         assert "gone unhealthy cannot be read" in overview.text
         assert "Degraded Outbox gone:" in overview.text
-        assert "Dead letters 2" in overview.text
+        assert "Dead letters ≥ 2" in overview.text
         assert not (await visitor.follow(choice, "acme")).picks
         assert (await visitor.follow(choice, "globex")).picks
         assert "Unhealthy" in (await visitor.follow(overview, "gone")).text
