@@ -1,5 +1,7 @@
 """A consumer whose first statement fails blames its setup only if a table or grant is missing."""
 
+import asyncio
+
 import pytest
 from psycopg import errors
 
@@ -27,7 +29,7 @@ async def test_the_error_is_that_of_the_database(system, sql, reason, has_hint):
     system.sql(sql)
 
     with pytest.raises(SchemaMismatch, match=reason) as caught:
-        await consumer.run(system.postroom.broker)
+        await consumer.run(system.postroom.broker, asyncio.Event())
 
     assert (HINT in str(caught.value)) == has_hint
 
