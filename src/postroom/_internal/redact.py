@@ -35,7 +35,7 @@ _MANGLED = tuple(
         # Something else in place of `://`.
         _SCHEME + r"(?!://[^/\s])[:;/\\]++ ?/*+[^\s:/@]*+:(?!//)(?P<value>\S{1,2000})@",
         # No `@`, so that the password is where a port belongs.
-        _SCHEME + r"://[\w.%-]*+:(?!(?:\d{1,5}|port)(?![\w%]))(?P<value>[^\s@'\"]++)(?!@)",
+        _SCHEME + r"://?[\w.%-]*+:(?!(?:\d{1,5}|port)(?![\w%]))(?P<value>[^\s@'\"]++)(?!@)",
         # No scheme. The port or path tells it from a name such as `inbox:billing@acme`.
         r"(?<![^\s'\"=(])[:/]*+[\w.-]++:(?!//)(?P<value>\S{1,2000})@[\w.-]++(?::\d|/)",
     )

@@ -15,6 +15,7 @@ from rich.text import Text
 from postroom._internal.clock import span
 from postroom._internal.external import error_of
 from postroom._internal.payloads import MAX_INDENTED, Payload
+from postroom._internal.redact import redacted
 from postroom.message import Entry, Message
 from postroom.operations import Notice
 from postroom.operations.notices import with_outbox_option
@@ -213,7 +214,7 @@ def entry_document(entry: Entry) -> dict[str, Any]:
         "lane": entry.lane,
         "attempts": entry.attempts,
         "blocks": entry.blocks,
-        "error": error_of(entry),
+        "error": (error := error_of(entry)) and redacted(error),
         "created_at": entry.created_at,
         "due_at": entry.due_at,
         "settled_at": entry.settled_at,

@@ -29,7 +29,7 @@ _COMMAND = re.compile(
     r"(?: --(?P<option>route|from) (?P<name>.+?))?(?: --consumer MODULE:CONSUMER)?\)$"
 )
 _WAITING = re.compile(r"(?:outbox \S+ )?(?P<kind>route|consumer) (?P<name>.+?): messages wait, ")
-_BEFORE_ERROR = r"messages wait, because |consumer .*?\bpaused\b.*?(?:: |because )"
+_BEFORE_ERROR = r"messages wait, because |consumer .*?\bpaused\b.*?(?=\b[A-Z]\w*: )"
 _BLOCKED_KEYS = re.compile(r"blocked keys? in its database$")
 
 
