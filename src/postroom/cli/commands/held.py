@@ -4,6 +4,7 @@ from typing import Annotated, Any
 
 import typer
 
+from postroom._internal.redact import redacted
 from postroom.cli.dialog import Dialog
 from postroom.cli.exit_codes import suggesting
 from postroom.cli.filters import (
@@ -151,7 +152,7 @@ def _document(blocked: BlockedKey) -> dict[str, Any]:
         "state": head.state.value,
         "due_at": head.due_at,
         "attempts": head.attempts,
-        "error": head.error,
+        "error": head.error and redacted(head.error),
     }
 
 

@@ -72,6 +72,9 @@ consumer = unhex(:consumer) and key_hash = unhex(:key_hash);
 select route, expires_at from postroom_outbox force index (primary)
 where id = unhex(:id) and state = 'scheduled' for update;
 
+-- name: overdue
+select 1 from postroom_outbox force index (primary) where {one-row} and due_at <= {now} for update;
+
 -- name: cancel
 delete from postroom_outbox where {one-row};
 
@@ -385,6 +388,9 @@ insert into postroom_outbox (id, route, lane, type, topic, payload) values;
 -- name: new-seqs-taken
 select seq from postroom_outbox force index (primary)
 where id = concat(0xFF, connection_id()) order by seq;
+
+-- name: lock-rows
+select entry.state from {chosen} for update;
 
 -- name: lock-stored
 select entry.route, entry.id, entry.state, entry.key, entry.version
