@@ -15,7 +15,7 @@ from tests.brokers.kafka.fixtures import SESSION
 from tests.brokers.kafka.fixtures import Client as KafkaClient
 from tests.brokers.redis.fixtures import Client, Serve, forget
 from tests.support import kafka, nats
-from tests.support.rabbitmq import Ground, ground
+from tests.support.rabbitmq import Sandbox, sandbox
 from tests.support.servers import (
     Server,
     kafka_servers,
@@ -50,10 +50,10 @@ def path(tmp_path: Path) -> Path:
     scope="session",
     params=needed(rabbitmq_servers(), "RabbitMQ"),
 )
-def rabbit(request: pytest.FixtureRequest) -> Iterator[Ground]:
+def rabbit(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     """A virtual host of this run's own."""
     server: Server = request.param
-    with ground(server.url) as made:
+    with sandbox(server.url) as made:
         yield made
 
 
@@ -87,13 +87,13 @@ async def bus(request: pytest.FixtureRequest) -> AsyncIterator[Bus]:
 
 
 @pytest.fixture
-def log(kafka_url: str) -> kafka.Ground:
+def log(kafka_url: str) -> kafka.Sandbox:
     """Names of this test's own in a Kafka."""
-    return kafka.ground(kafka_url)
+    return kafka.sandbox(kafka_url)
 
 
 @pytest.fixture
-async def kafka_client(log: kafka.Ground) -> AsyncIterator[KafkaClient]:
+async def kafka_client(log: kafka.Sandbox) -> AsyncIterator[KafkaClient]:
     """Makes clients of the Kafka with groups of the test's own, which are closed after it."""
     made: list[KafkaBroker] = []
 
@@ -115,9 +115,9 @@ def own_kafka(tmp_path_factory: pytest.TempPathFactory) -> Iterator[kafka.OwnKaf
 
 
 @pytest.fixture
-async def jetstream(nats_url: str) -> AsyncIterator[nats.Ground]:
+async def jetstream(nats_url: str) -> AsyncIterator[nats.Sandbox]:
     """Names of this test's own in a NATS server."""
-    made = nats.ground(nats_url)
+    made = nats.sandbox(nats_url)
     yield made
     await made.remove()
 

@@ -33,7 +33,7 @@ from tests.brokers.kafka import fixtures as log
 from tests.brokers.rabbitmq import fixtures as rabbit
 from tests.brokers.redis import fixtures as streams
 from tests.support import kafka, nats
-from tests.support.rabbitmq import Ground
+from tests.support.rabbitmq import Sandbox
 
 LONGEST = 255
 """Bytes of an id on RabbitMQ."""
@@ -230,7 +230,7 @@ class TestRabbitmq(ForeignTests):
     names_messages = False
 
     @pytest.fixture(name="broker")
-    async def _broker(self, rabbit: Ground) -> AsyncIterator[Broker]:
+    async def _broker(self, rabbit: Sandbox) -> AsyncIterator[Broker]:
         self.url, self.exchange = rabbit.url, f"test-{uuid4().hex[:8]}"
         broker = RabbitmqBroker(self.url, exchange=self.exchange)
         await broker.open()
@@ -264,7 +264,7 @@ class TestKafka(ForeignTests):
     position = r"topic \S+legacy.orders, partition 0, offset 0"
 
     @pytest.fixture(name="broker")
-    async def _broker(self, log: kafka.Ground) -> AsyncIterator[Broker]:
+    async def _broker(self, log: kafka.Sandbox) -> AsyncIterator[Broker]:
         self.servers, self.topic = log.servers, f"{log.prefix}legacy.orders"
         self.dead = f"{log.prefix}billing.dead"
         broker = KafkaBroker(log.url, group_prefix=log.prefix, partitions=1, replication=1)
@@ -292,8 +292,8 @@ class TestNats(ForeignTests):
     position = r"stream test-\w+, sequence 1"
 
     @pytest.fixture(name="broker")
-    async def _broker(self, jetstream: nats.Ground) -> AsyncIterator[Broker]:
-        self.ground, self.topic = jetstream, jetstream.topic
+    async def _broker(self, jetstream: nats.Sandbox) -> AsyncIterator[Broker]:
+        self.sandbox, self.topic = jetstream, jetstream.topic
         broker = NatsBroker(jetstream.url, stream=jetstream.stream)
         await broker.open()
         yield broker
@@ -312,9 +312,9 @@ class TestNats(ForeignTests):
         ]
         if lines:
             raw = b"NATS/1.0\r\n" + b"".join(lines) + b"\r\n"
-            await self.ground.put_raw(raw, odd.body or b"")
+            await self.sandbox.put_raw(raw, odd.body or b"")
         else:
-            await self.ground.put(odd.body or b"")
+            await self.sandbox.put(odd.body or b"")
 
 
 class TestRedis(ForeignTests):

@@ -13,7 +13,7 @@ from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.redis import RedisBroker
 from postroom.stores.memory import MemoryStore
 from tests.brokers.redis.fixtures import TOPIC, forget
-from tests.support.nats import ground
+from tests.support.nats import sandbox
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*multi-threaded.*:DeprecationWarning")
 
@@ -73,7 +73,7 @@ def test_redis_workers_have_their_own_names(one_redis_url, prefix, state):
 
 @pytest.mark.parametrize("state", ["created", "opened", "used"])
 def test_nats_workers_have_their_own_names(nats_url, state):
-    jetstream = ground(nats_url)
+    jetstream = sandbox(nats_url)
     broker = NatsBroker(nats_url, stream=jetstream.stream, declare=True, partitions=2)
 
     names = member_names(broker, jetstream.topic, state)

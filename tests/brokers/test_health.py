@@ -26,7 +26,7 @@ from tests.brokers.kafka.fixtures import make_topic
 from tests.brokers.redis.fixtures import forget
 from tests.support import nats, probing, rabbitmq
 from tests.support.kafka import OwnKafka
-from tests.support.postgresql import ground
+from tests.support.postgresql import sandbox
 from tests.support.servers import (
     Server,
     nats_servers,
@@ -97,10 +97,10 @@ async def broker(request: pytest.FixtureRequest) -> AsyncIterator[tuple[str, str
     kind, server = request.param
     match kind:
         case "rabbitmq":
-            with rabbitmq.ground(server.url) as vhost:
+            with rabbitmq.sandbox(server.url) as vhost:
                 yield f"{vhost.url}?heartbeat=1s&connect_timeout=1s", "orders"
         case "nats":
-            names = nats.ground(server.url)
+            names = nats.sandbox(server.url)
             options = f"stream={names.stream}&subjects={names.topic}&heartbeat=1s"
             yield f"{server.url}?{options}&connect_timeout=1s", names.topic
             await names.remove()
@@ -160,7 +160,7 @@ async def cut_and_restore(
 async def test_a_database_that_is_cut_off_is_told_until_it_is_back(
     server: Server, cut: Callable[[Proxy], None]
 ) -> None:
-    with ground(server.url) as place, wire(server.url) as (proxy, near):
+    with sandbox(server.url) as place, wire(server.url) as (proxy, near):
         store = PostgresqlStore(near, schema=place.schema)
         settings = Settings(broker="memory:", relay=OPTIONS)
         async with relaying(Postroom(settings, store=store, observers=[])) as url:
@@ -177,7 +177,7 @@ async def test_a_database_that_is_cut_off_is_told_until_it_is_back(
 @pytest.mark.parametrize("server", needed(postgresql_servers()[-1:], "PostgreSQL"))
 async def test_a_consumer_that_is_cut_off_from_its_own_database_is_told(server: Server) -> None:
     """No message comes, and its broker is well."""
-    with ground(server.url) as place, wire(server.url) as (proxy, near):
+    with sandbox(server.url) as place, wire(server.url) as (proxy, near):
 
         @contextmanager
         def begin() -> Iterator[Any]:

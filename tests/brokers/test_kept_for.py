@@ -9,13 +9,13 @@ from confluent_kafka.admin import AdminClient
 from postroom.brokers.nats import NatsBroker
 from tests.brokers.kafka.fixtures import Client, committed, make_topic, message, outcome, until
 from tests.support import kafka
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 
 DAY = timedelta(days=1)
 
 
 async def test_kafka_tells_the_longest_of_the_topics(
-    log: kafka.Ground, kafka_client: Client
+    log: kafka.Sandbox, kafka_client: Client
 ) -> None:
     names = [f"{log.prefix}{name}" for name in ("week", "month", "ever")]
     for name, days in zip(names, (7, 30, None), strict=True):
@@ -30,7 +30,7 @@ async def test_kafka_tells_the_longest_of_the_topics(
 
 
 async def test_what_kafka_removed_before_the_group_read_it_is_told_in_the_log(
-    log: kafka.Ground, kafka_client: Client, caplog: pytest.LogCaptureFixture
+    log: kafka.Sandbox, kafka_client: Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     """By the client library, in its own words."""
     topic = make_topic(log.servers, f"{log.prefix}short")
@@ -50,7 +50,7 @@ async def test_what_kafka_removed_before_the_group_read_it_is_told_in_the_log(
     assert f"{topic} [0]: offset reset (at offset 1 " in caplog.text
 
 
-async def test_nats_tells_the_age_of_the_stream(jetstream: Ground) -> None:
+async def test_nats_tells_the_age_of_the_stream(jetstream: Sandbox) -> None:
     broker = NatsBroker(jetstream.url, stream=jetstream.stream)
     await broker.open()
     try:

@@ -23,7 +23,7 @@ from postroom.store import Query
 from tests.brokers.kafka.fixtures import ids, make_topic
 from tests.brokers.rabbitmq.fixtures import at_port, bound_queue, count
 from tests.support import kafka
-from tests.support.rabbitmq import Ground
+from tests.support.rabbitmq import Sandbox
 
 MAIL = "mail.posted"
 LONG = timedelta(seconds=20)
@@ -74,7 +74,7 @@ class Shop:
 
 
 @pytest.fixture
-def proxy(rabbit: Ground) -> Iterator[Proxy]:
+def proxy(rabbit: Sandbox) -> Iterator[Proxy]:
     """A wire to RabbitMQ that can be cut."""
     with Proxy("127.0.0.1", urlsplit(rabbit.url).port or 5672) as made:
         yield made
@@ -89,7 +89,7 @@ async def relaying(shop: Shop) -> AsyncIterator[None]:
 
 
 async def test_one_broker_falls_silent_and_the_other_goes_on(
-    tmp_path: Path, rabbit: Ground, proxy: Proxy, log: kafka.Ground
+    tmp_path: Path, rabbit: Sandbox, proxy: Proxy, log: kafka.Sandbox
 ) -> None:
     """While the relay still waits for an answer of the one, the other takes all that comes."""
     trail = make_topic(log.servers, f"{log.prefix}trail", partitions=2)

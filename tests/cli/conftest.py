@@ -8,7 +8,7 @@ import pytest
 
 from tests.cli.shop import CONFIG, Shop
 from tests.support.postgresql import database
-from tests.support.rabbitmq import ground
+from tests.support.rabbitmq import sandbox
 from tests.support.servers import Server, needed, postgresql_servers, rabbitmq_servers
 
 
@@ -24,7 +24,7 @@ def postgresql(request: pytest.FixtureRequest) -> Iterator[str]:
 def rabbitmq(request: pytest.FixtureRequest) -> Iterator[str]:
     """The address of an empty virtual host."""
     server: Server = request.param
-    with ground(server.url) as made:
+    with sandbox(server.url) as made:
         yield made.url
 
 

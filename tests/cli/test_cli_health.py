@@ -101,11 +101,11 @@ def test_a_relay_waits_for_a_database_that_starts_later(shop: Shop, server: Serv
     """And is not ready meanwhile; what no waiting can cure ends it."""
     parts = urlsplit(server.url)
     with (
-        postgresql.ground(server.url) as ground,
+        postgresql.sandbox(server.url) as sandbox,
         Proxy(parts.hostname or "", parts.port or 5432) as proxy,
     ):
         there = parts._replace(netloc=f"{parts.username}@127.0.0.1:{proxy.port}")
-        address = f"{there.geturl()}?schema={quote(ground.schema)}"
+        address = f"{there.geturl()}?schema={quote(sandbox.schema)}"
         proxy.refuse()
         process = shop.process("relay", "--health", "127.0.0.1:0", POSTROOM_STORE=address)
         url = served(process)

@@ -56,7 +56,7 @@ class Secretive:
 @contextmanager
 def _rabbitmq(server: Server) -> Iterator[Secretive]:
     user = f"postroom-{uuid4().hex[:8]}"
-    with rabbitmq.ground(server.url) as place:
+    with rabbitmq.sandbox(server.url) as place:
         place.api("PUT", f"/users/{user}", {"password": SECRET, "tags": ""})
         everything = {"configure": ".*", "write": ".*", "read": ".*"}
         place.api("PUT", f"/permissions/{place.vhost}/{user}", everything)

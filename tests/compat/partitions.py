@@ -25,7 +25,7 @@ class _Rabbitmq(wire.Rabbitmq):
         self.topic = data.TOPIC  # the name of one exchange has a hash of it
 
     def declaring_url(self):
-        url = self.stack.enter_context(rabbitmq.ground(self.url)).url
+        url = self.stack.enter_context(rabbitmq.sandbox(self.url)).url
         return f"{url}?queue_type=classic&{_DECLARING}"
 
     async def layout(self):

@@ -60,7 +60,7 @@ class Rabbitmq(Site):
     default_url = "amqp://localhost"
 
     def broker(self):
-        self.vhost = self.stack.enter_context(rabbitmq.ground(self.url))
+        self.vhost = self.stack.enter_context(rabbitmq.sandbox(self.url))
         return open_broker(self.vhost.url, queue_type="classic", **self.options)
 
     async def read(self, count, *, dead):
@@ -91,7 +91,7 @@ class Kafka(Site):
 
     def broker(self):
         kafka.wait(self.url)
-        self.config = {"bootstrap.servers": kafka.ground(self.url).servers}
+        self.config = {"bootstrap.servers": kafka.sandbox(self.url).servers}
         return open_broker(self.url, group_prefix=f"{self.name}-", partitions=1)
 
     async def read(self, count, *, dead):
@@ -121,7 +121,7 @@ class Nats(Site):
     default_url = "nats://localhost"
 
     def broker(self):
-        self.streams = nats.Ground(self.url, self.name, self.topic)
+        self.streams = nats.Sandbox(self.url, self.name, self.topic)
         return open_broker(self.url, stream=self.name, **self.options)
 
     async def read(self, count, *, dead):

@@ -21,7 +21,7 @@ from postroom.store import Writer
 from postroom.stores.sqlite import SqliteStore
 from tests.connections.mysql import CLIENTS
 from tests.connections.shops import AsyncpgShop, AsyncShop, Shop, SyncShop
-from tests.support.postgresql import Ground
+from tests.support.postgresql import Sandbox
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,8 +107,8 @@ async def _in_async_session(engine: Any, store: Writer) -> AsyncIterator[Shop]:
 
 
 @asynccontextmanager
-async def _asyncpg(ground: Ground, store: Writer) -> AsyncIterator[Shop]:
-    connection = await asyncpg.connect(ground.url, server_settings={"search_path": ground.path})
+async def _asyncpg(sandbox: Sandbox, store: Writer) -> AsyncIterator[Shop]:
+    connection = await asyncpg.connect(sandbox.url, server_settings={"search_path": sandbox.path})
     try:
         yield AsyncpgShop(connection, store, connection.execute, begin=connection.reset)
     finally:
@@ -116,10 +116,10 @@ async def _asyncpg(ground: Ground, store: Writer) -> AsyncIterator[Shop]:
 
 
 @asynccontextmanager
-async def _asyncpg_pool(ground: Ground, store: Writer) -> AsyncIterator[Shop]:
-    settings = {"search_path": ground.path}
+async def _asyncpg_pool(sandbox: Sandbox, store: Writer) -> AsyncIterator[Shop]:
+    settings = {"search_path": sandbox.path}
     async with (
-        asyncpg.create_pool(ground.url, server_settings=settings, min_size=1, max_size=2) as pool,
+        asyncpg.create_pool(sandbox.url, server_settings=settings, min_size=1, max_size=2) as pool,
         AsyncExitStack() as stack,
     ):
         connection = await stack.enter_async_context(pool.acquire())
@@ -127,9 +127,9 @@ async def _asyncpg_pool(ground: Ground, store: Writer) -> AsyncIterator[Shop]:
 
 
 @asynccontextmanager
-async def _psycopg(ground: Ground, store: Writer) -> AsyncIterator[Shop]:
+async def _psycopg(sandbox: Sandbox, store: Writer) -> AsyncIterator[Shop]:
     """With a transaction that the first statement begins, as it is by default."""
-    with psycopg.connect(ground.url, options=ground.options) as connection:
+    with psycopg.connect(sandbox.url, options=sandbox.options) as connection:
         yield SyncShop(
             connection,
             store,
@@ -140,8 +140,8 @@ async def _psycopg(ground: Ground, store: Writer) -> AsyncIterator[Shop]:
 
 
 @asynccontextmanager
-async def _psycopg_async(ground: Ground, store: Writer) -> AsyncIterator[Shop]:
-    connecting = psycopg.AsyncConnection.connect(ground.url, options=ground.options)
+async def _psycopg_async(sandbox: Sandbox, store: Writer) -> AsyncIterator[Shop]:
+    connecting = psycopg.AsyncConnection.connect(sandbox.url, options=sandbox.options)
     async with await connecting as connection:
         yield AsyncShop(
             connection,
@@ -153,8 +153,8 @@ async def _psycopg_async(ground: Ground, store: Writer) -> AsyncIterator[Shop]:
 
 
 @asynccontextmanager
-async def _psycopg2(ground: Ground, store: Writer) -> AsyncIterator[Shop]:
-    connection = psycopg2.connect(ground.url, options=ground.options)
+async def _psycopg2(sandbox: Sandbox, store: Writer) -> AsyncIterator[Shop]:
+    connection = psycopg2.connect(sandbox.url, options=sandbox.options)
 
     def execute(sql: str, values: Any = None) -> None:
         with connection.cursor() as cursor:
@@ -196,12 +196,12 @@ async def mysql_shop(client, place, store, **options):
             connection.close()
 
 
-def _on(driver: str, connect: Callable[[Any, Any], Any]) -> Callable[[Ground, Any], Any]:
+def _on(driver: str, connect: Callable[[Any, Any], Any]) -> Callable[[Sandbox, Any], Any]:
     """Return how to connect by SQLAlchemy on that driver."""
     awaited = connect in (_joined_async, _in_async_session)
 
-    def connected(ground: Ground, store: Any) -> Any:
-        engine = ground.async_engine(driver) if awaited else ground.engine(driver)
+    def connected(sandbox: Sandbox, store: Any) -> Any:
+        engine = sandbox.async_engine(driver) if awaited else sandbox.engine(driver)
         return connect(engine, store)
 
     return connected

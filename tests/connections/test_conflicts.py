@@ -11,7 +11,7 @@ from postroom.statement import Statement
 from postroom.testing.clock import ManualClock
 from tests.connections.conftest import SERVERS
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind
-from tests.support.postgresql import ground
+from tests.support.postgresql import sandbox
 from tests.support.servers import Server
 
 
@@ -55,7 +55,7 @@ async def test_it_is_tried_a_few_times_but_not_for_long(seconds: float, times: i
 @pytest.mark.parametrize("server", SERVERS[:1])
 async def test_a_table_that_two_make_at_once_is_a_conflict(server: Server, kind: Kind) -> None:
     """Neither sees the other's table, and the later one hits a unique index of the catalog."""
-    with ground(server.url) as place:
+    with sandbox(server.url) as place:
         place.query("begin")
         place.query("create table receipts (id text)")
 

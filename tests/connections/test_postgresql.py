@@ -29,7 +29,7 @@ from tests.brokers.timing import paused_loop_clock
 from tests.connections.conftest import SERVERS, TABLE
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind
 from tests.connections.turns import counting
-from tests.support.postgresql import Ground, ground
+from tests.support.postgresql import Sandbox, sandbox
 
 WRITE = "insert into orders (id) values ('a')"
 DRIVERS = ["psycopg", "psycopg2"]
@@ -53,17 +53,17 @@ kinds = pytest.mark.parametrize(
 @pytest.fixture(params=SERVERS[:1])
 def place(request: pytest.FixtureRequest) -> Any:
     """Return a schema of the test's own."""
-    with ground(request.param.url, TABLE) as made:
+    with sandbox(request.param.url, TABLE) as made:
         yield made
 
 
-def messages(place: Ground) -> int:
+def messages(place: Sandbox) -> int:
     """Count the committed messages."""
     return len(place.query("select 1 from postroom_outbox"))
 
 
 @kinds
-async def test_many_messages_are_one_round_trip(place: Ground, kind: Kind) -> None:
+async def test_many_messages_are_one_round_trip(place: Sandbox, kind: Kind) -> None:
     parts = urlsplit(place.url)
     with counting(parts.hostname or "", parts.port or 5432) as turns:
         behind = replace(place, url=place.url.replace(f":{parts.port}/", f":{turns.port}/"))
@@ -81,7 +81,7 @@ async def test_many_messages_are_one_round_trip(place: Ground, kind: Kind) -> No
 
 @kinds
 async def test_a_failed_transaction_is_refused_and_then_serves_again(
-    place: Ground, kind: Kind
+    place: Sandbox, kind: Kind
 ) -> None:
     async with kind.connect(place, place.store) as shop:
         await shop.begin()
@@ -106,7 +106,7 @@ async def test_a_failed_transaction_is_refused_and_then_serves_again(
 
 
 @kinds
-async def test_missing_tables_are_said(place: Ground, kind: Kind) -> None:
+async def test_missing_tables_are_said(place: Sandbox, kind: Kind) -> None:
     place.query("drop table postroom_outbox")
     async with kind.connect(place, place.store) as shop:
         await shop.begin()
@@ -117,7 +117,7 @@ async def test_missing_tables_are_said(place: Ground, kind: Kind) -> None:
     assert any("postroom init" in note for note in caught.value.__notes__)
 
 
-def test_psycopg_in_autocommit(place: Ground) -> None:
+def test_psycopg_in_autocommit(place: Sandbox) -> None:
     """Refused alone, taken in a block with a transaction, also in a pipeline."""
     outbox = SyncOutbox(place.store)
     with psycopg.connect(place.url, autocommit=True) as connection:
@@ -138,7 +138,7 @@ def test_psycopg_in_autocommit(place: Ground) -> None:
     assert (first, again) == (True, False)
 
 
-async def test_psycopg_async_in_autocommit(place: Ground) -> None:
+async def test_psycopg_async_in_autocommit(place: Sandbox) -> None:
     outbox = Outbox(place.store)
     connecting = psycopg.AsyncConnection.connect(place.url, autocommit=True)
     async with await connecting as connection:
@@ -154,7 +154,7 @@ async def test_psycopg_async_in_autocommit(place: Ground) -> None:
 
 @pytest.mark.parametrize("factory", [psycopg.RawCursor, psycopg.ClientCursor])
 def test_psycopg_with_cursors_and_rows_of_the_callers_choice(
-    place: Ground, factory: type[Any]
+    place: Sandbox, factory: type[Any]
 ) -> None:
     with psycopg.connect(place.url, cursor_factory=factory, row_factory=dict_row) as connection:
         connection.execute("select 1")
@@ -165,7 +165,7 @@ def test_psycopg_with_cursors_and_rows_of_the_callers_choice(
     assert first
 
 
-def test_psycopg_with_many_rows(place: Ground) -> None:
+def test_psycopg_with_many_rows(place: Sandbox) -> None:
     with psycopg.connect(place.url, options=place.options) as connection:
         connection.execute("select 1")
         rows = [{"id": "a"}, {"id": "b"}]
@@ -174,7 +174,7 @@ def test_psycopg_with_many_rows(place: Ground) -> None:
     assert affected == 2
 
 
-async def test_psycopg_async_with_many_rows(place: Ground) -> None:
+async def test_psycopg_async_with_many_rows(place: Sandbox) -> None:
     kind = next(one for one in POSTGRESQL_KINDS if one.name == "psycopg-async")
     async with kind.connect(place, place.store) as shop:
         await shop.begin()
@@ -185,7 +185,7 @@ async def test_psycopg_async_with_many_rows(place: Ground) -> None:
     assert affected == 2
 
 
-def test_psycopg2_in_autocommit(place: Ground) -> None:
+def test_psycopg2_in_autocommit(place: Sandbox) -> None:
     connection = psycopg2.connect(place.url, cursor_factory=RealDictCursor)
     connection.autocommit = True
     with pytest.raises(NoTransaction, match="autocommit = False"):
@@ -201,7 +201,7 @@ def test_psycopg2_in_autocommit(place: Ground) -> None:
 
 @pytest.mark.parametrize("of_the_engine", [True, False], ids=["engine", "connection"])
 @pytest.mark.parametrize("driver", DRIVERS)
-def test_autocommit_is_refused(place: Ground, driver: str, *, of_the_engine: bool) -> None:
+def test_autocommit_is_refused(place: Sandbox, driver: str, *, of_the_engine: bool) -> None:
     level: dict[str, Any] = {"isolation_level": "AUTOCOMMIT"}
     engine = place.engine(driver, **(level if of_the_engine else {}))
     with engine.connect() as plain:
@@ -214,7 +214,7 @@ def test_autocommit_is_refused(place: Ground, driver: str, *, of_the_engine: boo
 @pytest.mark.parametrize("of_the_engine", [True, False], ids=["engine", "connection"])
 @pytest.mark.parametrize("driver", ASYNC_DRIVERS)
 async def test_autocommit_is_refused_async(
-    place: Ground, driver: str, *, of_the_engine: bool
+    place: Sandbox, driver: str, *, of_the_engine: bool
 ) -> None:
     level: dict[str, Any] = {"isolation_level": "AUTOCOMMIT"}
     engine = place.async_engine(driver, **(level if of_the_engine else {}))
@@ -227,7 +227,7 @@ async def test_autocommit_is_refused_async(
     await engine.dispose()
 
 
-async def test_a_connection_given_back_to_its_pool(place: Ground) -> None:
+async def test_a_connection_given_back_to_its_pool(place: Sandbox) -> None:
     async with asyncpg.create_pool(place.url, min_size=1, max_size=1) as pool:
         async with pool.acquire() as connection, connection.transaction():
             await Outbox(place.store).put(connection, EVENT)
@@ -236,7 +236,7 @@ async def test_a_connection_given_back_to_its_pool(place: Ground) -> None:
             await Outbox(place.store).put(connection, EVENT)
 
 
-async def test_pools_are_no_connections(place: Ground) -> None:
+async def test_pools_are_no_connections(place: Sandbox) -> None:
     pool: Any
     async with asyncpg.create_pool(place.url, min_size=1, max_size=1) as pool:
         with pytest.raises(PutRefused, match="pass a connection"):
@@ -248,7 +248,7 @@ async def test_pools_are_no_connections(place: Ground) -> None:
         SyncOutbox(place.store).put(pool, EVENT)
 
 
-async def test_the_wrong_outbox_says_which_is_right(place: Ground) -> None:
+async def test_the_wrong_outbox_says_which_is_right(place: Sandbox) -> None:
     wrong: Any
     with psycopg.connect(place.url) as wrong, pytest.raises(PutRefused, match="use SyncOutbox"):
         await Outbox(place.store).put(wrong, EVENT)
@@ -264,7 +264,7 @@ class Changed(Exception):
     """The caller changed its mind."""
 
 
-async def test_asyncpg_transactions(place: Ground) -> None:
+async def test_asyncpg_transactions(place: Sandbox) -> None:
     settings = {"search_path": place.path}
     async with asyncpg.create_pool(
         place.url, server_settings=settings, min_size=1, max_size=1
@@ -286,7 +286,7 @@ async def test_asyncpg_transactions(place: Ground) -> None:
     assert messages(place) == 1
 
 
-async def test_asyncpg_transactions_do_not_wait_for_ever(place: Ground) -> None:
+async def test_asyncpg_transactions_do_not_wait_for_ever(place: Sandbox) -> None:
     async with asyncpg.create_pool(place.url, min_size=1, max_size=1) as pool:
         begin = asyncpg_transactions(pool, patience=timedelta(milliseconds=10))
         async with AsyncExitStack() as stack:
@@ -297,13 +297,13 @@ async def test_asyncpg_transactions_do_not_wait_for_ever(place: Ground) -> None:
                     pytest.fail("two have the one connection")
 
 
-def _psycopg_pool(place: Ground) -> Any:
+def _psycopg_pool(place: Sandbox) -> Any:
     return psycopg_pool.ConnectionPool(
         place.url, kwargs={"options": place.options}, min_size=1, max_size=1, open=True
     )
 
 
-def _psycopg2_pool(place: Ground) -> Any:
+def _psycopg2_pool(place: Sandbox) -> Any:
     return ThreadedConnectionPool(1, 1, place.url, options=place.options)
 
 
@@ -313,7 +313,7 @@ def _psycopg2_pool(place: Ground) -> Any:
     ids=["psycopg", "psycopg2"],
 )
 def test_sync_transactions(
-    place: Ground, make: Callable[[Any], Any], pool_of: Callable[[Ground], Any]
+    place: Sandbox, make: Callable[[Any], Any], pool_of: Callable[[Sandbox], Any]
 ) -> None:
     pool = pool_of(place)
     begin = make(pool)
@@ -341,7 +341,7 @@ def test_sync_transactions(
     assert messages(place) == 2
 
 
-async def test_async_psycopg_transactions(place: Ground) -> None:
+async def test_async_psycopg_transactions(place: Sandbox) -> None:
     async with psycopg_pool.AsyncConnectionPool(
         place.url, kwargs={"options": place.options}, min_size=1, max_size=1
     ) as pool:

@@ -29,7 +29,7 @@ from postroom.lab.servers.proxy import Proxy
 from tests.brokers.timing import paused_loop_clock
 from tests.connections.conftest import SERVERS, TABLE
 from tests.connections.kinds import POSTGRESQL_KINDS, Kind
-from tests.support.postgresql import Ground, ground
+from tests.support.postgresql import Sandbox, sandbox
 
 OUTAGES = [
     *("08000", "08006", "25006", "28000", "28P01", "3D000", "40001", "40P01", "53100", "53300"),
@@ -43,16 +43,16 @@ kinds = pytest.mark.parametrize(
 
 
 @pytest.fixture(params=SERVERS)
-def place(request: pytest.FixtureRequest) -> Iterator[Ground]:
+def place(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     """Return a schema of the test's own."""
-    with ground(request.param.url, TABLE) as made:
+    with sandbox(request.param.url, TABLE) as made:
         yield made
 
 
 @pytest.fixture(params=SERVERS[:1])
-def one_place(request: pytest.FixtureRequest) -> Iterator[Ground]:
+def one_place(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     """Return a schema of the test's own, on one server."""
-    with ground(request.param.url, TABLE) as made:
+    with sandbox(request.param.url, TABLE) as made:
         yield made
 
 
@@ -64,7 +64,7 @@ async def error_of(work: Awaitable[Any]) -> BaseException:
 
 
 @kinds
-async def test_codes(one_place: Ground, kind: Kind) -> None:
+async def test_codes(one_place: Sandbox, kind: Kind) -> None:
     """Each code as the server sends it, judged alike through every client."""
     one_place.query("""
         create function fail() returns trigger language plpgsql as
@@ -84,7 +84,7 @@ async def test_codes(one_place: Ground, kind: Kind) -> None:
 
 
 @kinds
-async def test_a_backend_that_is_terminated(one_place: Ground, kind: Kind) -> None:
+async def test_a_backend_that_is_terminated(one_place: Sandbox, kind: Kind) -> None:
     async with kind.connect(one_place, one_place.store) as shop:
         await shop.begin()
         await shop.order("a")
@@ -100,7 +100,7 @@ async def test_a_backend_that_is_terminated(one_place: Ground, kind: Kind) -> No
     assert not conflict(error)
 
 
-async def test_asyncpg_that_noticed_before_the_next_statement(one_place: Ground) -> None:
+async def test_asyncpg_that_noticed_before_the_next_statement(one_place: Sandbox) -> None:
     """It then says no more than that the connection is closed, which is nobody's fault either."""
     async with asyncpg.create_pool(one_place.url, min_size=1, max_size=1) as pool:
         begin = asyncpg_transactions(pool)
@@ -124,7 +124,7 @@ FAREWELL = b"SFATAL\0VFATAL\0C57P01\0Mterminating connection\0\0"
 
 @pytest.mark.parametrize("begun", [False, True])
 async def test_asyncpg_that_has_read_the_farewell_and_not_the_end(
-    one_place: Ground, *, begun: bool
+    one_place: Sandbox, *, begun: bool
 ) -> None:
     """Between the two it calls every statement an internal error of its own."""
     async with asyncpg.create_pool(one_place.url, min_size=1, max_size=1) as pool:
@@ -150,7 +150,7 @@ async def test_asyncpg_that_has_read_the_farewell_and_not_the_end(
 
 
 @pytest.mark.parametrize("lost", ["while nobody used it", "in its transaction"])
-def test_a_psycopg_pool_is_whole_again_at_once(one_place: Ground, lost: str) -> None:
+def test_a_psycopg_pool_is_whole_again_at_once(one_place: Sandbox, lost: str) -> None:
     """A restart of the server breaks every connection; the pool would lend them one by one."""
     with psycopg_pool.ConnectionPool(one_place.url, min_size=4, max_size=4) as pool:
         pool.wait()
@@ -176,7 +176,7 @@ def test_a_psycopg_pool_is_whole_again_at_once(one_place: Ground, lost: str) -> 
     assert row == (1,)
 
 
-async def test_an_asynchronous_psycopg_pool_is_whole_again_at_once(one_place: Ground) -> None:
+async def test_an_asynchronous_psycopg_pool_is_whole_again_at_once(one_place: Sandbox) -> None:
     async with psycopg_pool.AsyncConnectionPool(
         one_place.url, min_size=4, max_size=4, open=False
     ) as pool:
@@ -200,7 +200,7 @@ async def test_an_asynchronous_psycopg_pool_is_whole_again_at_once(one_place: Gr
     assert row == (1,)
 
 
-async def test_asyncpg_that_was_terminated(one_place: Ground) -> None:
+async def test_asyncpg_that_was_terminated(one_place: Sandbox) -> None:
     """It can be asked nothing any more but whether it is closed."""
     connection = await asyncpg.connect(one_place.url)
     await connection.execute("begin")
@@ -210,7 +210,7 @@ async def test_asyncpg_that_was_terminated(one_place: Ground) -> None:
         await require_transaction_async(connection)
 
 
-async def test_asyncpg_whose_statement_is_never_answered(one_place: Ground) -> None:
+async def test_asyncpg_whose_statement_is_never_answered(one_place: Sandbox) -> None:
     """A wire that swallows everything: the rollback has a deadline, and nothing is charged."""
     url = sa.make_url(one_place.url)
     with Proxy(url.host or "", url.port or 5432) as proxy:
@@ -231,7 +231,7 @@ async def test_asyncpg_whose_statement_is_never_answered(one_place: Ground) -> N
     assert outage(error) == "the connection to the database was lost"
 
 
-async def test_asyncpg_whose_statement_is_slow(one_place: Ground) -> None:
+async def test_asyncpg_whose_statement_is_slow(one_place: Sandbox) -> None:
     """The database is there; the statement took too long, which is the handler's own."""
     async with asyncpg.create_pool(one_place.url, min_size=1, max_size=1) as pool:
 
@@ -291,7 +291,7 @@ async def test_nobody_listens(client: str) -> None:
 
 
 @clients
-async def test_the_database_is_not_there(one_place: Ground, client: str) -> None:
+async def test_the_database_is_not_there(one_place: Sandbox, client: str) -> None:
     url = sa.make_url(one_place.url).set(database="nowhere").render_as_string(hide_password=False)
 
     error = await error_of(_connects(url)[client]())
@@ -300,7 +300,7 @@ async def test_the_database_is_not_there(one_place: Ground, client: str) -> None
 
 
 @clients
-async def test_the_server_takes_no_more_connections(one_place: Ground, client: str) -> None:
+async def test_the_server_takes_no_more_connections(one_place: Sandbox, client: str) -> None:
     role = f"postroom_test_{uuid4().hex[:12]}"
     one_place.query(f"create role {role} login connection limit 0")
     url = sa.make_url(one_place.url).set(username=role).render_as_string(hide_password=False)
@@ -313,7 +313,7 @@ async def test_the_server_takes_no_more_connections(one_place: Ground, client: s
     assert outage(error) is not None
 
 
-def test_pools_that_are_exhausted(one_place: Ground) -> None:
+def test_pools_that_are_exhausted(one_place: Sandbox) -> None:
     with (
         psycopg_pool.ConnectionPool(one_place.url, min_size=1, max_size=1, timeout=0.05) as pool,
         pool.connection(timeout=30),
@@ -331,7 +331,7 @@ def test_pools_that_are_exhausted(one_place: Ground) -> None:
         assert outage(error) == "timed out waiting for a free connection of the pool"
 
 
-async def test_a_pool_that_is_closed_or_reaches_nobody(one_place: Ground) -> None:
+async def test_a_pool_that_is_closed_or_reaches_nobody(one_place: Sandbox) -> None:
     url = sa.make_url(one_place.url)
     with Proxy(url.host or "", url.port or 5432) as proxy:
         behind = url.set(port=proxy.port).render_as_string(hide_password=False)
@@ -359,7 +359,7 @@ def test_errors_of_the_system_that_are_not_of_the_database() -> None:
         assert outage(caught.value) is None
 
 
-def test_a_closed_connection_on_top_of_what_closed_it(one_place: Ground) -> None:
+def test_a_closed_connection_on_top_of_what_closed_it(one_place: Sandbox) -> None:
     connection = psycopg2.connect(one_place.url)
     with connection.cursor() as cursor:
         cursor.execute("select pg_backend_pid()")
@@ -382,7 +382,7 @@ def _use_and_tidy_up(connection: Any, cursor: Any) -> None:
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
-def test_sqlalchemy_that_goes_on_after_a_lost_connection(one_place: Ground, driver: str) -> None:
+def test_sqlalchemy_that_goes_on_after_a_lost_connection(one_place: Sandbox, driver: str) -> None:
     """It says that the transaction must be rolled back, and no more of the reason."""
     engine = one_place.engine(driver)
     with engine.connect() as connection:

@@ -21,7 +21,7 @@ from postroom.connections import (
 )
 from postroom.statement import Statement
 from tests.consumer.conftest import Billing
-from tests.support.postgresql import Ground, ground
+from tests.support.postgresql import Sandbox, sandbox
 from tests.support.servers import Server, needed, postgresql_servers
 
 SERVERS: list[Any] = list(needed(postgresql_servers(), "PostgreSQL"))
@@ -37,7 +37,7 @@ SIZE = 8
 class PostgresqlBilling(Billing):
     """A consumer whose database is a schema in PostgreSQL."""
 
-    def __init__(self, kind: str, place: Ground, begin: Callable[[], Any]) -> None:
+    def __init__(self, kind: str, place: Sandbox, begin: Callable[[], Any]) -> None:
         super().__init__(kind, Path())
         self.store = place.store
         self.place = place
@@ -56,7 +56,7 @@ class PostgresqlBilling(Billing):
         return self.begin, "async" in self.kind
 
 
-async def _asyncpg(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+async def _asyncpg(place: Sandbox, stack: AsyncExitStack) -> Callable[[], Any]:
     pool = await stack.enter_async_context(
         asyncpg.create_pool(
             place.url, server_settings={"search_path": place.path}, min_size=1, max_size=SIZE
@@ -65,7 +65,7 @@ async def _asyncpg(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
     return asyncpg_transactions(pool)
 
 
-async def _psycopg(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+async def _psycopg(place: Sandbox, stack: AsyncExitStack) -> Callable[[], Any]:
     pool = psycopg_pool.ConnectionPool(
         place.url, kwargs={"options": place.options}, min_size=1, max_size=SIZE, open=True
     )
@@ -73,7 +73,7 @@ async def _psycopg(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
     return psycopg_transactions(pool)
 
 
-async def _async_psycopg(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+async def _async_psycopg(place: Sandbox, stack: AsyncExitStack) -> Callable[[], Any]:
     pool = psycopg_pool.AsyncConnectionPool(
         place.url, kwargs={"options": place.options}, min_size=1, max_size=SIZE, open=False
     )
@@ -81,31 +81,31 @@ async def _async_psycopg(place: Ground, stack: AsyncExitStack) -> Callable[[], A
     return psycopg_transactions(pool)
 
 
-async def _psycopg2(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+async def _psycopg2(place: Sandbox, stack: AsyncExitStack) -> Callable[[], Any]:
     pool = ThreadedConnectionPool(1, SIZE, place.url, options=place.options)
     stack.callback(pool.closeall)
     return psycopg2_transactions(pool)
 
 
-async def _core(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+async def _core(place: Sandbox, stack: AsyncExitStack) -> Callable[[], Any]:
     engine = place.engine("psycopg", pool_size=SIZE)
     stack.callback(engine.dispose)
     return engine.begin
 
 
-async def _session(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+async def _session(place: Sandbox, stack: AsyncExitStack) -> Callable[[], Any]:
     engine = place.engine("psycopg2", pool_size=SIZE)
     stack.callback(engine.dispose)
     return sessionmaker(engine).begin
 
 
-async def _async_core(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+async def _async_core(place: Sandbox, stack: AsyncExitStack) -> Callable[[], Any]:
     engine = place.async_engine("asyncpg", pool_size=SIZE)
     stack.push_async_callback(engine.dispose)
     return engine.begin
 
 
-async def _async_session(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+async def _async_session(place: Sandbox, stack: AsyncExitStack) -> Callable[[], Any]:
     engine = place.async_engine("psycopg", pool_size=SIZE)
     stack.push_async_callback(engine.dispose)
     return async_sessionmaker(engine).begin
@@ -157,7 +157,7 @@ KINDS = {
 }
 
 
-async def _pool_itself(place: Ground, stack: AsyncExitStack) -> Callable[[], Any]:
+async def _pool_itself(place: Sandbox, stack: AsyncExitStack) -> Callable[[], Any]:
     pool = psycopg_pool.ConnectionPool(
         place.url, kwargs={"options": place.options}, min_size=1, max_size=SIZE, open=True
     )
@@ -179,7 +179,7 @@ BEGUN_ANEW = {"psycopg2": _psycopg2, "the pool of psycopg": _pool_itself}
 @asynccontextmanager
 async def postgresql_billing(kind: str, server: Server) -> AsyncIterator[PostgresqlBilling]:
     """Give a consumer with that client, in a schema of its own."""
-    with ground(server.url, *TABLES) as place:
+    with sandbox(server.url, *TABLES) as place:
         async with AsyncExitStack() as stack:
             begin = await {**KINDS, **BEGUN_ANEW}[kind](place, stack)
             billing = PostgresqlBilling(kind, place, begin)

@@ -25,7 +25,7 @@ from postroom.errors import StoreUnavailable
 from tests.consumer.conftest import OrderPlaced
 from tests.consumer.postgresql import KINDS, SERVERS
 from tests.consumer.test_stored import QUICK
-from tests.support.postgresql import ground
+from tests.support.postgresql import sandbox
 
 
 def in_a_function(connection):
@@ -213,7 +213,7 @@ async def test_the_usual_begins_need_no_second_transaction(server, simple):
 
     begins = [sqlite3_transactions(simple.path), aiosqlite_transactions(simple.path)]
     begins.append(transactions(simple.path, with_span_and_cleanup))
-    with ground(server.url) as place:
+    with sandbox(server.url) as place:
         async with AsyncExitStack() as stack:
             begins += [await make(place, stack) for make in KINDS.values()]
 

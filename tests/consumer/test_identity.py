@@ -100,7 +100,7 @@ async def test_a_native_id_drops_what_is_redelivered_but_no_copy_that_was_sent_a
     await simple.publish(order(1), order(1), *[order(2, name="own")] * 2)
     topics = consumer.topics
     async with simple.broker.subscribe(topics, group="billing", prefetch=9) as box:
-        await consumer.step(Unheard(await anext(box)))
+        await consumer.step(LostAckDelivery(await anext(box)))
 
     await simple.consume(consumer, until=simple.done(4))
 
@@ -175,7 +175,7 @@ async def test_without_deduplication_what_is_often_redelivered_is_no_killer(
     for _ in range(6):
         async with simple.broker.subscribe(consumer.topics, group="billing", prefetch=1) as box:
             async with asyncio.timeout(10):
-                await consumer.step(Unheard(await anext(box)))
+                await consumer.step(LostAckDelivery(await anext(box)))
 
     assert simple.effects() == [("ann", 1)] * 6
 
@@ -196,7 +196,7 @@ async def test_a_message_without_a_type_is_what_was_registered_for_its_topic(
     assert taken == [OrderPlaced("ann", 1)] * 2
 
 
-class Unheard:
+class LostAckDelivery:
     """A delivery whose acknowledgement is lost."""
 
     def __init__(self, delivery: Delivery) -> None:

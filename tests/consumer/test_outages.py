@@ -173,7 +173,7 @@ async def _cut_and_restore(simple: Billing) -> None:
 async def test_a_lost_acknowledgement_leads_to_a_copy_without_effect(simple: Billing) -> None:
     (message,) = await simple.publish(OrderPlaced("ann", 1))
     consumer = simple.consumer()
-    delivery = Deaf(message)
+    delivery = FlakyDelivery(message)
 
     first = await consumer.step(delivery)
     second = await consumer.step(delivery)
@@ -195,7 +195,7 @@ async def test_field_12_dead_letter_failed(simple: Billing) -> None:
 
     simple.invoke = fail
     consumer = simple.consumer()
-    delivery = Deaf(_message(OrderPlaced("ann", 1)), attempt=3, hears=("ack", "retry"))
+    delivery = FlakyDelivery(_message(OrderPlaced("ann", 1)), attempt=3, hears=("ack", "retry"))
 
     result = await consumer.step(delivery)
     delivery.hears = ("reject",)
@@ -213,7 +213,9 @@ async def test_where_nobody_counts_the_consumer_does(simple: Billing) -> None:
 
     simple.invoke = fail
     consumer = simple.consumer()
-    delivery = Deaf(_message(OrderPlaced("ann", 1)), attempt=None, hears=("ack", "retry", "reject"))
+    delivery = FlakyDelivery(
+        _message(OrderPlaced("ann", 1)), attempt=None, hears=("ack", "retry", "reject")
+    )
 
     results = [await consumer.step(delivery) for _ in range(3)]
     consumer.close()
@@ -225,7 +227,7 @@ async def test_a_message_without_an_id_is_never_handled(simple: Billing) -> None
     """Two messages without one would be copies of each other."""
     consumer = simple.consumer()
     nameless = replace(_message(OrderPlaced("ann", 1)), id="")
-    delivery = Deaf(nameless, hears=("ack", "retry", "reject"))
+    delivery = FlakyDelivery(nameless, hears=("ack", "retry", "reject"))
 
     result = await consumer.step(delivery)
     consumer.close()
@@ -335,7 +337,7 @@ async def _child(directory: Path, moment: str, count: int) -> int:
     return await asyncio.wait_for(process.wait(), 40)
 
 
-class Deaf:
+class FlakyDelivery:
     """A delivery whose broker hears only some answers."""
 
     def __init__(

@@ -15,7 +15,7 @@ from postroom.store import Query
 from postroom.testing.clock import ManualClock
 from tests.consumer.conftest import Billing, OrderPlaced, _message, numbers
 from tests.consumer.postgresql import SERVERS, postgresql_billing
-from tests.consumer.test_outages import Deaf
+from tests.consumer.test_outages import FlakyDelivery
 from tests.consumer.test_stored import QUICK, rows
 from tests.support.servers import Server
 
@@ -40,7 +40,7 @@ def archive(simple: Billing, tmp_path: Path) -> Iterator[sqlite3.Connection]:
 @pytest.mark.usefixtures("archive")
 async def test_what_the_author_says_of_an_error_is_no_guess(simple: Billing) -> None:
     consumer = simple.consumer(errors={sqlite3.OperationalError: "dead"})
-    delivery = Deaf(_message(OrderPlaced("ann", 1, trouble="yes")), hears=("reject",))
+    delivery = FlakyDelivery(_message(OrderPlaced("ann", 1, trouble="yes")), hears=("reject",))
 
     result = await consumer.step(delivery)
     consumer.close()
@@ -52,7 +52,7 @@ async def test_what_the_author_says_of_an_error_is_no_guess(simple: Billing) -> 
 async def test_what_is_said_of_all_errors_is_not_said_of_outages(simple: Billing) -> None:
     """Else a session that an administrator ends would cost an effect."""
     consumer = simple.consumer(errors={Exception: "ignore"})
-    delivery = Deaf(_message(OrderPlaced("ann", 1, trouble="yes")), hears=("release",))
+    delivery = FlakyDelivery(_message(OrderPlaced("ann", 1, trouble="yes")), hears=("release",))
 
     results = [await consumer.step(delivery) for _ in range(9)]
     consumer.close()
@@ -65,7 +65,7 @@ async def test_a_real_outage_is_nobodys_fault_whatever_is_said(simple: Billing) 
     clock = ManualClock()
     simple.patience = 0.0
     consumer = simple.consumer(errors={sqlite3.OperationalError: "dead"}, clock=clock)
-    delivery = Deaf(_message(OrderPlaced("ann", 1)), hears=("release",))
+    delivery = FlakyDelivery(_message(OrderPlaced("ann", 1)), hears=("release",))
     connected = sqlite3.connect(simple.path, isolation_level=None, check_same_thread=False)
     with closing(connected) as locker:
 
@@ -89,7 +89,7 @@ async def test_an_outage_that_only_one_message_meets_is_charged_in_the_end(
     """Nothing else needs to be committed meanwhile."""
     clock = ManualClock()
     consumer = simple.consumer(clock=clock)
-    delivery = Deaf(
+    delivery = FlakyDelivery(
         _message(OrderPlaced("ann", 1, trouble="yes")),
         attempt=None,
         hears=("release", "retry", "reject"),
@@ -143,7 +143,7 @@ async def test_sessions_that_are_ended_cost_nobody_an_attempt(server: Server) ->
 
         billing.invoke = end_session
         consumer = billing.consumer(clock=clock)
-        delivery = Deaf(_message(OrderPlaced("ann", 1)), hears=("release", "retry"))
+        delivery = FlakyDelivery(_message(OrderPlaced("ann", 1)), hears=("release", "retry"))
 
         struck = {await consumer.step(delivery) for _ in range(40)}
         clock.advance(10)

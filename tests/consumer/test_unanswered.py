@@ -16,8 +16,8 @@ from postroom.connections import asyncpg_transactions
 from postroom.inbox import Inbox
 from postroom.lab.servers.proxy import Proxy
 from tests.consumer.conftest import Billing, OrderPlaced, _message
-from tests.consumer.test_outages import Deaf
-from tests.support.postgresql import Ground, ground
+from tests.consumer.test_outages import FlakyDelivery
+from tests.support.postgresql import Sandbox, sandbox
 from tests.support.servers import Server, needed, postgresql_servers
 
 SERVERS = list(needed(postgresql_servers(), "PostgreSQL"))[:1]
@@ -30,7 +30,7 @@ COPIES = 10
 class RemoteBilling(Billing):
     """A consumer whose database is at the other end of a wire."""
 
-    def __init__(self, place: Ground, begin: Callable[[], Any]) -> None:
+    def __init__(self, place: Sandbox, begin: Callable[[], Any]) -> None:
         super().__init__("async", Path())
         self.store = place.store
         self.begin = begin
@@ -40,7 +40,7 @@ class RemoteBilling(Billing):
 
 
 @asynccontextmanager
-async def _pool(place: Ground, url: str, limit: float = SOON) -> AsyncIterator[Callable[[], Any]]:
+async def _pool(place: Sandbox, url: str, limit: float = SOON) -> AsyncIterator[Callable[[], Any]]:
     pool = await asyncpg.create_pool(
         url, server_settings={"search_path": place.path}, min_size=1, command_timeout=limit
     )
@@ -51,7 +51,7 @@ async def _pool(place: Ground, url: str, limit: float = SOON) -> AsyncIterator[C
 
 
 @asynccontextmanager
-async def _engine(place: Ground, url: str) -> AsyncIterator[Callable[[], Any]]:
+async def _engine(place: Sandbox, url: str) -> AsyncIterator[Callable[[], Any]]:
     engine = create_async_engine(
         url.replace("postgresql:", "postgresql+asyncpg:"),
         connect_args={"server_settings": {"search_path": place.path}, "command_timeout": SOON},
@@ -69,14 +69,14 @@ WAYS = {"asyncpg": _pool, "engine": _engine}
 @pytest.mark.parametrize("server", SERVERS)
 async def test_a_commit_that_is_not_answered_costs_no_attempt(server: Server, way: str) -> None:
     """The wire dies between the handler's last statement and the answer to the commit."""
-    with ground(server.url, EFFECT) as place:
+    with sandbox(server.url, EFFECT) as place:
         url = sa.make_url(place.url)
         with Proxy(url.host or "", url.port or 5432) as proxy:
             behind = url.set(port=proxy.port).render_as_string(hide_password=False)
             async with WAYS[way](place, behind) as begin:
                 billing = RemoteBilling(place, begin)
                 consumer = billing.consumer(observers=[_silenced(proxy)])
-                delivery = Deaf(_message(OrderPlaced("ann", 1)), hears=("release", "ack"))
+                delivery = FlakyDelivery(_message(OrderPlaced("ann", 1)), hears=("release", "ack"))
 
                 result = await consumer.step(delivery)
 
@@ -98,7 +98,7 @@ def _silenced(proxy: Proxy) -> Callable[[events.Event], None]:
 @pytest.mark.parametrize("server", SERVERS)
 async def test_a_copy_that_holds_the_row_for_long_costs_no_attempt(server: Server) -> None:
     """Its session is alive, and nobody answers in it; others are committed in between."""
-    with ground(server.url, EFFECT) as place:
+    with sandbox(server.url, EFFECT) as place:
         frozen = await asyncpg.connect(place.url, server_settings={"search_path": place.path})
         async with _pool(place, place.url, limit=60) as begin:
             billing = RemoteBilling(place, _hurried(begin))
@@ -108,10 +108,12 @@ async def test_a_copy_that_holds_the_row_for_long_costs_no_attempt(server: Serve
                 await Inbox(place.store, "billing").first_async(frozen, order.id)
                 results = []
                 for number in range(COPIES):
-                    results.append(await consumer.step(Deaf(order, hears=("release", "reject"))))
+                    results.append(
+                        await consumer.step(FlakyDelivery(order, hears=("release", "reject")))
+                    )
                     other = _message(OrderPlaced("bob", number))
-                    assert await consumer.step(Deaf(other, hears=("ack",))) == "done"
-            duplicate = await consumer.step(Deaf(order, hears=("ack",)))
+                    assert await consumer.step(FlakyDelivery(other, hears=("ack",))) == "done"
+            duplicate = await consumer.step(FlakyDelivery(order, hears=("ack",)))
             consumer.close()
         await frozen.close()
 

@@ -17,7 +17,7 @@ from postroom.message import Message
 from tests.consumer.conftest import SHORT, Billing, OrderPlaced, billing_on, numbers
 
 
-class Mute(Exception):
+class UnprintableError(Exception):
     """An error that cannot even say what it is."""
 
     def __str__(self) -> str:
@@ -51,7 +51,7 @@ UNRULY = {
     "SystemExit": raising(SystemExit(3)),
     "CancelledError": raising(asyncio.CancelledError()),
     "GeneratorExit": raising(GeneratorExit()),
-    "mute": raising(Mute()),
+    "mute": raising(UnprintableError()),
     "SettingsError": raising(SettingsError("the address of another database")),
 }
 

@@ -28,7 +28,7 @@ from tests.consumer.test_stored import QUICK, failing, rows
 KEYS = ("ann", "bob", "cid")
 
 
-GROUNDS: list[Any] = [
+FIXTURES: list[Any] = [
     "sqlite3",
     *(
         pytest.param((kind, server.values[0]), id=f"{kind}-{server.id}", marks=server.marks)
@@ -37,24 +37,24 @@ GROUNDS: list[Any] = [
 ]
 
 
-@pytest.fixture(params=GROUNDS)
+@pytest.fixture(params=FIXTURES)
 async def either(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Billing]:
     """Return a consumer on each database, in plain functions and in coroutines."""
-    ground = (
+    sandbox = (
         asynccontextmanager(billing_on)(request.param, tmp_path / "billing.db")
         if isinstance(request.param, str)
         else postgresql_billing(*request.param)
     )
-    async with ground as billing:
+    async with sandbox as billing:
         await billing.broker.close()
-        billing.broker = Spreading()
+        billing.broker = UnorderedBroker()
         await billing.broker.open()
         await billing.store.open()
         yield billing
         await billing.store.close()
 
 
-class Spreading(MemoryBroker):
+class UnorderedBroker(MemoryBroker):
     """Gives the messages of a key to several processes at once, as NATS and Redis do."""
 
     async def publish(

@@ -60,16 +60,16 @@ async def broker(request):
     """A URL with names of this test's own, and a topic."""
     url = request.param.url
     if url.startswith("amqp"):
-        with rabbitmq.ground(url) as own:
+        with rabbitmq.sandbox(url) as own:
             yield f"{own.url}?exchange=shop", "orders.placed"
         return
-    ground = nats.ground(url)
+    sandbox = nats.sandbox(url)
     if url.startswith("nats"):
-        yield f"{url}?stream={ground.stream}", ground.topic
-        await ground.remove()
+        yield f"{url}?stream={sandbox.stream}", sandbox.topic
+        await sandbox.remove()
     else:
-        yield f"{url}?prefix={ground.stream}", ground.topic
-        forget(url, ground.stream)
+        yield f"{url}?prefix={sandbox.stream}", sandbox.topic
+        forget(url, sandbox.stream)
 
 
 async def test_a_group_moves_while_orders_are_placed(broker, postgresql, tmp_path):

@@ -20,7 +20,7 @@ import redis
 from postroom import Message, Postroom, Settings
 from postroom.stores.postgresql import PostgresqlStore
 from tests.docs.test_docs import blocks, environment, follow, matches, run
-from tests.support.nats import ground
+from tests.support.nats import sandbox
 from tests.support.servers import nats_servers, needed, redis_servers
 from tests.support.waiting import until
 
@@ -179,7 +179,7 @@ def recipe(name, folder, postgresql, replacements):
 @pytest.mark.soak
 @pytest.mark.parametrize("server", needed(nats_servers(), "NATS"))
 async def test_the_faststream_recipe(server, postgresql, tmp_path):
-    nats = ground(server.url)
+    nats = sandbox(server.url)
     names = {
         "nats://nats:4222": nats.url,
         '"postroom"': repr(nats.stream),

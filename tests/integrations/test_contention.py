@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session, sessionmaker
 from postroom import Message, SyncOutbox
 from postroom.integrations.sqlalchemy import SessionOutbox
 from tests.integrations.conftest import SERVERS, TABLE, Order
-from tests.support.postgresql import Ground, ground
+from tests.support.postgresql import Sandbox, sandbox
 
 WRITERS, KEYS, ROUNDS = 8, 20, 40
 Put = Callable[[Any, Message], object]
@@ -28,16 +28,16 @@ class Changed(Exception):
 
 
 @pytest.fixture(params=SERVERS)
-def place(request: pytest.FixtureRequest) -> Iterator[Ground]:
+def place(request: pytest.FixtureRequest) -> Iterator[Sandbox]:
     """Return a schema with the orders that are contended for."""
-    with ground(request.param.url, TABLE) as made:
+    with sandbox(request.param.url, TABLE) as made:
         made.query(
             "insert into orders select 'k' || n, 'placed', 0 from generate_series(1, %s) as n", KEYS
         )
         yield made
 
 
-def violations(place: Ground, versions: dict[str, int]) -> int:
+def violations(place: Sandbox, versions: dict[str, int]) -> int:
     """Count the messages whose place is before that of an earlier commit of their key."""
     found: dict[str, list[int]] = defaultdict(list)
     for key, message_id in place.query("select key, id from postroom_outbox order by seq"):
@@ -66,7 +66,7 @@ def work(sessions: sessionmaker[Session], put: Put, seed: int) -> dict[str, int]
     return versions
 
 
-def contend(place: Ground, driver: str, put: Put, bound: SessionOutbox | None = None) -> int:
+def contend(place: Sandbox, driver: str, put: Put, bound: SessionOutbox | None = None) -> int:
     """Let threads contend; return the number of violations."""
     engine = place.engine(driver, pool_size=WRITERS)
     sessions = sessionmaker(engine)
@@ -80,13 +80,13 @@ def contend(place: Ground, driver: str, put: Put, bound: SessionOutbox | None = 
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
-def test_contending_sessions(place: Ground, driver: str) -> None:
+def test_contending_sessions(place: Sandbox, driver: str) -> None:
     outbox = SessionOutbox(place.store)
 
     assert contend(place, driver, outbox.put, outbox) == 0
 
 
-def test_the_same_without_the_hook(place: Ground) -> None:
+def test_the_same_without_the_hook(place: Sandbox) -> None:
     """What is written where it is put overtakes: the test above would see it."""
     plain = SyncOutbox(place.store)
 
@@ -115,7 +115,7 @@ async def _work(sessions: async_sessionmaker[AsyncSession], put: Put, seed: int)
 
 
 @pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
-async def test_contending_async_sessions(place: Ground, driver: str) -> None:
+async def test_contending_async_sessions(place: Sandbox, driver: str) -> None:
     outbox = SessionOutbox(place.store)
     engine = place.async_engine(driver, pool_size=WRITERS)
     sessions = outbox.bind(async_sessionmaker(engine))

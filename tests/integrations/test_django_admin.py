@@ -49,5 +49,5 @@ def test_on_mysql(tmp_path, case):
 @soak
 @pytest.mark.parametrize("server", needed(rabbitmq_servers(), "RabbitMQ"))
 def test_on_rabbitmq(tmp_path, server):
-    with rabbitmq.ground(server.url) as ground:
-        run_cases(tmp_path, None, "-k", "rabbitmq", RABBITMQ=ground.url)
+    with rabbitmq.sandbox(server.url) as sandbox:
+        run_cases(tmp_path, None, "-k", "rabbitmq", RABBITMQ=sandbox.url)

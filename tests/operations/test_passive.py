@@ -161,20 +161,20 @@ async def test_a_timeline_reads_no_dead_letters_that_cannot_have_the_message(sys
 @pytest.mark.parametrize("server", RABBITMQ)
 @pytest.mark.parametrize("queue_type", ["classic", pytest.param("quorum", marks=pytest.mark.soak)])
 async def test_rabbitmq(server, queue_type, tmp_path, monkeypatch):
-    with rabbitmq.ground(server.url) as ground:
-        url = f"{ground.url}?declare=true&queue_type={queue_type}"
+    with rabbitmq.sandbox(server.url) as sandbox:
+        url = f"{sandbox.url}?declare=true&queue_type={queue_type}"
         async with opened(tmp_path, url, "bill") as (postroom, consumer):
-            exchanges = ground.api("GET", "/exchanges/{vhost}?disable_stats=true")
+            exchanges = sandbox.api("GET", "/exchanges/{vhost}?disable_stats=true")
             await run_all_queries(postroom, consumer, "none")
-            assert ground.api("GET", "/exchanges/{vhost}?disable_stats=true") == exchanges
+            assert sandbox.api("GET", "/exchanges/{vhost}?disable_stats=true") == exchanges
             ids = await reject(postroom.broker, "bill", 4)
             dead = postroom.broker._names.dead(GROUP)
             with monkeypatch.context() as patch:
                 patch.setattr(frames, "publish_method", None)  # neither a probe nor a copy
                 assert await run_all_queries(postroom, consumer, ids[0]) == 0
 
-            assert await rabbit.count(ground.url, dead) == 4
-            assert not (await rabbit.get(ground.url, dead)).redelivered
+            assert await rabbit.count(sandbox.url, dead) == 4
+            assert not (await rabbit.get(sandbox.url, dead)).redelivered
             outcomes = await replay_one_and_discard_one(postroom, ids[1:])
 
     assert [(one.unknown, one.warnings[0].code) for one in outcomes] == [(1, "broker_not_read")] * 2
@@ -182,8 +182,8 @@ async def test_rabbitmq(server, queue_type, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("server", RABBITMQ)
 async def test_a_missing_exchange_is_reported(server, tmp_path):
-    with rabbitmq.ground(server.url) as ground:
-        async with opened(tmp_path, ground.url, "bill") as (postroom, _):
+    with rabbitmq.sandbox(server.url) as sandbox:
+        async with opened(tmp_path, sandbox.url, "bill") as (postroom, _):
             status = await Operations(postroom, passive=True).status()
 
     assert "does not exist" in status.brokers[0].error
@@ -191,11 +191,11 @@ async def test_a_missing_exchange_is_reported(server, tmp_path):
 
 @pytest.mark.parametrize("server", NATS)
 async def test_nats(server, tmp_path):
-    ground = nats.ground(server.url)
+    sandbox = nats.sandbox(server.url)
 
     async def state():
-        async with ground.jetstream() as api:
-            streams = [one for one in await api.streams_info() if ground.stream in one.config.name]
+        async with sandbox.jetstream() as api:
+            streams = [one for one in await api.streams_info() if sandbox.stream in one.config.name]
             return {
                 one.config.name: (
                     one.state,
@@ -204,19 +204,19 @@ async def test_nats(server, tmp_path):
                 for one in streams
             }
 
-    url = f"{ground.url}?stream={ground.stream}&declare=true"
-    async with opened(tmp_path, url, ground.topic) as (postroom, consumer):
+    url = f"{sandbox.url}?stream={sandbox.stream}&declare=true"
+    async with opened(tmp_path, url, sandbox.topic) as (postroom, consumer):
         await Operations(postroom, passive=True).status(consumer)
         await Operations(postroom, passive=True).checks(consumer)
         assert await state() == {}
-        ids = await reject(postroom.broker, ground.topic, 3)
+        ids = await reject(postroom.broker, sandbox.topic, 3)
         before = await state()
 
         assert await run_all_queries(postroom, consumer, ids[0]) == 3
 
         assert await state() == before != {}
         outcomes = await replay_one_and_discard_one(postroom, ids)
-    await ground.remove()
+    await sandbox.remove()
     assert outcomes == [Outcome(finished=1), Outcome(pending=1)]
 
 
@@ -269,14 +269,14 @@ async def test_kafka_gets_no_topic(server, tmp_path):
     from confluent_kafka.admin import AdminClient  # noqa: PLC0415
 
     kafka.wait(server.url)
-    ground, topic = kafka.ground(server.url), f"bill-{uuid4().hex[:10]}"
-    url = f"{ground.url}?group_prefix={ground.prefix}&declare=true"
+    sandbox, topic = kafka.sandbox(server.url), f"bill-{uuid4().hex[:10]}"
+    url = f"{sandbox.url}?group_prefix={sandbox.prefix}&declare=true"
     async with opened(tmp_path, url, topic) as (postroom, consumer):
         await run_all_queries(postroom, consumer, "none")
 
-    admin = AdminClient({"bootstrap.servers": ground.servers})
+    admin = AdminClient({"bootstrap.servers": sandbox.servers})
     names = admin.list_topics(timeout=30).topics
-    assert not [one for one in names if topic in one or one.startswith(ground.prefix)]
+    assert not [one for one in names if topic in one or one.startswith(sandbox.prefix)]
 
 
 async def test_the_outcome_follows_a_replayed_dead_letter_to_the_inbox(system):
@@ -300,10 +300,10 @@ async def test_the_outcome_follows_a_replayed_dead_letter_to_the_inbox(system):
 @pytest.mark.soak
 @pytest.mark.parametrize("server", RABBITMQ)
 async def test_a_rabbitmq_replay_without_the_lock_warns_in_its_result(server, tmp_path):
-    with rabbitmq.ground(server.url) as ground:
-        async with opened(tmp_path, f"{ground.url}?declare=true", "bill") as (postroom, _):
+    with rabbitmq.sandbox(server.url) as sandbox:
+        async with opened(tmp_path, f"{sandbox.url}?declare=true", "bill") as (postroom, _):
             await reject(postroom.broker, "bill", 2)
-        with rabbit.restricted(ground, read=".*", write="amq.default") as url:
+        with rabbit.restricted(sandbox, read=".*", write="amq.default") as url:
             async with opened(tmp_path, url, "bill") as (postroom, _):
                 change = Operations(postroom).replay_dead(Selection(consumer=GROUP), limit=1)
                 result = await change.apply(actor=ACTOR)

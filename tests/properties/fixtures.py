@@ -1,4 +1,4 @@
-"""The grounds on which the machine runs: a kind of store, and how its callers use it."""
+"""The stores on which the machine runs: a kind of store, and how its callers use it."""
 
 import sqlite3
 import tempfile
@@ -22,10 +22,10 @@ from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.stores.postgresql.fixtures import exhausted
 from tests.support.mysql import connect_arguments
-from tests.support.postgresql import ground
+from tests.support.postgresql import sandbox
 
 
-class Ground(Protocol):
+class StoreFixture(Protocol):
     """A kind of store, and how callers use it."""
 
     store: Store
@@ -51,7 +51,7 @@ class Ground(Protocol):
         ...
 
 
-class MemoryGround:
+class MemoryFixture:
     """Callers hold a `MemoryTransaction`; nobody can lock anybody out."""
 
     def __init__(self, clock: ManualClock) -> None:
@@ -75,7 +75,7 @@ class MemoryGround:
         """Do nothing."""
 
 
-class SqliteGround:
+class SqliteFixture:
     """Callers hold a `sqlite3.Connection`; a stranger may hold the write lock."""
 
     def __init__(self, clock: ManualClock) -> None:
@@ -111,12 +111,12 @@ _PATIENCE = timedelta(seconds=20)
 _LOCK_PATIENCE = "500ms"
 
 
-class PostgresqlGround:
+class PostgresqlFixture:
     """Callers hold a `psycopg.Connection`; a stranger may let nobody else write."""
 
     def __init__(self, url: str, clock: ManualClock) -> None:
         self._left = ExitStack()
-        place = self._left.enter_context(ground(url))
+        place = self._left.enter_context(sandbox(url))
         self._stranger = place.watcher
         self._locked = False
         store = PostgresqlStore(
@@ -166,7 +166,7 @@ class PostgresqlGround:
         self._left.close()
 
 
-class MysqlGround:
+class MysqlFixture:
     """Callers hold a PyMySQL connection; another connection may lock the lanes and relays."""
 
     def __init__(self, url, clock):

@@ -100,7 +100,7 @@ class Ledger:
             elif isinstance(answer, RefusedForNow | RefusedForGood):
                 self._refusals[message.id] += 1
             elif isinstance(answer, OutcomeUnknown) and not answer.timed_out:
-                # Two losses alone convict at the earliest, or one reply that names an error.
+                # Two losses alone assign blame at the earliest, or one reply that names an error.
                 self._refusals[message.id] += 1 if answer.error_reply else 0.5
         for message in self._broker.arrived[len(self.arrived) :]:
             self._arrives(message, late=process.late)

@@ -38,7 +38,7 @@ class Broken(BaseException):
     """A rule was broken; no `except Exception` of the relay may keep that from the test."""
 
 
-class Witness(Protocol):
+class Recorder(Protocol):
     """Whoever writes down what relays do to the world."""
 
     async def before_publish(
@@ -95,7 +95,7 @@ class Process:
         store: Store,
         broker: Broker,
         *,
-        witness: Witness,
+        witness: Recorder,
         routes: Routes,
         options: RelayOptions,
         clock: ManualClock,

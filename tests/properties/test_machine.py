@@ -28,7 +28,7 @@ from tests.properties.choices import (
     spots,
     which,
 )
-from tests.properties.fixtures import Ground, MemoryGround, SqliteGround
+from tests.properties.fixtures import MemoryFixture, SqliteFixture, StoreFixture
 from tests.properties.process import CALLS, LEASE, RENEWAL, Fate
 from tests.properties.world import World
 
@@ -36,9 +36,9 @@ pytestmark = pytest.mark.slow
 
 
 class OutboxMachine(RuleBasedStateMachine):
-    """The rules; a subclass says on which ground."""
+    """The rules; a subclass says on which sandbox."""
 
-    ground: Callable[[ManualClock], Ground]
+    sandbox: Callable[[ManualClock], StoreFixture]
     world: World | None = None
 
     @property
@@ -67,9 +67,9 @@ class OutboxMachine(RuleBasedStateMachine):
     ) -> None:
         """A broker, some relays, and a backlog."""
         clock = ManualClock()
-        ground = type(self).ground(clock)
+        sandbox = type(self).sandbox(clock)
         self.world = World(
-            ground, clock, keep=keep, stops_key=stops_key, batch=batch, overlap=overlap
+            sandbox, clock, keep=keep, stops_key=stops_key, batch=batch, overlap=overlap
         )
         for _ in range(relays):
             self.world.join()
@@ -193,13 +193,13 @@ class OutboxMachine(RuleBasedStateMachine):
 class MemoryMachine(OutboxMachine):
     """Over the store in plain Python."""
 
-    ground = MemoryGround
+    sandbox = MemoryFixture
 
 
 class SqliteMachine(OutboxMachine):
     """Over a file, which a stranger may lock."""
 
-    ground = SqliteGround
+    sandbox = SqliteFixture
 
 
 LONG = os.environ.get("POSTROOM_PROPERTIES") == "long"

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from postroom.stores.mysql.connection import MysqlConnection
-from tests.properties.fixtures import MysqlGround
+from tests.properties.fixtures import MysqlFixture
 from tests.properties.test_machine import LONG, STEPS, OutboxMachine
 from tests.properties.test_machine_postgresql import run
 from tests.stores.mysql.fixtures import BOTH, empty_tables  # noqa: F401 - a fixture
@@ -24,7 +24,7 @@ def machine(request, empty_tables, monkeypatch):  # noqa: F811
     monkeypatch.setattr(MysqlConnection, "_limits", short_lock_waits)
 
     class MysqlMachine(OutboxMachine):
-        ground = staticmethod(lambda clock: MysqlGround(empty_tables(request.param), clock))
+        sandbox = staticmethod(lambda clock: MysqlFixture(empty_tables(request.param), clock))
 
     return MysqlMachine
 

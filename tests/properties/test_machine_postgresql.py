@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.errors import FlakyFailure, FlakyStrategyDefinition
 from hypothesis.stateful import run_state_machine_as_test
 
-from tests.properties.fixtures import PostgresqlGround
+from tests.properties.fixtures import PostgresqlFixture
 from tests.properties.test_machine import LONG, STEPS, OutboxMachine
 from tests.support.servers import Server, needed, postgresql_servers
 
@@ -21,7 +21,7 @@ def machine_on(server: Server) -> type[OutboxMachine]:
     """Return the machine over that server."""
 
     class PostgresqlMachine(OutboxMachine):
-        ground = staticmethod(partial(PostgresqlGround, server.url))
+        sandbox = staticmethod(partial(PostgresqlFixture, server.url))
 
     return PostgresqlMachine
 

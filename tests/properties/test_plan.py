@@ -77,7 +77,7 @@ def test_every_row_has_one_fate_and_suspects_go_alone(
 
 
 def test_a_suspect_waits_for_an_earlier_message_of_its_key_that_goes_now() -> None:
-    """The earlier one was convicted and is tried again: it may be refused again."""
+    """The earlier one was blamed and is tried again: it may be refused again."""
     todo = plan([entry(14, "b"), entry(19, "b")], suspects={19}, now=NOW, park=False)
 
     assert [row.seq for row in todo.send] == [14]

@@ -1,4 +1,4 @@
-"""Suspects: whatever happens to messages, in any order, only evidence convicts."""
+"""Suspects: whatever happens to messages, in any order, blame needs evidence."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -40,7 +40,7 @@ def test_who_is_a_suspect_has_been_unknown_often_enough(
 
 
 @given(st.integers(1, 50), st.booleans())
-def test_a_time_out_convicts_nobody(times: int, probes_passed: bool) -> None:
+def test_a_time_out_blames_no_message(times: int, probes_passed: bool) -> None:
     suspects = _suspecting(1)
 
     assert not any(
@@ -48,11 +48,11 @@ def test_a_time_out_convicts_nobody(times: int, probes_passed: bool) -> None:
     )
 
 
-def test_a_reply_that_names_the_error_convicts_at_once() -> None:
+def test_a_reply_that_names_the_error_blames_at_once() -> None:
     assert _suspecting(1).counts_as_refused(1, REPLIED, probes_passed=False)
 
 
-def test_a_loss_alone_convicts_the_second_time_and_only_between_two_probes() -> None:
+def test_a_loss_alone_blames_the_second_time_and_only_between_two_probes() -> None:
     suspects = _suspecting(1)
 
     outcomes = [

@@ -17,7 +17,7 @@ from postroom.store import Query
 from postroom.testing.clock import ManualClock
 from postroom.testing.scripted import ScriptedBroker
 from tests.properties.choices import MAX_BYTES, Put, Savepoint
-from tests.properties.fixtures import Ground
+from tests.properties.fixtures import StoreFixture
 from tests.properties.ledger import ALL, PIPELINED, Ledger, orphans
 from tests.properties.process import LEASE, RENEWAL, Broken, Crash, Fate, Process
 
@@ -47,7 +47,7 @@ class World:
 
     def __init__(
         self,
-        ground: Ground,
+        sandbox: StoreFixture,
         clock: ManualClock,
         *,
         keep: bool,
@@ -56,9 +56,9 @@ class World:
         overlap: int,
     ) -> None:
         self.runner = asyncio.Runner()
-        self.ground = ground
+        self.sandbox = sandbox
         self.clock = clock
-        self.store = ground.store
+        self.store = sandbox.store
         self.outbox = SyncOutbox(self.store, routes=ROUTES)
         self.desk = Desk(self.store, actor="somebody")
         self.broker = ScriptedBroker(
@@ -96,7 +96,7 @@ class World:
         """Leave nothing behind."""
         self.run(self.store.close())
         self.runner.close()
-        self.ground.close()
+        self.sandbox.close()
 
     # Writers
 
@@ -104,13 +104,13 @@ class World:
         """Do one transaction of a caller."""
         kept: list[str] = []
         undone: list[str] = []
-        with suppress(Undo), self.ground.begin() as connection:
+        with suppress(Undo), self.sandbox.begin() as connection:
             for item in items:
                 if isinstance(item, Put):
                     kept.append(self._put(connection, item))
                     continue
                 inner: list[str] = []
-                with suppress(Undo), self.ground.savepoint(connection):
+                with suppress(Undo), self.sandbox.savepoint(connection):
                     inner += [self._put(connection, put) for put in item.puts]
                     if item.undone:
                         raise Undo
@@ -158,7 +158,7 @@ class World:
                 routes=ROUTES,
                 options=self._options,
                 clock=self.clock,
-                lock=self.ground.lock,
+                lock=self.sandbox.lock,
             )
         )
 
@@ -200,7 +200,7 @@ class World:
             elif self.clock.sleepers and passed == sum(process.passed for process in running):
                 # Nothing moves but by the clock. Any sooner, and no two runs would be the same.
                 self.clock.advance(1)
-        self.ground.unlock()
+        self.sandbox.unlock()
         for process in processes:
             if process.task is not None and process.task.done():
                 process.disarm()
@@ -281,7 +281,7 @@ class World:
 
     def heal(self) -> None:
         """Make everything work again: then everything drains, and nothing is stuck."""
-        self.ground.unlock()
+        self.sandbox.unlock()
         self.broker.up()
         self.broker.unblock()
         self.thaw(self.frozen)

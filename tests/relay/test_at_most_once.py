@@ -14,7 +14,7 @@ from postroom.testing.scripted import ScriptedBroker
 from tests.relay.conftest import Stage, note, notes
 
 
-class Onlooker(ScriptedBroker):
+class InspectingBroker(ScriptedBroker):
     """Looks into the outbox at each publish, before anything has arrived."""
 
     def __init__(self, stage: Stage) -> None:
@@ -46,7 +46,7 @@ def dropped(stage: Stage) -> list[str]:
 
 async def test_the_rows_are_gone_before_anything_is_sent(stage: Stage) -> None:
     stage.commit(*notes(3, "a"), note("b1", "b"))
-    stage.broker = onlooker = Onlooker(stage)
+    stage.broker = onlooker = InspectingBroker(stage)
 
     await stage.settle_down(stage.relay())
 

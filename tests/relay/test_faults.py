@@ -73,7 +73,7 @@ async def test_unknown_outcomes_are_sent_again_with_the_same_id(stage: Stage) ->
     assert (await stage.row(first)).attempts == 0
 
 
-async def test_the_killer_is_convicted_and_the_nineteen_beside_it_leave(stage: Stage) -> None:
+async def test_the_killer_is_blamed_and_the_nineteen_beside_it_leave(stage: Stage) -> None:
     messages = [note(f"m{number}", f"k{number}") for number in range(20)]
     killer = messages[7]
     stage.commit(*messages, note("after", killer.key))
@@ -116,7 +116,7 @@ async def test_lost_on_it_alone_twice_while_probes_hold_is_evidence(stage: Stage
     assert (await stage.row(killer)).attempts > 0
 
 
-async def test_a_time_out_convicts_nobody(stage: Stage) -> None:
+async def test_a_time_out_blames_no_message(stage: Stage) -> None:
     message = note("m0", "k0")
     stage.commit(message)
     stage.broker.hang(message.id, times=6)

@@ -19,7 +19,7 @@ from tests.relay.conftest import Stage, notes
 from tests.support.waiting import until
 
 
-class Turnstile(ScriptedBroker):
+class BlockingBroker(ScriptedBroker):
     """Lets calls in, and none of them out before the test says so."""
 
     def __init__(self, stage: Stage) -> None:
@@ -60,13 +60,13 @@ async def warmed(stage: Stage, *, pipelined: bool = False, batch: int = 20) -> R
     stage.route = replace(stage.route, pipelined_keys=pipelined)
     relay = stage.relay()
     await relay.step()
-    stage.broker = turnstile = Turnstile(stage)
+    stage.broker = turnstile = BlockingBroker(stage)
     relay._dispatchers[0]._publisher._carrier = carrier_of(turnstile, stage.route)
     return relay
 
 
-def turnstile_of(stage: Stage) -> Turnstile:
-    assert isinstance(stage.broker, Turnstile)
+def turnstile_of(stage: Stage) -> BlockingBroker:
+    assert isinstance(stage.broker, BlockingBroker)
     return stage.broker
 
 
@@ -74,7 +74,7 @@ def keys_of(messages: Sequence[Message]) -> set[str | None]:
     return {message.key for message in messages}
 
 
-async def keys_of_two_rounds(relay: Relay, broker: Turnstile) -> Sequence[set[str | None]]:
+async def keys_of_two_rounds(relay: Relay, broker: BlockingBroker) -> Sequence[set[str | None]]:
     """Let two rounds meet at the turnstile, and through it; return the keys of each."""
     step = asyncio.ensure_future(relay.step())
     await until(lambda: len(broker.inside) == 2)
@@ -101,7 +101,7 @@ async def test_a_backlog_found_after_a_rest_is_shared_at_once(stage: Stage) -> N
     stage.commit(*(message for key in range(20) for message in notes(10, f"k{key}")))
     stage.options = replace(stage.options, batch=20)
     relay = stage.relay()
-    stage.broker = broker = Turnstile(stage)
+    stage.broker = broker = BlockingBroker(stage)
     relay._dispatchers[0]._publisher._carrier = carrier_of(broker, stage.route)
 
     first, second = await keys_of_two_rounds(relay, broker)
@@ -254,7 +254,7 @@ async def test_what_the_store_did_not_take_stays_ours_until_it_does(
 
 
 async def test_two_rounds_that_meet_one_outage_pause_once(stage: Stage) -> None:
-    class Cut(Turnstile):
+    class Cut(BlockingBroker):
         async def publish(
             self, messages: Sequence[Message], *, timeout: timedelta
         ) -> Sequence[BrokerError | None]:

@@ -13,7 +13,7 @@ from postroom.store import Addressed
 from postroom.stores.sqlite import SqliteStore
 from postroom.testing.clock import ManualClock
 from tests.stores.mysql.fixtures import empty_tables  # noqa: F401 - a fixture
-from tests.stores.postgresql.fixtures import Ground, drop
+from tests.stores.postgresql.fixtures import StoreFixture, drop
 from tests.support.postgresql import AWKWARD
 from tests.support.servers import Server, needed, postgresql_servers
 
@@ -49,12 +49,12 @@ def put() -> Put:
 
 
 @pytest.fixture(params=needed(postgresql_servers(), "PostgreSQL"))
-async def ground(request: pytest.FixtureRequest) -> AsyncIterator[Ground]:
+async def sandbox(request: pytest.FixtureRequest) -> AsyncIterator[StoreFixture]:
     """A schema with its tables, on every server that is here."""
     server: Server = request.param
-    ground = Ground(server.url, AWKWARD + uuid4().hex[:8])
-    await (await ground.store()).migrate()
-    yield ground
-    for store in ground.stores:
+    sandbox = StoreFixture(server.url, AWKWARD + uuid4().hex[:8])
+    await (await sandbox.store()).migrate()
+    yield sandbox
+    for store in sandbox.stores:
         await store.close()
-    await drop(ground.url, ground.schema)
+    await drop(sandbox.url, sandbox.schema)

@@ -80,37 +80,37 @@ def test_the_rule_rejects(sql):
     assert list(violations(sql, postgresql=True))
 
 
-async def newer(ground, *kinds, **options):
-    store = await ground.store(**options)
+async def newer(sandbox, *kinds, **options):
+    store = await sandbox.store(**options)
     return store, add_future_migrations(store, kinds)
 
 
-async def test_newer_code_needs_its_migrations_and_older_code_ignores_them(ground):
-    store, names = await newer(ground, "table", "column", "index")
+async def test_newer_code_needs_its_migrations_and_older_code_ignores_them(sandbox):
+    store, names = await newer(sandbox, "table", "column", "index")
     with pytest.raises(SchemaMismatch, match="postroom init"):
         await lease(store)
 
     assert await store.migrate() == names
 
-    older = await ground.store()
+    older = await sandbox.store()
     assert await older.migrate() == []
     assert await older.diagnose() == []
     assert (await older.stats()).schema_version == store._migrations[-1].version
     assert len(await lease(store)) == 64
-    assert await ground.sql(INDEX) == [(True,)]
+    assert await sandbox.sql(INDEX) == [(True,)]
 
 
-async def test_concurrent_upgrades_apply_each_migration_once(ground):
-    stores, names = zip(*[await newer(ground, "index", "column") for _ in range(3)], strict=True)
+async def test_concurrent_upgrades_apply_each_migration_once(sandbox):
+    stores, names = zip(*[await newer(sandbox, "index", "column") for _ in range(3)], strict=True)
 
     applied = await asyncio.gather(*(store.migrate() for store in stores))
 
     assert sorted(name for some in applied for name in some) == names[0]
-    assert await ground.sql(INDEX) == [(True,)]
+    assert await sandbox.sql(INDEX) == [(True,)]
 
 
-async def test_concurrent_first_migrations_without_a_schema_name(ground):
-    with database(ground.url) as url:
+async def test_concurrent_first_migrations_without_a_schema_name(sandbox):
+    with database(sandbox.url) as url:
         stores = [PostgresqlStore(url) for _ in range(4)]
         try:
             await asyncio.gather(*(store.open() for store in stores))
@@ -122,49 +122,49 @@ async def test_concurrent_first_migrations_without_a_schema_name(ground):
 
 
 @pytest.mark.parametrize("how", ["cancelled", "terminated"])
-async def test_an_interrupted_index_build_is_repeated(ground, how):
-    store, names = await newer(ground, "index")
-    async with ground.connected() as writer, writer.transaction():
+async def test_an_interrupted_index_build_is_repeated(sandbox, how):
+    store, names = await newer(sandbox, "index")
+    async with sandbox.connected() as writer, writer.transaction():
         await put(writer, store, message("open"))
         migrating = asyncio.ensure_future(store.migrate())
-        await until(lambda: ground.sql(INDEX))
-        await ground.put(message("during the build"))
+        await until(lambda: sandbox.sql(INDEX))
+        await sandbox.put(message("during the build"))
         # Release 0.1.0 takes this lock whenever it starts with `migrate`.
-        await ground.sql("select pg_advisory_xact_lock($1)", MIGRATION_LOCK)
+        await sandbox.sql("select pg_advisory_xact_lock($1)", MIGRATION_LOCK)
         if how == "cancelled":
             migrating.cancel()
         else:
-            await ground.sql(
+            await sandbox.sql(
                 "select pg_terminate_backend(pid) from pg_stat_progress_create_index "
                 "where index_relid = to_regclass('postroom_outbox_type')"
             )
         with pytest.raises(asyncio.CancelledError if how == "cancelled" else StoreUnavailable):
             await migrating
-        assert await ground.sql(INDEX) == [(False,)]
+        assert await sandbox.sql(INDEX) == [(False,)]
 
     assert await store.migrate() == names
 
-    assert await ground.sql(INDEX) == [(True,)]
+    assert await sandbox.sql(INDEX) == [(True,)]
 
 
-async def test_an_index_is_built_behind_a_pooler(ground):
-    with pooled(ground.url) as url:
-        store, names = await newer(ground, "index", url=url)
+async def test_an_index_is_built_behind_a_pooler(sandbox):
+    with pooled(sandbox.url) as url:
+        store, names = await newer(sandbox, "index", url=url)
 
         assert await store.migrate() == names
 
         await store.close()
-    assert await ground.sql(INDEX) == [(True,)]
+    assert await sandbox.sql(INDEX) == [(True,)]
 
 
-async def test_a_migration_gives_up_behind_a_long_transaction(ground):
+async def test_a_migration_gives_up_behind_a_long_transaction(sandbox):
     timeouts = Patience(slow=timedelta(seconds=1))
-    store = PostgresqlStore(ground.url, schema=ground.schema, patience=timeouts)
-    ground.stores.append(store)
+    store = PostgresqlStore(sandbox.url, schema=sandbox.schema, patience=timeouts)
+    sandbox.stores.append(store)
     names = add_future_migrations(store, ["column"])
     await store.open()
 
-    async with ground.connected() as report, report.transaction():
+    async with sandbox.connected() as report, report.transaction():
         await report.execute("select from postroom_outbox")
         with pytest.raises(StoreUnavailable, match="end the long transaction"):
             await store.migrate()
@@ -173,18 +173,18 @@ async def test_a_migration_gives_up_behind_a_long_transaction(ground):
 
 
 @pytest.mark.parametrize("printed", [False, True])
-async def test_an_empty_database_gets_all_migrations_in_transactions(ground, printed):
-    await drop(ground.url, ground.schema)
-    store, _ = await newer(ground, "index", "column")
+async def test_an_empty_database_gets_all_migrations_in_transactions(sandbox, printed):
+    await drop(sandbox.url, sandbox.schema)
+    store, _ = await newer(sandbox, "index", "column")
 
-    async with connected(ground.url) as dump, dump.transaction(isolation="repeatable_read"):
+    async with connected(sandbox.url) as dump, dump.transaction(isolation="repeatable_read"):
         await dump.execute("select 1")
-        async with connected(ground.url) as connection:
+        async with connected(sandbox.url) as connection:
             await (connection.execute(store.schema()) if printed else store.migrate())
 
-    assert await ground.sql(INDEX) == [(True,)]
+    assert await sandbox.sql(INDEX) == [(True,)]
     assert await store.migrate() == []
-    assert len(await lease(await ground.store())) == 64
+    assert len(await lease(await sandbox.store())) == 64
 
 
 async def test_sqlite_needs_no_write_lock_if_nothing_is_pending(sqlite_store):

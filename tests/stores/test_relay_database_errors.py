@@ -51,8 +51,8 @@ async def check_recovery(store, sql, put):
             await running
 
 
-async def test_it_outlives_schema_changes_on_postgresql(ground):
-    await check_recovery(await ground.store(timed=False), ground.sql, ground.put)
+async def test_it_outlives_schema_changes_on_postgresql(sandbox):
+    await check_recovery(await sandbox.store(timed=False), sandbox.sql, sandbox.put)
 
 
 async def test_it_outlives_schema_changes_on_sqlite(sqlite_store, put):
@@ -63,10 +63,10 @@ async def test_it_outlives_schema_changes_on_sqlite(sqlite_store, put):
     await check_recovery(sqlite_store, sql, lambda one: asyncio.to_thread(put, sqlite_store, one))
 
 
-async def test_missing_tables_still_stop_it_at_the_start(ground):
-    await ground.sql("drop table postroom_schema")
+async def test_missing_tables_still_stop_it_at_the_start(sandbox):
+    await sandbox.sql("drop table postroom_schema")
 
     async with closing_driver(MemoryBroker()) as broker:
         await broker.open()
         with pytest.raises(SchemaMismatch):
-            await Relay(await ground.store(), broker).run(asyncio.Event())
+            await Relay(await sandbox.store(), broker).run(asyncio.Event())

@@ -42,9 +42,9 @@ async def check(store, run, change, expected):
 
 
 @pytest.mark.parametrize("change", POSTGRESQL)
-async def test_drift_on_postgresql(ground, change):
-    async with ground.connected() as connection:
-        await check(ground.stores[0], connection.execute, change, POSTGRESQL[change])
+async def test_drift_on_postgresql(sandbox, change):
+    async with sandbox.connected() as connection:
+        await check(sandbox.stores[0], connection.execute, change, POSTGRESQL[change])
 
 
 @pytest.mark.parametrize("change", SQLITE)
@@ -56,9 +56,9 @@ async def test_drift_on_sqlite(sqlite_store, change):
     await check(sqlite_store, run, change, SQLITE[change])
 
 
-async def test_additions_and_renamed_indexes_are_no_drift(ground):
-    await ground.sql("alter index postroom_outbox_ready rename to rebuilt")
-    await ground.sql("alter table postroom_outbox add tenant text")
-    await ground.sql("create index on postroom_outbox (tenant)")
+async def test_additions_and_renamed_indexes_are_no_drift(sandbox):
+    await sandbox.sql("alter index postroom_outbox_ready rename to rebuilt")
+    await sandbox.sql("alter table postroom_outbox add tenant text")
+    await sandbox.sql("create index on postroom_outbox (tenant)")
 
-    assert await ground.stores[0].diagnose() == []
+    assert await sandbox.stores[0].diagnose() == []

@@ -89,8 +89,8 @@ async def test_sqlite_does_not_read_all_sent_rows(sqlite_store, clock, statistic
     assert len(steps) < ROWS
 
 
-async def test_postgresql_does_not_read_all_sent_rows(ground, monkeypatch):
-    await ground.sql(FILL)
+async def test_postgresql_does_not_read_all_sent_rows(sandbox, monkeypatch):
+    await sandbox.sql(FILL)
     fetch, plans = Transaction.fetch, []
 
     async def explaining(self, sql, values):
@@ -101,9 +101,9 @@ async def test_postgresql_does_not_read_all_sent_rows(ground, monkeypatch):
 
     monkeypatch.setattr(Transaction, "fetch", explaining)
 
-    await search_in_every_way(ground.stores[0], ground.clock)
-    await ground.sql("analyze postroom_outbox")
-    await search_in_every_way(ground.stores[0], ground.clock)
+    await search_in_every_way(sandbox.stores[0], sandbox.clock)
+    await sandbox.sql("analyze postroom_outbox")
+    await search_in_every_way(sandbox.stores[0], sandbox.clock)
 
     used = {node.get("Index Name") for plan in plans for node in nodes(plan)}
     assert "postroom_outbox_sent_key" in used
@@ -163,11 +163,11 @@ async def test_sqlite_works_before_its_optional_migrations(sqlite_store, clock):
     await check_without_migrations(sqlite_store, clock)
 
 
-async def test_postgresql_works_before_its_optional_migrations(ground):
+async def test_postgresql_works_before_its_optional_migrations(sandbox):
     for statement in (*DOWNGRADE, FILL):
-        await ground.sql(statement)
+        await sandbox.sql(statement)
 
-    await check_without_migrations(await ground.store(), ground.clock)
+    await check_without_migrations(await sandbox.store(), sandbox.clock)
 
 
 @pytest.mark.parametrize(

@@ -56,7 +56,7 @@ async def test_a_large_replay_changes_each_selected_row_once_on_sqlite(
     await replay_with_interference(sqlite_store, run, monkeypatch)
 
 
-async def test_a_large_replay_changes_each_selected_row_once_on_postgresql(ground, monkeypatch):
-    await ground.put(*map(message, IDS))
+async def test_a_large_replay_changes_each_selected_row_once_on_postgresql(sandbox, monkeypatch):
+    await sandbox.put(*map(message, IDS))
 
-    await replay_with_interference(ground.stores[0], ground.sql, monkeypatch)
+    await replay_with_interference(sandbox.stores[0], sandbox.sql, monkeypatch)

@@ -1,4 +1,4 @@
-"""Ground of its own in a Kafka, for one test: names that nobody else uses."""
+"""A sandbox in a Kafka, for one test: names that nobody else uses."""
 
 import shutil
 import subprocess
@@ -24,7 +24,7 @@ _OAUTH = {
 
 
 @dataclass(frozen=True, slots=True)
-class Ground:
+class Sandbox:
     """A server, and a prefix for what a test makes there."""
 
     url: str
@@ -36,9 +36,9 @@ class Ground:
         return self.url.partition("://")[2].partition("?")[0]
 
 
-def ground(url: str) -> Ground:
+def sandbox(url: str) -> Sandbox:
     """Return names of its own."""
-    return Ground(url, f"t-{uuid4().hex[:10]}-")
+    return Sandbox(url, f"t-{uuid4().hex[:10]}-")
 
 
 def wait(url: str) -> None:

@@ -14,7 +14,7 @@ from nats.js.errors import NotFoundError
 
 
 @dataclass(frozen=True, slots=True)
-class Ground:
+class Sandbox:
     """Names of one test in a server."""
 
     url: str
@@ -93,7 +93,7 @@ class Ground:
                     continue
 
 
-def ground(url: str) -> Ground:
+def sandbox(url: str) -> Sandbox:
     """Return names of its own."""
     name = f"test-{uuid4().hex[:10]}"
-    return Ground(url, name, f"{name}.order-placed")
+    return Sandbox(url, name, f"{name}.order-placed")

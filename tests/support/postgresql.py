@@ -18,7 +18,7 @@ AWKWARD = 'It\'s "a" schema: %s, {0} {conditions} '
 
 
 @dataclass(frozen=True, slots=True)
-class Ground:
+class Sandbox:
     """A schema with the tables of Postroom; removed when the test is over."""
 
     url: str
@@ -79,11 +79,11 @@ def database(url: str, options: str = "") -> Iterator[str]:
 
 
 @contextmanager
-def ground(url: str, *tables: str) -> Iterator[Ground]:
+def sandbox(url: str, *tables: str) -> Iterator[Sandbox]:
     """Make the schema with these tables beside those of Postroom, and remove it at the end."""
     schema = AWKWARD + uuid4().hex[:8]
     with psycopg.connect(url, autocommit=True, options="-c client_min_messages=warning") as watcher:
-        made = Ground(url, schema, watcher)
+        made = Sandbox(url, schema, watcher)
         try:
             for sql in (made.store.schema(), f"set search_path = {made.path}", *tables):
                 watcher.execute(cast("Any", sql))

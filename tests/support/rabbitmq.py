@@ -12,7 +12,7 @@ _PATIENCE = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Ground:
+class Sandbox:
     """A virtual host; removed, with everything in it, when the run is over."""
 
     server: str
@@ -26,13 +26,13 @@ class Ground:
 
 
 @contextmanager
-def ground(server: str) -> Iterator[Ground]:
+def sandbox(server: str) -> Iterator[Sandbox]:
     """Give a virtual host of its own, once the server is up."""
     until_up(server)
     vhost = f"postroom-{uuid4().hex[:12]}"
     url = make_vhost(server, vhost)
     try:
-        yield Ground(server, vhost, url)
+        yield Sandbox(server, vhost, url)
     finally:
         remove_vhost(server, vhost)
 

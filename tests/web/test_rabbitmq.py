@@ -18,9 +18,9 @@ from tests.web.visitor import LISTS, console_of, visiting
 @pytest.mark.parametrize("server", RABBITMQ)
 async def test_only_a_post_reads_them(server, tmp_path, monkeypatch):
     monkeypatch.setattr(actions, "_FIRST_WAIT", 60)
-    with rabbitmq.ground(server.url) as ground:
+    with rabbitmq.sandbox(server.url) as sandbox:
         async with (
-            opened(tmp_path, f"{ground.url}?declare=true", "bill") as (postroom, consumer),
+            opened(tmp_path, f"{sandbox.url}?declare=true", "bill") as (postroom, consumer),
             visiting(console_of(postroom, consumer)) as visitor,
         ):
             _, second, third = await reject(postroom.broker, "bill", 3)
@@ -34,7 +34,7 @@ async def test_only_a_post_reads_them(server, tmp_path, monkeypatch):
             postroom.know(["bílling", "b" * 300])  # no queue can have these names
             assert postroom.broker._groups == {GROUP}
             queue = postroom.broker._names.dead(GROUP)
-            assert not (await rabbit.get(ground.url, queue)).redelivered
+            assert not (await rabbit.get(sandbox.url, queue)).redelivered
             assert "Degraded Group billing: 3 dead letters" in pages[""].text
             assert not pages["dead"].picks
 

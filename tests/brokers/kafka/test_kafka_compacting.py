@@ -16,7 +16,7 @@ from tests.support.waiting import until
 
 
 async def test_topics_are_compacted_also_where_old_messages_are_deleted_besides(
-    log: kafka.Ground, kafka_client: Client
+    log: kafka.Sandbox, kafka_client: Client
 ) -> None:
     policies = ("delete", "compact", "compact,delete")
     names = [f"{log.prefix}{number}" for number in range(len(policies))]
@@ -29,7 +29,7 @@ async def test_topics_are_compacted_also_where_old_messages_are_deleted_besides(
 
 
 def test_the_doctor_names_the_compacted_topics_of_a_consumer(
-    log: kafka.Ground, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    log: kafka.Sandbox, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop = billing_shop(tmp_path, monkeypatch)
     topic = make_topic(log.servers, f"{log.prefix}prices", config={"cleanup.policy": "compact"})
@@ -47,7 +47,7 @@ def test_the_doctor_names_the_compacted_topics_of_a_consumer(
 
 
 async def test_a_consumer_of_a_compacted_topic_warns_once_when_it_starts(
-    log: kafka.Ground, kafka_client: Client
+    log: kafka.Sandbox, kafka_client: Client
 ) -> None:
     topic = make_topic(log.servers, f"{log.prefix}prices", config={"cleanup.policy": "compact"})
     store, warned = MemoryStore(), list[str]()

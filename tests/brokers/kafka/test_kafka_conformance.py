@@ -12,7 +12,7 @@ from postroom.testing.conformance.broker_sharing import GroupTests
 from postroom.testing.conformance.broker_stage import BrokerHooks
 from postroom.testing.conformance.broker_suite import BrokerSuite
 from tests.brokers.kafka.fixtures import SESSION, dead_letters
-from tests.support.kafka import Ground
+from tests.support.kafka import Sandbox
 
 
 class Hooks(BrokerHooks):
@@ -21,15 +21,15 @@ class Hooks(BrokerHooks):
     partitions = 1
 
     @pytest.fixture(autouse=True)
-    def _ground(self, log: Ground) -> None:
-        self.ground = log
+    def _sandbox(self, log: Sandbox) -> None:
+        self.sandbox = log
 
     def make_broker(self, directory: Path) -> Broker:
         """Return another client of the same server."""
         del directory
         return KafkaBroker(
-            self.ground.url,
-            group_prefix=self.ground.prefix,
+            self.sandbox.url,
+            group_prefix=self.sandbox.prefix,
             partitions=self.partitions,
             replication=1,
             declare=True,
@@ -46,7 +46,7 @@ class Hooks(BrokerHooks):
     async def dead_letters(self, broker: Broker, group: str) -> Sequence[tuple[Message, str]]:
         """Read the topic of dead letters."""
         del broker
-        return dead_letters(self.ground.servers, f"{self.ground.prefix}{group}.dead")
+        return dead_letters(self.sandbox.servers, f"{self.sandbox.prefix}{group}.dead")
 
 
 class TestOnePartition(Hooks, BrokerSuite):

@@ -26,7 +26,7 @@ from tests.brokers.kafka.fixtures import (
     put,
     until,
 )
-from tests.support.kafka import Ground
+from tests.support.kafka import Sandbox
 
 Box = AsyncIterator[Delivery]
 
@@ -39,13 +39,13 @@ async def broker(kafka_client: Client) -> KafkaBroker:
 
 
 @pytest.fixture
-def topic(log: Ground) -> str:
+def topic(log: Sandbox) -> str:
     """A topic with one partition."""
     return make_topic(log.servers, f"{log.prefix}orders")
 
 
 async def test_the_offset_never_passes_what_is_not_done(
-    broker: KafkaBroker, kafka_client: Client, log: Ground, topic: str
+    broker: KafkaBroker, kafka_client: Client, log: Sandbox, topic: str
 ) -> None:
     """Field case 13: of 1 to 10 all are done but the third; it comes again, they do not."""
     await outcome(broker, *(message(str(n), topic=topic, key=str(n)) for n in range(1, 11)))
@@ -68,7 +68,7 @@ async def test_the_offset_never_passes_what_is_not_done(
 
 
 async def test_offsets_move_on_over_what_was_done_out_of_order(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     await outcome(broker, *(message(str(n), topic=topic) for n in range(4)))
 
@@ -112,7 +112,7 @@ async def test_kafka_is_told_before_anything_is_handed_out(
 
 
 async def test_a_revoked_partition_loses_what_is_out_and_keeps_what_is_done(
-    broker: KafkaBroker, kafka_client: Client, log: Ground
+    broker: KafkaBroker, kafka_client: Client, log: Sandbox
 ) -> None:
     topic = make_topic(log.servers, f"{log.prefix}wide", partitions=2)
     for number in range(2):
@@ -189,7 +189,9 @@ async def test_far_more_than_fits_flows_past_a_held_key(broker: KafkaBroker, top
     assert others == names[1:]
 
 
-async def test_a_dead_letter_keeps_everything(broker: KafkaBroker, log: Ground, topic: str) -> None:
+async def test_a_dead_letter_keeps_everything(
+    broker: KafkaBroker, log: Sandbox, topic: str
+) -> None:
     make_topic(log.servers, f"{log.prefix}billing.dead")
     put(log.servers, topic, b"\xff", key=b"\xfe", headers=[("theirs", b"\xfd"), ("none", None)])
     async with broker.subscribe([topic], group="billing", prefetch=1) as box:
@@ -211,7 +213,7 @@ async def test_a_dead_letter_keeps_everything(broker: KafkaBroker, log: Ground, 
 
 
 async def test_without_its_dead_letters_nothing_is_given_up(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     """Field case 12: the topic is missing, so the message stays; it is kept once it is there."""
     await outcome(broker, message("a", topic=topic))
@@ -229,7 +231,7 @@ async def test_without_its_dead_letters_nothing_is_given_up(
     assert len(dead_letters(log.servers, f"{log.prefix}billing.dead")) == 1
 
 
-async def test_strange_records_stop_nothing(broker: KafkaBroker, log: Ground, topic: str) -> None:
+async def test_strange_records_stop_nothing(broker: KafkaBroker, log: Sandbox, topic: str) -> None:
     """A tombstone, no headers, headers and keys that are no text: all are messages."""
     put(log.servers, topic, None, key=b"k")
     put(log.servers, topic, b"plain")
@@ -249,7 +251,7 @@ async def test_strange_records_stop_nothing(broker: KafkaBroker, log: Ground, to
     assert found[4].headers == {"twice": "2"}
 
 
-async def test_a_missing_topic_is_said_at_once(broker: KafkaBroker, log: Ground) -> None:
+async def test_a_missing_topic_is_said_at_once(broker: KafkaBroker, log: Sandbox) -> None:
     with pytest.raises(BrokerUnavailable, match="postroom topology MODULE:CONSUMER --apply"):
         async with broker.subscribe([f"{log.prefix}none"], group="billing", prefetch=1):
             pass
@@ -265,7 +267,7 @@ async def test_a_group_that_does_not_let_us_in_is_told(broker: KafkaBroker, topi
 
 
 async def test_a_topic_that_is_made_again_is_read_from_its_beginning(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     await outcome(broker, *(message(f"old-{n}", topic=topic) for n in range(5)))
     names = set[str | None]()
@@ -285,7 +287,7 @@ async def test_a_topic_that_is_made_again_is_read_from_its_beginning(
 
 
 async def test_who_stops_after_its_topic_was_made_again_hides_nothing_of_the_new_one(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     """Its last commit is of the old topic, and Kafka takes it for the new one."""
     await outcome(broker, *(message(f"old-{n}", topic=topic) for n in range(3)))
@@ -305,7 +307,7 @@ async def test_who_stops_after_its_topic_was_made_again_hides_nothing_of_the_new
 
 
 async def test_a_group_that_somebody_else_moved_is_followed(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     """Offsets set back by Kafka's own tools: what comes up to the prefetch is redelivered."""
     await outcome(broker, *(message(str(n), topic=topic) for n in range(6)))
@@ -327,7 +329,7 @@ async def test_a_group_that_somebody_else_moved_is_followed(
 
 
 async def test_the_topology_is_shown_and_made_and_left_alone(
-    kafka_client: Client, log: Ground
+    kafka_client: Client, log: Sandbox
 ) -> None:
     broker = kafka_client(partitions=3, replication=1)
     await broker.open()
@@ -362,7 +364,7 @@ async def _answer(delivery: Delivery) -> str:
     return "kept"
 
 
-def _committed(log: Ground, topic: str) -> int | None:
+def _committed(log: Sandbox, topic: str) -> int | None:
     return committed(log.servers, f"{log.prefix}billing", topic)
 
 

@@ -33,7 +33,7 @@ from tests.brokers.kafka.fixtures import (
     set_topic,
 )
 from tests.brokers.timing import NEVER, publish_in_time
-from tests.support.kafka import Ground
+from tests.support.kafka import Sandbox
 from tests.support.waiting import until
 
 SHORT = timedelta(seconds=1)
@@ -47,13 +47,13 @@ async def broker(kafka_client: Client) -> KafkaBroker:
 
 
 @pytest.fixture
-def topic(log: Ground) -> str:
+def topic(log: Sandbox) -> str:
     """A topic with one partition: in it everything has an order."""
     return make_topic(log.servers, f"{log.prefix}orders")
 
 
 async def test_an_unknown_topic_is_refused_for_now_and_the_others_are_confirmed(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     missing = f"{log.prefix}nobody"
     batch = [message(str(n), topic=topic if n % 3 else missing) for n in range(300)]
@@ -65,7 +65,7 @@ async def test_an_unknown_topic_is_refused_for_now_and_the_others_are_confirmed(
     assert len(ids(log.servers, topic)) == 200
 
 
-async def test_no_topic_is_made_by_a_publish(broker: KafkaBroker, log: Ground) -> None:
+async def test_no_topic_is_made_by_a_publish(broker: KafkaBroker, log: Sandbox) -> None:
     """Also where the broker would make one, as it does by default."""
     missing = f"{log.prefix}nobody"
 
@@ -79,7 +79,7 @@ async def test_no_topic_is_made_by_a_publish(broker: KafkaBroker, log: Ground) -
 
 @pytest.mark.parametrize("hurried", [False, True])
 async def test_a_deleted_topic_is_refused_and_used_again_once_it_is_back(
-    broker: KafkaBroker, log: Ground, topic: str, hurried: bool
+    broker: KafkaBroker, log: Sandbox, topic: str, hurried: bool
 ) -> None:
     """Where the time is too short to see that it is gone, the next call asks."""
     assert await outcome(broker, message("a", topic=topic)) == [None]
@@ -96,7 +96,7 @@ async def test_a_deleted_topic_is_refused_and_used_again_once_it_is_back(
 
 
 async def test_what_the_topic_does_not_take_is_refused_for_good_before_it_is_sent(
-    broker: KafkaBroker, log: Ground
+    broker: KafkaBroker, log: Sandbox
 ) -> None:
     """To the byte: the largest that the broker takes is sent, one byte more is not."""
     topic = make_topic(log.servers, f"{log.prefix}small", config={"max.message.bytes": "1000"})
@@ -113,7 +113,7 @@ async def test_what_the_topic_does_not_take_is_refused_for_good_before_it_is_sen
 
 
 async def test_many_that_fit_are_not_made_one_that_does_not(
-    broker: KafkaBroker, log: Ground
+    broker: KafkaBroker, log: Sandbox
 ) -> None:
     """What the broker limits is the batch, so ours are no larger than the topic takes."""
     topic = make_topic(log.servers, f"{log.prefix}small", config={"max.message.bytes": "2000"})
@@ -140,7 +140,7 @@ def full_batches(monkeypatch):
 
 @pytest.mark.usefixtures("full_batches")
 async def test_a_refusal_by_the_broker_stops_its_key_and_no_other(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     """The limit was lowered since it was asked: the broker refuses what the driver lets pass."""
     assert await outcome(broker, message("first", topic=topic)) == [None]
@@ -167,7 +167,7 @@ async def test_a_refusal_by_the_broker_stops_its_key_and_no_other(
 
 @pytest.mark.usefixtures("full_batches")
 async def test_a_refused_batch_is_not_overtaken_by_the_next(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     """The first batch is too large for the lowered limit, the second is not."""
     assert await outcome(broker, message("first", topic=topic)) == [None]
@@ -181,7 +181,7 @@ async def test_a_refused_batch_is_not_overtaken_by_the_next(
 
 @pytest.mark.usefixtures("full_batches")
 async def test_what_a_producer_takes_no_more_was_not_sent(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     """The refusal of the first batch ends the producer while the rest is being given to it."""
     assert await outcome(broker, message("first", topic=topic)) == [None]
@@ -196,7 +196,7 @@ async def test_what_a_producer_takes_no_more_was_not_sent(
 
 @pytest.mark.usefixtures("full_batches")
 async def test_one_that_a_compacted_topic_refuses_spoils_no_other(
-    broker: KafkaBroker, log: Ground
+    broker: KafkaBroker, log: Sandbox
 ) -> None:
     """It refuses the whole batch for the sake of one message without a key."""
     topic = make_topic(log.servers, f"{log.prefix}table", config={"cleanup.policy": "compact"})
@@ -210,7 +210,7 @@ async def test_one_that_a_compacted_topic_refuses_spoils_no_other(
 
 @pytest.mark.usefixtures("full_batches")
 async def test_a_key_that_goes_to_two_topics_stops_in_both(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     other = make_topic(log.servers, f"{log.prefix}table", config={"cleanup.policy": "compact"})
     missing = f"{log.prefix}nobody"
@@ -276,7 +276,7 @@ async def test_a_server_that_says_nothing_is_unavailable_in_time(kafka_client: C
 
 
 async def test_calls_at_the_same_time_keep_their_own_results(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     async def publish(number: int) -> list[type | None]:
         where = topic if number % 2 else f"{log.prefix}nobody"
@@ -290,7 +290,7 @@ async def test_calls_at_the_same_time_keep_their_own_results(
 
 
 async def test_a_call_that_no_thread_takes_is_answered_in_time_and_sends_nothing_late(
-    broker: KafkaBroker, log: Ground, topic: str
+    broker: KafkaBroker, log: Sandbox, topic: str
 ) -> None:
     await outcome(broker, message("warm", topic=topic))
     assert broker._publisher is not None
@@ -342,7 +342,7 @@ async def test_the_loop_turns_while_a_batch_is_sent(broker: KafkaBroker, topic: 
     assert turns > 4
 
 
-async def test_key_and_headers_are_used(broker: KafkaBroker, log: Ground, topic: str) -> None:
+async def test_key_and_headers_are_used(broker: KafkaBroker, log: Sandbox, topic: str) -> None:
     moment = datetime(2030, 1, 1, tzinfo=UTC)
     sent = message(
         "0192",
@@ -370,7 +370,7 @@ async def test_key_and_headers_are_used(broker: KafkaBroker, log: Ground, topic:
     }
 
 
-async def test_a_key_goes_where_other_clients_send_it(broker: KafkaBroker, log: Ground) -> None:
+async def test_a_key_goes_where_other_clients_send_it(broker: KafkaBroker, log: Sandbox) -> None:
     """By the murmur2 hash, as the clients for Java do."""
     topic = make_topic(log.servers, f"{log.prefix}wide", partitions=3)
 

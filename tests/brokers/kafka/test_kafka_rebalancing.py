@@ -12,13 +12,13 @@ from postroom.broker import Delivery
 from postroom.brokers.kafka import KafkaBroker
 from postroom.errors import DeliveryLost
 from tests.brokers.kafka.fixtures import Client, make_topic, message, outcome
-from tests.support.kafka import Ground
+from tests.support.kafka import Sandbox
 
 KEYS, STEPS = 20, 60
 HANDS = 3
 
 
-class Crew:
+class ConsumerGroup:
     """Consumers of one group, each with a few hands; who leaves has finished what it held."""
 
     def __init__(self, client: Client, topic: str) -> None:
@@ -77,13 +77,13 @@ class Crew:
 
 
 async def test_at_a_clean_hand_over_nothing_comes_twice_and_every_key_keeps_its_order(
-    kafka_client: Client, log: Ground, monkeypatch: pytest.MonkeyPatch
+    kafka_client: Client, log: Sandbox, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Partitions move five times while messages flow; what is in hand is waited for."""
     topic = make_topic(log.servers, f"{log.prefix}wide", partitions=6)
     # A stall of the machine must end neither the wait for handlers nor the session.
     monkeypatch.setattr("postroom.brokers.kafka.poller._REVOKE_TIMEOUT", 30.0)
-    crew = Crew(partial(kafka_client, session_timeout=timedelta(seconds=120)), topic)
+    crew = ConsumerGroup(partial(kafka_client, session_timeout=timedelta(seconds=120)), topic)
 
     async with asyncio.timeout(90):
         await crew.join()

@@ -14,7 +14,7 @@ from postroom.brokers.nats import NatsBroker
 from postroom.errors import BrokerError
 from postroom.lab.servers.proxy import Proxy
 from postroom.message import Message
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 
 TIMEOUT = timedelta(seconds=10)
 SHORT = timedelta(seconds=1)
@@ -31,7 +31,7 @@ def message(name: str, *, topic: str, key: str | None = None, **more: Any) -> Me
 
 
 @asynccontextmanager
-async def slowed(client: Client, jetstream: Ground) -> AsyncIterator[NatsBroker]:
+async def slowed(client: Client, jetstream: Sandbox) -> AsyncIterator[NatsBroker]:
     """Give a broker whose every answer takes a fifth of a second."""
     await jetstream.make()
     with Proxy("127.0.0.1", urlsplit(jetstream.url).port or 0) as proxy:
@@ -59,7 +59,7 @@ def _of_the_contract(kind: type[BrokerError]) -> type[BrokerError]:
 
 
 @pytest.fixture
-async def client(jetstream: Ground) -> AsyncIterator[Client]:
+async def client(jetstream: Sandbox) -> AsyncIterator[Client]:
     """Makes clients of the test's stream, which are closed after the test."""
     made: list[NatsBroker] = []
 
@@ -73,7 +73,7 @@ async def client(jetstream: Ground) -> AsyncIterator[Client]:
 
 
 @pytest.fixture
-def topic(jetstream: Ground) -> str:
+def topic(jetstream: Sandbox) -> str:
     """A topic that no other test uses."""
     return jetstream.topic
 

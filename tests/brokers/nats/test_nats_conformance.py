@@ -8,15 +8,15 @@ import pytest
 from postroom.broker import Broker
 from postroom.brokers.nats import NatsBroker
 from postroom.testing.conformance.broker_suite import BrokerSuite
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 
 
 class TestNats(BrokerSuite):
     """With a stream of its own for every test."""
 
     @pytest.fixture(autouse=True)
-    def _ground(self, jetstream: Ground, request) -> None:
-        self.ground = jetstream
+    def _sandbox(self, jetstream: Sandbox, request) -> None:
+        self.sandbox = jetstream
         # A short ack_wait expires under load, so only the test that needs an expiry gets one.
         self.ack_wait = timedelta(seconds=2 if "frozen" in request.node.name else 30)
 
@@ -24,8 +24,8 @@ class TestNats(BrokerSuite):
         """Return another client of the same server."""
         del directory
         return NatsBroker(
-            self.ground.url,
-            stream=self.ground.stream,
+            self.sandbox.url,
+            stream=self.sandbox.stream,
             declare=True,
             ack_wait=self.ack_wait,
             max_message_bytes=100_000,

@@ -24,7 +24,7 @@ from tests.brokers.nats.fixtures import (
     topic,
 )
 from tests.brokers.timing import NEVER
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 from tests.support.waiting import until
 
 __all__ = ["broker", "client", "topic"]
@@ -83,7 +83,7 @@ async def test_attempts_are_counted_across_processes_and_giving_back_is_not(
 
 
 async def test_a_count_is_dropped_when_its_message_is_done(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     await outcome(broker, message("a", topic=topic), message("b", topic=topic))
     async with broker.subscribe([topic], group="billing", prefetch=2) as box:
@@ -97,7 +97,7 @@ async def test_a_count_is_dropped_when_its_message_is_done(
 
 
 async def test_a_count_of_a_stream_that_is_no_more_means_nothing(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     """Numbers begin anew in a stream that was deleted and made again; names do not."""
     await outcome(broker, message("a", topic=topic))
@@ -119,7 +119,7 @@ async def test_a_count_of_a_stream_that_is_no_more_means_nothing(
 
 
 async def test_nothing_is_let_go_of_before_it_is_kept(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     """Neither a failure without its count nor a dead letter that no stream took."""
     async with broker.subscribe([topic], group="billing", prefetch=1) as box:
@@ -161,7 +161,7 @@ async def test_no_more_are_asked_for_than_there_is_room_for(client: Client, topi
 
 
 async def test_a_message_is_kept_while_its_handler_works_on(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     """Twice as long as the server waits; those behind it in the process are kept too."""
     brokers = [client(ack_wait=timedelta(seconds=2)), client()]
@@ -256,7 +256,7 @@ async def test_a_released_message_comes_before_what_came_after_it(
 
 
 async def test_a_deleted_consumer_ends_the_subscription(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     async with broker.subscribe([topic], group="billing", prefetch=1) as box:
         waiting = asyncio.create_task(receive(box))
@@ -276,7 +276,7 @@ async def test_a_deleted_consumer_ends_the_subscription(
 
 
 async def test_a_deleted_stream_ends_the_subscription(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     async with broker.subscribe([topic], group="billing", prefetch=1) as box:
         waiting = asyncio.create_task(receive(box))
@@ -288,7 +288,7 @@ async def test_a_deleted_stream_ends_the_subscription(
 
 
 async def test_a_reset_connection_loses_nothing_and_keeps_the_order(
-    client: Client, broker: NatsBroker, jetstream: Ground, topic: str
+    client: Client, broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     """What was done is acknowledged over another connection; the rest comes again, and first."""
     with Proxy("127.0.0.1", urlsplit(jetstream.url).port or 0) as proxy:
@@ -311,7 +311,7 @@ async def test_a_reset_connection_loses_nothing_and_keeps_the_order(
 
 
 async def test_a_silent_wire_is_noticed(
-    client: Client, broker: NatsBroker, jetstream: Ground, topic: str
+    client: Client, broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     del broker
     with Proxy("127.0.0.1", urlsplit(jetstream.url).port or 0) as proxy:

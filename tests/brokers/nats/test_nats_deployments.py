@@ -14,7 +14,7 @@ from postroom.lab.servers.proxy import Proxy
 from postroom.testing.conformance.broker_stage import drain
 from tests.brokers.nats.fixtures import SOON, kinds, message, outcome, receive
 from tests.brokers.nats.own_server import TOPIC, client, opened, own, running, server
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 from tests.support.waiting import until
 
 __all__ = ["client", "own", "server"]
@@ -175,7 +175,7 @@ async def test_a_letter_too_large_for_its_stream_is_replayed_from_the_original(c
 
 async def test_a_message_with_a_huge_id_can_be_dead_lettered(client, server):
     broker = await opened(client(server.url))
-    await Ground(server.url, "postroom", TOPIC).put(b"{}", headers={"Nats-Msg-Id": "%" * 60_000})
+    await Sandbox(server.url, "postroom", TOPIC).put(b"{}", headers={"Nats-Msg-Id": "%" * 60_000})
 
     async with billing(broker) as box:
         await (await receive(box)).reject("never")
@@ -191,7 +191,7 @@ async def test_the_senders_conditions_do_not_apply_to_copies(client, server):
         "Nats-Expected-Last-Sequence": "0",
         "Nats-Expected-Last-Subject-Sequence": "0",
     }
-    await Ground(server.url, "postroom", TOPIC).put(b"{}", headers=headers)
+    await Sandbox(server.url, "postroom", TOPIC).put(b"{}", headers=headers)
 
     async with billing(broker) as box:
         for _ in range(2):

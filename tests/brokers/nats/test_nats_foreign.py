@@ -5,7 +5,7 @@ import pytest
 from postroom.brokers.nats import NatsBroker
 from tests.brokers.nats.fixtures import broker, client, message, outcome, receive, topic
 from tests.brokers.replaying import replay_billing
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 
 __all__ = ["broker", "client", "topic"]
 
@@ -38,7 +38,7 @@ _FOREIGN: dict[str, tuple[bytes, bytes]] = {
 
 @pytest.mark.parametrize("case", _FOREIGN)
 async def test_a_foreign_message_arrives_and_stops_nobody(
-    broker: NatsBroker, jetstream: Ground, topic: str, case: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str, case: str
 ) -> None:
     headers, body = _FOREIGN[case]
     if headers:
@@ -61,7 +61,7 @@ async def test_a_foreign_message_arrives_and_stops_nobody(
 
 
 async def test_a_message_without_an_id_has_the_empty_id_and_its_topic_for_a_type(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     await jetstream.put(b"{}")
 
@@ -72,7 +72,7 @@ async def test_a_message_without_an_id_has_the_empty_id_and_its_topic_for_a_type
 
 
 async def test_a_foreign_id_is_taken_as_it_is(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     """Only ours are written with %XX, and say so."""
     await jetstream.put(b"{}", headers={"Nats-Msg-Id": "a%20b"})
@@ -85,7 +85,7 @@ async def test_a_foreign_id_is_taken_as_it_is(
 
 
 async def test_a_dead_letter_keeps_the_bytes_that_others_put_in(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     await jetstream.put_raw(
         b"NATS/1.0\r\nNats-Msg-Id: a\r\nX-Own: \xff\xfe\r\nX-Own: b\r\nNats-Own: x\r\n\r\n", b"x"
@@ -105,7 +105,7 @@ async def test_a_dead_letter_keeps_the_bytes_that_others_put_in(
 
 
 async def test_a_foreign_message_that_leaves_no_room_for_a_reason_is_told_of(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     async with jetstream.client() as other:
         limit = other.max_payload

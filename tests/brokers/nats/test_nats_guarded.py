@@ -13,7 +13,7 @@ from tests.brokers.nats.fixtures import kinds, message, outcome
 from tests.brokers.nats.own_server import TOPIC, Client, client, opened, own, running, server
 from tests.brokers.timing import NEVER
 from tests.support.certificates import certificates
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 
 __all__ = ["client", "own", "server"]
 
@@ -82,7 +82,7 @@ async def test_the_rights_that_the_page_names_are_enough_for_a_consumer(client: 
             await again.reject("poison")
 
         assert [one.reason for one in await admin.dead_letters("billing")] == ["poison"]
-        assert await Ground(server.url, "postroom", TOPIC).count("postroom-tries") == 0
+        assert await Sandbox(server.url, "postroom", TOPIC).count("postroom-tries") == 0
 
 
 @pytest.mark.usefixtures("own")
@@ -221,5 +221,5 @@ async def test_a_relay_that_may_not_read_keeps_equal_ids_of_two_outboxes(client,
 
         assert not any(await outcome(relay, *tenants, resent, resent))
 
-        assert await Ground(server.url, "postroom", TOPIC).count() == 3
+        assert await Sandbox(server.url, "postroom", TOPIC).count() == 3
     assert caplog.text.count("allow publishing to $JS.API.STREAM.MSG.GET.postroom") == 1

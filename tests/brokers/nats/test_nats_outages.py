@@ -9,7 +9,7 @@ from postroom.errors import BrokerUnavailable, NotAttempted, OutcomeUnknown
 from postroom.lab.servers.proxy import Proxy
 from tests.brokers.nats.fixtures import SHORT, Client, client, kinds, message, outcome, topic
 from tests.brokers.timing import publish_in_time
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 from tests.support.waiting import until
 
 __all__ = ["client", "topic"]
@@ -29,7 +29,7 @@ async def test_nobody_listening_is_unavailable(client: Client, topic: str) -> No
 
 
 async def test_one_of_several_servers_is_enough(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     await jetstream.make()
     with Proxy("127.0.0.1", 1) as proxy:
@@ -41,7 +41,7 @@ async def test_one_of_several_servers_is_enough(
 
 
 async def test_a_server_that_says_nothing_is_unavailable_in_time(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     """It accepts connections and hangs: the whole handshake is within the time-out."""
     with Proxy("127.0.0.1", urlsplit(jetstream.url).port or 0) as proxy:
@@ -56,7 +56,7 @@ async def test_a_server_that_says_nothing_is_unavailable_in_time(
 
 @pytest.mark.usefixtures("cached_layouts")
 async def test_a_wire_that_goes_silent_leaves_the_outcome_unknown_in_time(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     """Cut without a word, as by a firewall; nothing of it is sent later."""
     await jetstream.make()
@@ -86,7 +86,7 @@ async def test_a_wire_that_goes_silent_leaves_the_outcome_unknown_in_time(
 
 @pytest.mark.usefixtures("cached_layouts")
 async def test_a_reset_in_the_middle_of_a_batch_leaves_the_rest_unknown(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     await jetstream.make()
     with Proxy("127.0.0.1", urlsplit(jetstream.url).port or 0) as proxy:
@@ -109,7 +109,7 @@ async def test_a_reset_in_the_middle_of_a_batch_leaves_the_rest_unknown(
 
 @pytest.mark.usefixtures("cached_layouts")
 async def test_no_more_are_in_flight_than_allowed(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     """On a silent wire those beyond the window were never sent, and are known to be so."""
     await jetstream.make()

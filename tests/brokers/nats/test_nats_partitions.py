@@ -30,12 +30,12 @@ PAGE = Path(__file__).parents[3] / "docs/drivers/nats.md"
 
 class Hooks:
     @pytest.fixture(autouse=True)
-    def _ground(self, jetstream, request):
-        self.ground = jetstream
+    def _sandbox(self, jetstream, request):
+        self.sandbox = jetstream
         self.ack_wait = timedelta(seconds=1 if "frozen" in request.node.name else 30)
 
     def make_partitioned(self, _directory, partitions, **options):
-        url, stream = self.ground.url, self.ground.stream
+        url, stream = self.sandbox.url, self.sandbox.stream
         return NatsBroker(
             url, stream=stream, ack_wait=self.ack_wait, partitions=partitions, **options
         )

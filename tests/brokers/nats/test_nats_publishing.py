@@ -33,14 +33,14 @@ from tests.brokers.nats.fixtures import (
     topic,
 )
 from tests.brokers.timing import NEVER, advance_loop_clock
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 from tests.support.waiting import until
 
 __all__ = ["client", "topic"]
 
 
 @pytest.fixture
-async def broker(client: Client, jetstream: Ground) -> NatsBroker:
+async def broker(client: Client, jetstream: Sandbox) -> NatsBroker:
     """An open client; the stream takes the topic of the test."""
     await jetstream.make()
     made = client()
@@ -49,7 +49,7 @@ async def broker(client: Client, jetstream: Ground) -> NatsBroker:
 
 
 async def test_no_stream_for_the_subject_is_refused_for_now_and_others_are_confirmed(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     batch = [message(str(n), topic=topic if n % 3 else "nobody.cares") for n in range(300)]
 
@@ -61,7 +61,7 @@ async def test_no_stream_for_the_subject_is_refused_for_now_and_others_are_confi
 
 
 async def test_a_refusal_stops_its_key_and_no_other(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     """The stream is full for one subject, and would take the next message of the key."""
     await jetstream.make(
@@ -88,7 +88,7 @@ async def test_a_refusal_stops_its_key_and_no_other(
 
 
 async def test_a_key_is_stored_in_order_within_a_batch(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     batch = [message(f"{n % 7}-{n}", topic=topic, key=f"k{n % 7}") for n in range(350)]
 
@@ -101,7 +101,7 @@ async def test_a_key_is_stored_in_order_within_a_batch(
 
 
 async def test_a_slow_server_leaves_a_long_key_unattempted_and_nothing_unknown(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     """Each answer takes a fifth of a second: the time ends before the key does."""
 
@@ -125,7 +125,7 @@ async def test_a_slow_server_leaves_a_long_key_unattempted_and_nothing_unknown(
 
 
 async def test_pipelined_messages_do_not_wait_for_those_before_them(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     """Sent one by one, they would need at least 20 seconds, which exceeds the timeout."""
     async with slowed(client, jetstream) as broker:
@@ -139,7 +139,7 @@ async def test_pipelined_messages_do_not_wait_for_those_before_them(
 
 
 async def test_a_stream_at_its_limit_is_refused_for_now(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     await jetstream.make(max_msgs=1, discard="new")
     broker = client()
@@ -155,7 +155,7 @@ async def test_a_stream_at_its_limit_is_refused_for_now(
 
 
 async def test_the_word_of_another_stream_counts_for_nothing(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     """The topic belongs to another stream: it refuses, because it is not the expected one."""
     await jetstream.make(f"{topic}.ours")
@@ -188,7 +188,7 @@ async def test_the_word_of_another_stream_counts_for_nothing(
     ],
 )
 async def test_only_a_positive_answer_of_the_right_stream_is_sent(
-    client: Client, jetstream: Ground, topic: str, answer: bytes, expected: type | None
+    client: Client, jetstream: Sandbox, topic: str, answer: bytes, expected: type | None
 ) -> None:
     """Somebody else listens to the subject, and answers in the stream's place."""
     await jetstream.make(f"{topic}.ours")
@@ -209,7 +209,7 @@ async def test_only_a_positive_answer_of_the_right_stream_is_sent(
 
 
 async def test_a_copy_within_the_window_is_sent_and_stored_once(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     first = await outcome(broker, message("a", topic=topic))
     again = await outcome(broker, message("a", topic=topic), message("b", topic=topic))
@@ -219,7 +219,7 @@ async def test_a_copy_within_the_window_is_sent_and_stored_once(
 
 
 async def test_ids_that_differ_in_blanks_are_no_copies(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     names = ["a", "a ", " a", "A", "a%20", "å", "a\n", ""]
 
@@ -239,8 +239,8 @@ async def test_without_its_stream_nothing_is_sent(client: Client, topic: str) ->
     assert isinstance(result, BrokerUnavailable)
 
 
-async def test_a_stream_that_goes_away_convicts_no_message(
-    broker: NatsBroker, jetstream: Ground, topic: str
+async def test_a_stream_that_goes_away_blames_no_message(
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     assert await outcome(broker, message("a", topic=topic)) == [None]
     async with jetstream.jetstream() as context:
@@ -254,7 +254,7 @@ async def test_a_stream_that_goes_away_convicts_no_message(
 
 
 async def test_what_the_server_would_not_take_is_refused_before_it_is_sent(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     """Headers count too, and room is left for the reason of a dead letter."""
     async with jetstream.client() as other:
@@ -270,7 +270,7 @@ async def test_what_the_server_would_not_take_is_refused_before_it_is_sent(
 
 
 async def test_what_the_stream_finds_too_large_is_refused_for_good(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     await jetstream.make(max_msg_size=1000)
     broker = client()
@@ -378,7 +378,7 @@ async def test_an_answer_that_breaks_the_reader_ends_the_connection(
 
 
 async def test_how_a_message_looks_on_the_wire(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     """As nats-py reads it, which knows nothing of us."""
     moment = datetime(2030, 1, 1, tzinfo=UTC)
@@ -414,7 +414,7 @@ async def test_how_a_message_looks_on_the_wire(
     }
 
 
-async def test_nothing_is_made_unless_asked(client: Client, jetstream: Ground, topic: str) -> None:
+async def test_nothing_is_made_unless_asked(client: Client, jetstream: Sandbox, topic: str) -> None:
     broker = client()
     await broker.open()
 

@@ -21,7 +21,7 @@ from postroom.stores.sqlite import SqliteStore
 from tests.brokers.nats.fixtures import KIND, Client, client, message, outcome, slowed
 from tests.brokers.relaying import paused, settled
 from tests.cli.shop import Shop, billing_shop
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 from tests.support.waiting import until
 
 __all__ = ["client"]
@@ -37,7 +37,7 @@ def put(store: MemoryStore, topic: str, *payloads: bytes) -> None:
 
 
 async def test_a_key_keeps_its_order_past_a_stream_that_was_full(
-    client: Client, jetstream: Ground
+    client: Client, jetstream: Sandbox
 ) -> None:
     """Its head is refused for a while; then all of it is sent, in order and once."""
     await jetstream.make(max_msgs=1, discard="new")
@@ -65,7 +65,7 @@ async def test_a_key_keeps_its_order_past_a_stream_that_was_full(
 
 @pytest.mark.parametrize("pipelined", [True, False])
 async def test_a_route_with_pipelined_keys_lets_no_message_wait(
-    client: Client, jetstream: Ground, *, pipelined: bool
+    client: Client, jetstream: Sandbox, *, pipelined: bool
 ) -> None:
     """Each answer takes a fifth of a second, so 40 in a row exceed either timeout."""
     timeout = timedelta(seconds=7 if pipelined else 3)
@@ -86,7 +86,9 @@ async def test_a_route_with_pipelined_keys_lets_no_message_wait(
         await broker.close()
 
 
-async def test_an_outage_of_the_stream_spends_no_attempt(client: Client, jetstream: Ground) -> None:
+async def test_an_outage_of_the_stream_spends_no_attempt(
+    client: Client, jetstream: Sandbox
+) -> None:
     broker = client()
     await broker.open()
     store = MemoryStore()
@@ -103,7 +105,7 @@ async def test_an_outage_of_the_stream_spends_no_attempt(client: Client, jetstre
 
 
 async def test_a_consumer_comes_back_after_its_own_was_deleted(
-    client: Client, jetstream: Ground, tmp_path: Path
+    client: Client, jetstream: Sandbox, tmp_path: Path
 ) -> None:
     """It is noticed, told by an event, and over when somebody makes the consumer again."""
     broker = client()
@@ -153,7 +155,7 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Shop:
     return billing_shop(tmp_path, monkeypatch)
 
 
-def test_from_the_topology_to_the_effect(shop: Shop, jetstream: Ground) -> None:
+def test_from_the_topology_to_the_effect(shop: Shop, jetstream: Sandbox) -> None:
     """Nothing is made before `--apply`; then a relay and a consumer do their work."""
     environ = {"POSTROOM_BROKER": f"{jetstream.url}?stream={jetstream.stream}"}
     early = shop.cli("init", **environ)
@@ -200,7 +202,7 @@ def test_what_cannot_be_made_is_refused(shop: Shop, arguments: tuple[str, ...], 
     assert told in done.err
 
 
-def test_a_password_is_not_printed(shop: Shop, jetstream: Ground) -> None:
+def test_a_password_is_not_printed(shop: Shop, jetstream: Sandbox) -> None:
     """The address leads to nobody."""
     port = (urlsplit(jetstream.url).port or 0) + 1
     address = f"nats://ann:s3cr3t@127.0.0.1:{port}"

@@ -15,7 +15,7 @@ from postroom.lab.servers.nats import NatsServer
 from tests.brokers.nats.fixtures import SHORT, message, outcome
 from tests.brokers.nats.own_server import TOPIC, Client, client, opened, server
 from tests.brokers.timing import publish_in_time
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 from tests.support.waiting import until
 
 __all__ = ["client", "server"]
@@ -63,7 +63,7 @@ async def test_nothing_confirmed_is_lost_when_the_server_ends(
     done.set()
     await publishing
 
-    stored = await Ground(server.url, "postroom", TOPIC).ids()
+    stored = await Sandbox(server.url, "postroom", TOPIC).ids()
     assert errors
     assert {type(error) for error in errors} <= _EXPECTED
     assert set(confirmed) <= set(stored)
@@ -94,7 +94,7 @@ async def test_a_frozen_server_is_answered_for_in_time(server: NatsServer, clien
     server.signal(signal.SIGCONT)
     await broker.ping()
     assert await outcome(broker, message("b", topic=TOPIC)) == [None]
-    assert await Ground(server.url, "postroom", TOPIC).ids() == ["a", "b"]
+    assert await Sandbox(server.url, "postroom", TOPIC).ids() == ["a", "b"]
 
 
 async def test_what_a_killed_consumer_had_comes_to_another_uncounted(
@@ -157,7 +157,7 @@ async def test_attempts_outlast_the_servers_count_of_deliveries(server, client):
     await outcome(broker, *(message(name, topic=TOPIC) for name in "ab"))
     async with broker.subscribe([TOPIC], group="billing", prefetch=5) as box:
         await (await anext(box)).retry(timedelta(hours=1), "not yet")
-    async with Ground(server.url, "", "").jetstream() as jetstream:
+    async with Sandbox(server.url, "", "").jetstream() as jetstream:
         [consumer] = await jetstream.consumers_info("postroom")
         await jetstream.delete_consumer("postroom", consumer.name)
     await broker.apply_topology({"billing": [TOPIC]})
@@ -201,5 +201,5 @@ async def test_a_message_on_which_the_server_closes_leaves_its_error_reply(
 
 async def _takes(server: NatsServer, size: int) -> bool:
     """Return whether that is what it tells newcomers to be the most."""
-    async with Ground(server.url, "", "").client() as newcomer:
+    async with Sandbox(server.url, "", "").client() as newcomer:
         return newcomer.max_payload == size

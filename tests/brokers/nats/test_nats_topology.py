@@ -19,7 +19,7 @@ from tests.brokers.nats.fixtures import (
     receive,
     topic,
 )
-from tests.support.nats import Ground
+from tests.support.nats import Sandbox
 
 __all__ = ["broker", "client", "topic"]
 
@@ -112,7 +112,7 @@ async def test_any_name_can_be_a_group(broker: NatsBroker, topic: str, group: st
 
 
 async def test_applying_a_topology_adds_and_never_removes(
-    broker: NatsBroker, jetstream: Ground, topic: str
+    broker: NatsBroker, jetstream: Sandbox, topic: str
 ) -> None:
     more = f"{topic}-more"
     for _ in range(2):
@@ -129,7 +129,7 @@ async def test_applying_a_topology_adds_and_never_removes(
 
 
 async def test_a_stream_of_somebody_elses_making_is_kept_as_it_is(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     """It takes the topics already, by a pattern; only what the driver needs is added."""
     await jetstream.make(f"{topic}.>", max_msgs=1000, description="theirs")
@@ -173,7 +173,7 @@ async def test_what_is_made_differently_is_said_and_left(
     ],
 )
 async def test_a_consumer_that_would_lose_messages_is_refused(
-    client: Client, jetstream: Ground, topic: str, config: dict[str, Any], said: str
+    client: Client, jetstream: Sandbox, topic: str, config: dict[str, Any], said: str
 ) -> None:
     await jetstream.make()
     async with jetstream.jetstream() as context:
@@ -192,7 +192,7 @@ async def test_a_consumer_that_would_lose_messages_is_refused(
 
 
 async def test_topics_that_another_stream_takes_are_said(
-    client: Client, jetstream: Ground, topic: str
+    client: Client, jetstream: Sandbox, topic: str
 ) -> None:
     async with jetstream.jetstream() as context:
         await context.add_stream(name=f"{jetstream.stream}-dead", subjects=[topic])

@@ -21,7 +21,7 @@ from postroom.brokers.rabbitmq.topology import QueueType
 from postroom.brokers.rabbitmq.url import parse
 from postroom.errors import BrokerError
 from postroom.message import Message
-from tests.support.rabbitmq import Ground
+from tests.support.rabbitmq import Sandbox
 
 TIMEOUT = timedelta(seconds=10)
 SOON = timedelta(milliseconds=50)
@@ -133,7 +133,7 @@ async def bound_queue(
     return queue
 
 
-def set_policy(rabbit: Ground, queue: str, definition: Mapping[str, object]) -> None:
+def set_policy(rabbit: Sandbox, queue: str, definition: Mapping[str, object]) -> None:
     """Apply a policy to one queue."""
     policy = {"pattern": f"^{queue}$", "definition": definition, "apply-to": "queues"}
     rabbit.api("PUT", f"/policies/{{vhost}}/{queue}", policy)
@@ -141,7 +141,7 @@ def set_policy(rabbit: Ground, queue: str, definition: Mapping[str, object]) -> 
 
 @contextmanager
 def restricted(
-    rabbit: Ground, *, read: str, write: str = "^$", configure: str = "^$"
+    rabbit: Sandbox, *, read: str, write: str = "^$", configure: str = "^$"
 ) -> Iterator[str]:
     """Yield the URL of a user who by default may not write or configure anything."""
     user = f"user-{uuid4().hex[:8]}"
@@ -173,7 +173,7 @@ def exchange() -> str:
 
 
 @pytest.fixture
-async def client(rabbit: Ground, exchange: str, queue_type: QueueType) -> AsyncIterator[Client]:
+async def client(rabbit: Sandbox, exchange: str, queue_type: QueueType) -> AsyncIterator[Client]:
     """Makes clients of the server, which are closed after the test."""
     async with clients(rabbit.url, exchange=exchange, queue_type=queue_type) as make:
         yield make

@@ -8,7 +8,7 @@ from postroom.broker import Broker
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.rabbitmq.topology import QueueType
 from postroom.testing.conformance.broker_suite import BrokerSuite
-from tests.support.rabbitmq import Ground
+from tests.support.rabbitmq import Sandbox
 
 
 class RabbitmqSuite(BrokerSuite):
@@ -18,13 +18,13 @@ class RabbitmqSuite(BrokerSuite):
     single_active_consumer = True
 
     @pytest.fixture(autouse=True)
-    def _ground(self, rabbit: Ground) -> None:
-        self.ground = rabbit
+    def _sandbox(self, rabbit: Sandbox) -> None:
+        self.sandbox = rabbit
 
     def make_broker(self, directory: Path) -> Broker:
         """Return another client of the same server."""
         return RabbitmqBroker(
-            self.ground.url,
+            self.sandbox.url,
             exchange=f"test-{directory.name}-{self.queue_type}",
             queue_type=self.queue_type,
             single_active_consumer=self.single_active_consumer,

@@ -32,7 +32,7 @@ from tests.brokers.rabbitmq.fixtures import (
     receive,
 )
 from tests.brokers.timing import NEVER
-from tests.support.rabbitmq import Ground
+from tests.support.rabbitmq import Sandbox
 
 __all__ = ["broker", "client", "exchange", "queue_type"]
 
@@ -103,7 +103,7 @@ async def test_giving_back_often_buries_nothing(broker: RabbitmqBroker) -> None:
 
 
 async def test_a_copy_that_cannot_be_kept_leaves_the_delivery_open(
-    broker: RabbitmqBroker, rabbit: Ground, exchange: str
+    broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     """Nothing is acknowledged before its copy is confirmed."""
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
@@ -119,7 +119,7 @@ async def test_a_copy_that_cannot_be_kept_leaves_the_delivery_open(
 
 
 async def test_what_is_too_large_for_a_reason_is_buried_as_it_came(
-    broker: RabbitmqBroker, rabbit: Ground, exchange: str
+    broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     """Its properties fill a frame; RabbitMQ moves it itself, without our reason."""
     headers = {b"filler": text_value("x" * 130_950)}
@@ -138,7 +138,7 @@ async def test_what_is_too_large_for_a_reason_is_buried_as_it_came(
 
 
 async def test_a_deleted_queue_ends_the_subscription(
-    broker: RabbitmqBroker, rabbit: Ground, exchange: str
+    broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     async with broker.subscribe([TOPIC], group="billing", prefetch=1) as box:
         waiting = asyncio.create_task(receive(box))
@@ -150,7 +150,7 @@ async def test_a_deleted_queue_ends_the_subscription(
 
 
 async def test_a_reset_connection_ends_the_subscription_and_loses_nothing(
-    client: Client, broker: RabbitmqBroker, rabbit: Ground
+    client: Client, broker: RabbitmqBroker, rabbit: Sandbox
 ) -> None:
     with Proxy("127.0.0.1", urlsplit(rabbit.url).port or 0) as proxy:
         other = client(at_port(rabbit.url, proxy.port))
@@ -170,7 +170,7 @@ async def test_a_reset_connection_ends_the_subscription_and_loses_nothing(
 
 
 async def test_a_silent_wire_is_noticed_by_the_heartbeat(
-    client: Client, broker: RabbitmqBroker, rabbit: Ground
+    client: Client, broker: RabbitmqBroker, rabbit: Sandbox
 ) -> None:
     del broker
     with Proxy("127.0.0.1", urlsplit(rabbit.url).port or 0) as proxy:
@@ -184,7 +184,7 @@ async def test_a_silent_wire_is_noticed_by_the_heartbeat(
 
 
 async def test_one_consumer_of_a_group_is_active_and_another_takes_over(
-    client: Client, broker: RabbitmqBroker, rabbit: Ground, exchange: str
+    client: Client, broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     """In order, and what the first had in its hands comes first."""
     other = client()
@@ -220,7 +220,7 @@ async def test_what_expires_before_it_is_handed_out_becomes_a_dead_letter(
 
 
 async def test_the_rights_that_the_page_names_are_enough(
-    client: Client, broker: RabbitmqBroker, rabbit: Ground, exchange: str
+    client: Client, broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     """For a relay, and for a consumer; neither may configure anything."""
     name = exchange.replace("-", "[-]")
@@ -303,7 +303,7 @@ async def test_a_group_without_queues_has_nothing(broker: RabbitmqBroker) -> Non
 
 
 async def test_dropping_a_group_deletes_its_queues(
-    broker: RabbitmqBroker, rabbit: Ground, exchange: str
+    broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     await broker.apply_topology({"audit": [TOPIC]})
     await outcome(broker, message("a"), message("b"))
@@ -317,7 +317,7 @@ async def test_dropping_a_group_deletes_its_queues(
 
 
 async def test_dropping_a_topic_leaves_the_others(
-    broker: RabbitmqBroker, rabbit: Ground, exchange: str
+    broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     await broker.apply_topology({"billing": [TOPIC, "other"]})
     await outcome(broker, message("a"), message("b", topic="other"), message("c"))
@@ -334,7 +334,7 @@ async def test_dropping_a_topic_leaves_the_others(
     assert [type(one) for one in late] == [RefusedForNow, type(None)]
 
 
-async def test_a_channel_closes_while_its_consume_is_unanswered(rabbit: Ground, exchange: str):
+async def test_a_channel_closes_while_its_consume_is_unanswered(rabbit: Sandbox, exchange: str):
     queue = await bound_queue(rabbit.url, exchange, TOPIC)
 
     async with raw(rabbit.url) as first, asyncio.timeout(15):

@@ -19,7 +19,7 @@ from tests.brokers.rabbitmq.fixtures import (
     queue_type,
     receive,
 )
-from tests.support.rabbitmq import Ground
+from tests.support.rabbitmq import Sandbox
 from tests.support.waiting import until
 
 __all__ = ["broker", "client", "exchange", "queue_type"]
@@ -48,7 +48,7 @@ _FOREIGN: dict[str, tuple[dict[int, bytes], frames.Table, bytes]] = {
 
 @pytest.mark.parametrize("case", _FOREIGN)
 async def test_a_foreign_message_arrives_and_stops_nobody(
-    broker: RabbitmqBroker, rabbit: Ground, exchange: str, case: str
+    broker: RabbitmqBroker, rabbit: Sandbox, exchange: str, case: str
 ) -> None:
     fields, headers, body = _FOREIGN[case]
     await put(rabbit.url, exchange, TOPIC, body, fields=fields, headers=headers)
@@ -68,7 +68,7 @@ async def test_a_foreign_message_arrives_and_stops_nobody(
 
 
 async def test_a_message_without_an_id_has_the_empty_id_and_its_topic_for_a_type(
-    broker: RabbitmqBroker, rabbit: Ground, exchange: str
+    broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     await put(rabbit.url, exchange, TOPIC, b"{}")
 
@@ -79,7 +79,7 @@ async def test_a_message_without_an_id_has_the_empty_id_and_its_topic_for_a_type
 
 
 async def test_header_values_that_are_no_text_become_text(
-    broker: RabbitmqBroker, rabbit: Ground, exchange: str
+    broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     headers = {
         b"text": text_value("as it is"),
@@ -114,7 +114,7 @@ async def test_header_values_that_are_no_text_become_text(
 
 
 async def test_a_retry_and_a_dead_letter_keep_what_others_put_in(
-    broker: RabbitmqBroker, rabbit: Ground, exchange: str
+    broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     """Fields that mean nothing to us, and the kinds of header values, survive each move."""
     correlation, expiration = frames.CORRELATION_ID, frames.EXPIRATION

@@ -28,7 +28,7 @@ from tests.brokers.rabbitmq.fixtures import (
     outcome,
 )
 from tests.brokers.timing import publish_in_time
-from tests.support.rabbitmq import Ground
+from tests.support.rabbitmq import Sandbox
 from tests.support.waiting import until
 
 SHORT = timedelta(seconds=1)
@@ -40,14 +40,14 @@ def exchange() -> str:
 
 
 @pytest.fixture
-async def client(rabbit: Ground, exchange: str) -> AsyncIterator[Client]:
+async def client(rabbit: Sandbox, exchange: str) -> AsyncIterator[Client]:
     """Makes clients of the server, which are closed after the test."""
     async with clients(rabbit.url, exchange=exchange) as make:
         yield make
 
 
 @pytest.fixture
-async def queue(rabbit: Ground, exchange: str) -> str:
+async def queue(rabbit: Sandbox, exchange: str) -> str:
     """A queue that is bound to the topic."""
     return await bound_queue(rabbit.url, exchange, TOPIC)
 
@@ -62,7 +62,7 @@ async def broker(client: Client, queue: str) -> RabbitmqBroker:
 
 
 async def test_no_queue_is_refused_for_now_and_the_others_are_confirmed(
-    broker: RabbitmqBroker, rabbit: Ground, queue: str
+    broker: RabbitmqBroker, rabbit: Sandbox, queue: str
 ) -> None:
     batch = [message(str(n), topic=TOPIC if n % 3 else "nobody.cares") for n in range(300)]
 
@@ -83,7 +83,7 @@ async def test_of_two_copies_the_returned_one_is_refused(broker: RabbitmqBroker)
 
 
 async def test_a_full_queue_is_refused_for_now(
-    client: Client, rabbit: Ground, exchange: str
+    client: Client, rabbit: Sandbox, exchange: str
 ) -> None:
     await bound_queue(
         rabbit.url,
@@ -100,7 +100,7 @@ async def test_a_full_queue_is_refused_for_now(
 
 
 async def test_a_negative_confirm_after_a_lost_connection_is_an_outage(
-    client: Client, rabbit: Ground, exchange: str
+    client: Client, rabbit: Sandbox, exchange: str
 ) -> None:
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}
     await bound_queue(rabbit.url, exchange, TOPIC, arguments=full)
@@ -117,7 +117,7 @@ async def test_a_negative_confirm_after_a_lost_connection_is_an_outage(
 
 
 async def test_a_full_queue_is_an_outage_only_until_the_failover_time_ends(
-    client: Client, rabbit: Ground, exchange: str, monkeypatch: pytest.MonkeyPatch
+    client: Client, rabbit: Sandbox, exchange: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("postroom.brokers.rabbitmq.client._FAILOVER_SECONDS", 0.2)
     full = {"x-max-length": 0, "x-overflow": "reject-publish"}
@@ -144,8 +144,8 @@ async def test_without_its_exchange_nothing_is_sent(client: Client) -> None:
     assert isinstance(result, BrokerUnavailable)
 
 
-async def test_an_exchange_that_goes_away_convicts_no_message(
-    broker: RabbitmqBroker, rabbit: Ground, exchange: str
+async def test_an_exchange_that_goes_away_blames_no_message(
+    broker: RabbitmqBroker, rabbit: Sandbox, exchange: str
 ) -> None:
     """Its messages are not to blame: the outcome is unknown, then the broker is unavailable."""
     assert await outcome(broker, message("a")) == [None]
@@ -163,7 +163,7 @@ async def test_an_exchange_that_goes_away_convicts_no_message(
 
 
 async def test_a_message_over_the_servers_size_limit_is_refused_for_good(
-    client: Client, rabbit: Ground, exchange: str, queue: str
+    client: Client, rabbit: Sandbox, exchange: str, queue: str
 ) -> None:
     """It is over the server's limit, and ours is set too high: the broker closes the channel."""
     broker = client(max_message_bytes=2**40)
@@ -215,7 +215,7 @@ async def test_what_amqp_cannot_carry_is_refused_for_good(
 
 
 async def test_a_refused_log_in_is_unavailable_and_keeps_the_password_to_itself(
-    client: Client, rabbit: Ground
+    client: Client, rabbit: Sandbox
 ) -> None:
     port = urlsplit(rabbit.url).port
     broker = client(at_port(rabbit.url, port or 0, user="nobody:s3cr3t"))
@@ -229,7 +229,7 @@ async def test_a_refused_log_in_is_unavailable_and_keeps_the_password_to_itself(
 
 
 async def test_without_the_right_to_write_nothing_is_sent(
-    client: Client, rabbit: Ground, queue: str
+    client: Client, rabbit: Sandbox, queue: str
 ) -> None:
     user = f"reader-{uuid4().hex[:8]}"
     rabbit.api("PUT", f"/users/{user}", {"password": "pw", "tags": ""})
@@ -249,7 +249,7 @@ async def test_without_the_right_to_write_nothing_is_sent(
     assert await count(rabbit.url, queue) == 0
 
 
-async def test_an_unknown_virtual_host_is_unavailable(client: Client, rabbit: Ground) -> None:
+async def test_an_unknown_virtual_host_is_unavailable(client: Client, rabbit: Sandbox) -> None:
     broker = client(f"{rabbit.url.rpartition('/')[0]}/no-such-host")
     await broker.open()
 
@@ -258,7 +258,7 @@ async def test_an_unknown_virtual_host_is_unavailable(client: Client, rabbit: Gr
     assert isinstance(result, BrokerUnavailable)
 
 
-async def test_nobody_listening_is_unavailable(client: Client, rabbit: Ground) -> None:
+async def test_nobody_listening_is_unavailable(client: Client, rabbit: Sandbox) -> None:
     with Proxy("127.0.0.1", 1) as proxy:
         port = proxy.port
     broker = client(at_port(rabbit.url, port))
@@ -268,7 +268,7 @@ async def test_nobody_listening_is_unavailable(client: Client, rabbit: Ground) -
 
 
 async def test_a_server_that_says_nothing_is_unavailable_in_time(
-    client: Client, rabbit: Ground
+    client: Client, rabbit: Sandbox
 ) -> None:
     """It accepts connections and hangs: the whole handshake is within the time-out."""
     with Proxy("127.0.0.1", urlsplit(rabbit.url).port or 0) as proxy:
@@ -282,7 +282,7 @@ async def test_a_server_that_says_nothing_is_unavailable_in_time(
 
 
 async def test_a_wire_that_goes_silent_leaves_the_outcome_unknown_in_time(
-    client: Client, rabbit: Ground, queue: str
+    client: Client, rabbit: Sandbox, queue: str
 ) -> None:
     """Cut without a word, as by a firewall: no reset ever comes."""
     with Proxy("127.0.0.1", urlsplit(rabbit.url).port or 0) as proxy:
@@ -303,7 +303,7 @@ async def test_a_wire_that_goes_silent_leaves_the_outcome_unknown_in_time(
 
 
 async def test_a_reset_in_the_middle_of_a_batch_leaves_the_rest_unknown(
-    client: Client, rabbit: Ground, queue: str
+    client: Client, rabbit: Sandbox, queue: str
 ) -> None:
     with Proxy("127.0.0.1", urlsplit(rabbit.url).port or 0) as proxy:
         broker = client(at_port(rabbit.url, proxy.port))
@@ -325,7 +325,7 @@ async def test_a_reset_in_the_middle_of_a_batch_leaves_the_rest_unknown(
 
 
 async def test_no_more_are_in_flight_than_allowed(
-    client: Client, rabbit: Ground, queue: str
+    client: Client, rabbit: Sandbox, queue: str
 ) -> None:
     """On a silent wire those beyond the window were never sent, and are known to be so."""
     with Proxy("127.0.0.1", urlsplit(rabbit.url).port or 0) as proxy:
@@ -384,7 +384,7 @@ async def test_a_cancelled_call_leaves_the_next_one_alone(broker: RabbitmqBroker
     assert await outcome(broker, *(message(str(n)) for n in range(300))) == [None] * 300
 
 
-async def test_native_fields_are_used(broker: RabbitmqBroker, rabbit: Ground, queue: str) -> None:
+async def test_native_fields_are_used(broker: RabbitmqBroker, rabbit: Sandbox, queue: str) -> None:
     moment = datetime(2030, 1, 1, tzinfo=UTC)
     sent = message(
         "0192", key="order-7", version=3, headers={"traceparent": "00-1"}, deliver_at=moment
@@ -411,7 +411,7 @@ async def test_native_fields_are_used(broker: RabbitmqBroker, rabbit: Ground, qu
     assert decode_text(content.routing_key) == TOPIC
 
 
-async def test_nothing_is_declared_unless_asked(client: Client, rabbit: Ground) -> None:
+async def test_nothing_is_declared_unless_asked(client: Client, rabbit: Sandbox) -> None:
     """Publishing and subscribing where nothing exists leaves nothing behind."""
     broker = client()
     await broker.open()

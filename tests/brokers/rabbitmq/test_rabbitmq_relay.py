@@ -22,13 +22,13 @@ from postroom.stores.memory import MemoryStore
 from tests.brokers.rabbitmq.fixtures import TOPIC, at_port, bound_queue, clients, count, do
 from tests.brokers.relaying import paused, settled
 from tests.cli.shop import Shop, billing_shop
-from tests.support.rabbitmq import Ground, ground
+from tests.support.rabbitmq import Sandbox, sandbox
 
 
 @pytest.fixture
-def quiet(rabbit: Ground) -> Iterator[Ground]:
+def quiet(rabbit: Sandbox) -> Iterator[Sandbox]:
     """A virtual host in whose delay queues no other test has messages."""
-    with ground(rabbit.server) as made:
+    with sandbox(rabbit.server) as made:
         yield made
 
 
@@ -47,7 +47,7 @@ def put(store: MemoryStore, *payloads: bytes) -> None:
 
 
 async def test_the_message_that_closes_the_channel_is_found_and_the_others_leave(
-    rabbit: Ground, exchange: str
+    rabbit: Sandbox, exchange: str
 ) -> None:
     """It is over the server's limit, which ours does not know; 19 more are in the batch."""
     queue = await bound_queue(rabbit.url, exchange, TOPIC)
@@ -68,7 +68,7 @@ async def test_the_message_that_closes_the_channel_is_found_and_the_others_leave
     await broker.close()
 
 
-async def test_an_outage_of_the_exchange_spends_no_attempt(rabbit: Ground, exchange: str) -> None:
+async def test_an_outage_of_the_exchange_spends_no_attempt(rabbit: Sandbox, exchange: str) -> None:
     broker = RabbitmqBroker(rabbit.url, exchange=exchange)
     await broker.open()
     store = MemoryStore()
@@ -126,7 +126,7 @@ def test_the_settings_file_can_allow_topics_without_subscribers(shop, rabbit, ex
     assert (done.code, done.json["sent"]) == (0, 2)
 
 
-def test_from_the_topology_to_the_effect(shop: Shop, quiet: Ground, exchange: str) -> None:
+def test_from_the_topology_to_the_effect(shop: Shop, quiet: Sandbox, exchange: str) -> None:
     """Nothing is made before `--apply`; then a relay and a consumer do their work."""
     environ = {"POSTROOM_BROKER": f"{quiet.url}?exchange={exchange}&groups=billing"}
     early = shop.cli("init", **environ)
@@ -175,7 +175,7 @@ async def give_up(url: str, exchange: str, group: str) -> None:
 
 
 def test_the_queue_of_a_consumer_is_seen_by_its_name(
-    shop: Shop, rabbit: Ground, exchange: str
+    shop: Shop, rabbit: Sandbox, exchange: str
 ) -> None:
     """AMQP cannot list queues, and no database here has heard of the consumer."""
     environ = {"POSTROOM_BROKER": f"{rabbit.url}?exchange={exchange}"}
@@ -207,7 +207,7 @@ def test_the_queue_of_a_consumer_is_seen_by_its_name(
 
 
 def test_the_database_names_the_consumers_that_worked_here(
-    shop: Shop, rabbit: Ground, exchange: str
+    shop: Shop, rabbit: Sandbox, exchange: str
 ) -> None:
     """So a queue that stands still is a problem, whoever asks."""
     environ = {"POSTROOM_BROKER": f"{rabbit.url}?exchange={exchange}"}
@@ -242,7 +242,7 @@ def test_the_database_names_the_consumers_that_worked_here(
 
 
 def test_until_empty_waits_for_the_retries_of_the_broker(
-    shop: Shop, quiet: Ground, exchange: str
+    shop: Shop, quiet: Sandbox, exchange: str
 ) -> None:
     environ = {"POSTROOM_BROKER": f"{quiet.url}?exchange={exchange}"}
     (shop.path / "stubborn.py").write_text(
@@ -279,7 +279,7 @@ def test_until_empty_waits_for_the_retries_of_the_broker(
     assert (done.json["failed"], done.json["dead"]) == (2, 2)
 
 
-def test_a_group_is_named_by_hand(shop: Shop, rabbit: Ground, exchange: str) -> None:
+def test_a_group_is_named_by_hand(shop: Shop, rabbit: Sandbox, exchange: str) -> None:
     environ = {"POSTROOM_BROKER": f"{rabbit.url}?exchange={exchange}&queue_type=classic"}
 
     done = shop.cli("topology", "--group", "audit=a,b", "--apply", "--json", **environ)
@@ -320,7 +320,7 @@ def test_what_cannot_be_made_is_refused(
     assert told in done.err
 
 
-def test_a_refused_password_is_not_printed(shop: Shop, rabbit: Ground) -> None:
+def test_a_refused_password_is_not_printed(shop: Shop, rabbit: Sandbox) -> None:
     port = int(rabbit.url.rpartition(":")[2].partition("/")[0])
     address = at_port(rabbit.url, port, user="ann:s3cr3t")
 

@@ -6,7 +6,7 @@ import pytest
 from pamqp import commands
 
 from tests.brokers.rabbitmq.fixtures import TOPIC, clients, do, message, outcome, receive
-from tests.support.rabbitmq import ground
+from tests.support.rabbitmq import sandbox
 from tests.support.servers import needed, rabbitmq_servers
 
 DELAY = timedelta(seconds=6.4)
@@ -16,7 +16,7 @@ DELAY = timedelta(seconds=6.4)
 @pytest.mark.parametrize("server", needed(rabbitmq_servers(), "RabbitMQ"))
 @pytest.mark.parametrize("removal", ["drop_group", "queue.delete"])
 async def test_retries_return_after_another_group_is_deleted(server, removal):
-    with ground(server.url) as vhost:
+    with sandbox(server.url) as vhost:
         async with clients(vhost.url) as client:
             await (broker := client()).open()
             await broker.apply_topology({"billing": [TOPIC], "old": ["old"]})

@@ -22,7 +22,7 @@ from tests.brokers.rabbitmq.fixtures import (
     queue_type,
     restricted,
 )
-from tests.support.rabbitmq import Ground, ground
+from tests.support.rabbitmq import Sandbox, sandbox
 
 __all__ = ["broker", "client", "exchange", "queue_type"]
 
@@ -30,7 +30,7 @@ GROUPS = {f"group-{number:02}": [TOPIC, "other"] for number in range(12)}
 
 
 async def test_what_is_sent_while_groups_are_bound_comes_to_all_or_none(
-    client: Client, rabbit: Ground, exchange: str
+    client: Client, rabbit: Sandbox, exchange: str
 ) -> None:
     """RabbitMQ confirms a message as soon as one queue is bound, and the others never see it."""
     relay, *makers = (client() for _ in range(3))
@@ -53,7 +53,7 @@ async def test_what_is_sent_while_groups_are_bound_comes_to_all_or_none(
 
 
 async def test_nothing_is_left_of_what_helped_to_make_it(
-    client: Client, rabbit: Ground, exchange: str
+    client: Client, rabbit: Sandbox, exchange: str
 ) -> None:
     maker = client()
     await maker.open()
@@ -106,7 +106,7 @@ async def test_queues_declared_under_rabbitmq_3_are_accepted(rabbit):
     """Only RabbitMQ 4 declares them differently."""
     names = Names(exchange="postroom", queue_type="quorum", single_active=True)
     old = declarations(names, {"billing": [TOPIC]}, version=(3, 10))
-    with ground(rabbit.server) as vhost:
+    with sandbox(rabbit.server) as vhost:
         await do(vhost.url, *(one.method for one in old))
         async with clients(vhost.url) as client:
             await (broker := client()).open()

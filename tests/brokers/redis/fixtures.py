@@ -166,7 +166,7 @@ async def holders(url: str, prefix: str) -> dict[str, int]:
 
 
 @asynccontextmanager
-async def party(url: str, prefix: str, *, how: str = "shared") -> AsyncIterator[Process]:
+async def client_process(url: str, prefix: str, *, how: str = "shared") -> AsyncIterator[Process]:
     """Run another process that receives for the group billing."""
     program = Path(__file__).with_name("consumer_process.py")
     arguments = (url, prefix, TOPIC, "billing", "3", str(LEASE.total_seconds()), how)

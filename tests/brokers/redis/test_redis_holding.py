@@ -15,11 +15,11 @@ from tests.brokers.redis.fixtures import (
     ask,
     billing,
     broker,
+    client_process,
     forgotten_scripts,
     holders,
     message,
     outcome,
-    party,
     prepared,
     receive,
     said,
@@ -55,7 +55,7 @@ async def test_what_a_killed_process_had_comes_to_another(
 ) -> None:
     broker = await prepared(client, redis_url)
     assert await outcome(broker, message("a"), message("b")) == [None] * 2
-    async with party(redis_url, prefix) as process:
+    async with client_process(redis_url, prefix) as process:
         assert await said(process) == "a"
         process.kill()
         await process.wait()
@@ -71,7 +71,7 @@ async def test_a_process_that_was_frozen_hands_out_nothing_that_others_have(
 ) -> None:
     broker = await prepared(client, redis_url)
     assert await outcome(broker, *map(message, "abc")) == [None] * 3
-    async with party(redis_url, prefix) as process:
+    async with client_process(redis_url, prefix) as process:
         assert await said(process) == "a"
         process.send_signal(signal.SIGSTOP)
         async with billing(broker) as box:
@@ -90,7 +90,7 @@ async def test_a_single_consumer_hands_over_in_order_when_it_is_killed(
 ) -> None:
     broker = await prepared(client, redis_url, single_active_consumer=True)
     assert await outcome(broker, *map(message, "abcde")) == [None] * 5
-    async with party(redis_url, prefix, how="single") as process:
+    async with client_process(redis_url, prefix, how="single") as process:
         assert await said(process) == "a"
         async with billing(broker, prefetch=2) as box:
             waiting = asyncio.ensure_future(receive(box))

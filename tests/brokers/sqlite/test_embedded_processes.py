@@ -21,12 +21,12 @@ from postroom.message import Message
 from postroom.testing.conformance.broker_stage import receive
 from tests.brokers.timing import NEVER, paused_loop_clock
 
-PARTY = Path(__file__).with_name("client_process.py")
+PROGRAM = Path(__file__).with_name("client_process.py")
 PATIENCE = timedelta(seconds=10)
 LEASE = 1.0
 
 
-class Party:
+class ClientProcess:
     """A process that has the broker's file open."""
 
     def __init__(self, process: asyncio.subprocess.Process) -> None:
@@ -42,13 +42,15 @@ class Party:
 
 
 @asynccontextmanager
-async def party(path: Path, mode: str, group: str = "billing") -> AsyncIterator[Party]:
+async def client_process(
+    path: Path, mode: str, group: str = "billing"
+) -> AsyncIterator[ClientProcess]:
     process = await asyncio.create_subprocess_exec(
-        *(sys.executable, str(PARTY), str(path), mode, group, str(LEASE)),
+        *(sys.executable, str(PROGRAM), str(path), mode, group, str(LEASE)),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
     )
-    one = Party(process)
+    one = ClientProcess(process)
     try:
         assert await one.hear() == {"ready": True}
         yield one
@@ -77,7 +79,7 @@ def messages(count: int, *, key: str | None = None) -> list[Message]:
 
 async def test_a_consumer_that_is_killed_loses_its_deliveries_to_another(path: Path) -> None:
     async with opened(path, lease=timedelta(seconds=LEASE)) as broker:
-        async with party(path, "hold") as victim:
+        async with client_process(path, "hold") as victim:
             await broker.publish(messages(3, key="k"), timeout=PATIENCE)
             assert (await victim.hear())["id"] == "0"
 
@@ -93,7 +95,7 @@ async def test_a_frozen_consumer_cannot_answer_for_another(path: Path) -> None:
     """The frozen process answers when it wakes up: too late, and it receives no more of the key."""
     async with (
         opened(path, lease=timedelta(seconds=LEASE)) as broker,
-        party(path, "ack-on-demand") as frozen,
+        client_process(path, "ack-on-demand") as frozen,
     ):
         await broker.publish(messages(2, key="k"), timeout=PATIENCE)
         assert (await frozen.hear())["id"] == "0"
@@ -113,13 +115,13 @@ async def test_a_frozen_consumer_cannot_answer_for_another(path: Path) -> None:
 async def test_processes_share_a_group_and_each_message_is_handed_out_once(path: Path) -> None:
     async with (
         opened(path) as broker,
-        party(path, "ack") as one,
-        party(path, "ack") as two,
-        party(path, "ack", "audit") as auditor,
+        client_process(path, "ack") as one,
+        client_process(path, "ack") as two,
+        client_process(path, "ack", "audit") as auditor,
     ):
         heard: dict[str, list[str]] = {"billing": [], "audit": []}
 
-        async def listen(who: Party, group: str) -> None:
+        async def listen(who: ClientProcess, group: str) -> None:
             while len(heard[group]) < 200:
                 heard[group].append((await who.hear())["id"])
 
@@ -147,7 +149,7 @@ async def test_a_file_that_is_locked_is_an_outage_within_the_time_out(path: Path
         async with broker.subscribe(["orders"], group="billing", prefetch=2) as box:
             await broker.publish(messages(1), timeout=PATIENCE)
             delivery = await receive(box)
-            async with party(path, "lock") as locker:
+            async with client_process(path, "lock") as locker:
                 [result] = await broker.publish(messages(1), timeout=NEVER)
                 with pytest.raises(BrokerUnavailable):
                     await broker.ping()
@@ -164,7 +166,7 @@ async def test_a_file_that_is_locked_is_an_outage_within_the_time_out(path: Path
 async def test_a_short_time_out_is_kept_while_the_file_is_locked(path: Path) -> None:
     async with opened(path, busy_timeout=NEVER) as broker:
         await broker.ping()
-        async with party(path, "lock"):
+        async with client_process(path, "lock"):
             worker = broker._get_worker()
             # With the loop's timer paused, the writer thread has to give up by itself.
             with paused_loop_clock(), patch.object(worker, "write", wraps=worker.write) as write:
@@ -187,7 +189,7 @@ async def test_nobody_is_robbed_because_the_file_was_locked(path: Path) -> None:
             other.subscribe(["orders"], group="billing", prefetch=1) as other_box,
         ):
             delivery = await receive(box)
-            async with party(path, "lock"):
+            async with client_process(path, "lock"):
                 with pytest.raises(TimeoutError):
                     await asyncio.wait_for(anext(other_box), 1.5)
 

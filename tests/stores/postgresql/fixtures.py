@@ -82,7 +82,7 @@ def exhausted() -> Progress:
 
 
 @dataclass(frozen=True, slots=True)
-class Ground:
+class StoreFixture:
     """A schema with tables, stores on it, and the short words of the tests."""
 
     url: str
@@ -209,18 +209,18 @@ def ids(entries: Sequence[Entry]) -> list[str]:
     return [entry.message.id for entry in entries]
 
 
-async def waiting(ground: Ground, connection: Any) -> None:
+async def waiting(sandbox: StoreFixture, connection: Any) -> None:
     """Return when somebody waits for a lock that this connection holds."""
     pid = connection.get_server_pid()
-    while not await ground.sql(
+    while not await sandbox.sql(
         "select from pg_stat_activity where $1 = any (pg_blocking_pids(pid))", pid
     ):
         await asyncio.sleep(0)
 
 
-async def expire(ground: Ground, store: PostgresqlStore, relay: str) -> list[Lane]:
+async def expire(sandbox: StoreFixture, store: PostgresqlStore, relay: str) -> list[Lane]:
     """Let the lease of everybody else run out, and take over as `relay`."""
-    ground.clock.advance(LEASE + SECOND)
+    sandbox.clock.advance(LEASE + SECOND)
     await lease(store, relay)
-    ground.clock.advance(RENEWAL)
+    sandbox.clock.advance(RENEWAL)
     return await lease(store, relay)

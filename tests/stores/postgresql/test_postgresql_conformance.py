@@ -19,7 +19,7 @@ from tests.stores.listing import ListTests
 from tests.stores.postgresql.fixtures import drop, run, unhurried
 from tests.stores.replay_marks import ReplayMarkTests
 from tests.stores.resolved_dead_rows import ResolvedDeadRowTests
-from tests.support.postgresql import AWKWARD, ground
+from tests.support.postgresql import AWKWARD, sandbox
 from tests.support.servers import Server, needed, postgresql_servers
 
 _RESETS = """
@@ -38,7 +38,7 @@ def empty_schema():
 
         @cache
         def created(server):
-            tables = stack.enter_context(ground(server.url))
+            tables = stack.enter_context(sandbox(server.url))
             return tables, ";".join(sql for (sql,) in tables.query(_RESETS, tables.path))
 
         def emptied(server):

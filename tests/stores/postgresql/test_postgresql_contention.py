@@ -13,7 +13,7 @@ from postroom.message import Message
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.low_water_marks import Marks
 from postroom.stores.postgresql.names import identifier
-from tests.stores.postgresql.fixtures import Ground, Plant, lease, put, sent
+from tests.stores.postgresql.fixtures import Plant, StoreFixture, lease, put, sent
 from tests.stores.postgresql.test_postgresql_marks import AT_ONCE
 
 WRITERS, KEYS = 8, 200
@@ -60,19 +60,21 @@ async def some_milliseconds(_book: Book, dice: random.Random) -> None:
     await asyncio.sleep(dice.uniform(0, 0.05))
 
 
-async def shop(ground: Ground) -> None:
+async def shop(sandbox: StoreFixture) -> None:
     """Make a table of aggregates that writers contend for."""
-    await ground.sql("create table aggregate (key text primary key, version bigint not null)")
-    await ground.sql(
+    await sandbox.sql("create table aggregate (key text primary key, version bigint not null)")
+    await sandbox.sql(
         "insert into aggregate select 'key-' || number, 0 from generate_series(1, $1) as number",
         KEYS,
     )
 
 
-async def write(ground: Ground, book: Book, dice: random.Random, count: int, pause: Pause) -> None:
+async def write(
+    sandbox: StoreFixture, book: Book, dice: random.Random, count: int, pause: Pause
+) -> None:
     """Change an aggregate and put its message, that many times; 5 % stay open for a while."""
     connection = await asyncpg.connect(
-        ground.url, server_settings={"search_path": identifier(ground.schema)}
+        sandbox.url, server_settings={"search_path": identifier(sandbox.schema)}
     )
     try:
         for _ in range(count):
@@ -80,7 +82,7 @@ async def write(ground: Ground, book: Book, dice: random.Random, count: int, pau
             async with connection.transaction():
                 version = await connection.fetchval(CHANGE, key)
                 message = Message(type="t", topic="t", key=key, version=version, payload=b"")
-                await put(connection, ground.stores[0], message)
+                await put(connection, sandbox.stores[0], message)
                 if dice.random() < 0.05:
                     await pause(book, dice)
             book.committed[key] = max(version, book.committed.get(key, 0))
@@ -106,18 +108,18 @@ async def relay(store: PostgresqlStore, lanes: list[Lane], book: Book, done: asy
 
 
 async def contend(
-    ground: Ground, store: PostgresqlStore, messages: int, seed: int, pause: Pause
+    sandbox: StoreFixture, store: PostgresqlStore, messages: int, seed: int, pause: Pause
 ) -> Book:
     """Let writers and one relay run side by side."""
     book, done = Book(), asyncio.Event()
     store._marks = Marks()
     lanes = await lease(store)
-    await shop(ground)
+    await shop(sandbox)
     relaying = asyncio.ensure_future(relay(store, lanes, book, done))
     async with asyncio.TaskGroup() as group:
         for number in range(WRITERS):
             dice = random.Random(f"{seed}/{number}")  # noqa: S311 - repeatable
-            group.create_task(write(ground, book, dice, messages // WRITERS, pause))
+            group.create_task(write(sandbox, book, dice, messages // WRITERS, pause))
     done.set()
     await relaying
     return book
@@ -125,11 +127,11 @@ async def contend(
 
 @pytest.mark.parametrize("plant", [None, AT_ONCE])
 async def test_contending_writers_are_published_in_commit_order(
-    ground: Ground, plant: Plant | None
+    sandbox: StoreFixture, plant: Plant | None
 ) -> None:
-    store = await ground.store(*([plant] if plant else []), timed=False)
+    store = await sandbox.store(*([plant] if plant else []), timed=False)
 
-    book = await contend(ground, store, 1_600, 1, some_rounds)
+    book = await contend(sandbox, store, 1_600, 1, some_rounds)
 
     assert (book.violations > 0 or book.gone != book.committed) is (plant is not None)
 
@@ -137,9 +139,11 @@ async def test_contending_writers_are_published_in_commit_order(
 @pytest.mark.soak
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("seed", [1, 2, 3])
-async def test_a_hundred_thousand_messages_of_contending_writers(ground: Ground, seed: int) -> None:
-    store = await ground.store(timed=False)
+async def test_a_hundred_thousand_messages_of_contending_writers(
+    sandbox: StoreFixture, seed: int
+) -> None:
+    store = await sandbox.store(timed=False)
 
-    book = await contend(ground, store, 100_000, seed, some_milliseconds)
+    book = await contend(sandbox, store, 100_000, seed, some_milliseconds)
 
     assert (book.violations, book.gone) == (0, book.committed)

@@ -21,30 +21,38 @@ from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.errors import translate
 from postroom.stores.postgresql.transaction import Transaction
-from tests.stores.postgresql.fixtures import SECOND, Ground, ids, lease, message, sent, waiting
+from tests.stores.postgresql.fixtures import (
+    SECOND,
+    StoreFixture,
+    ids,
+    lease,
+    message,
+    sent,
+    waiting,
+)
 from tests.support.servers import missing
 
 
 @pytest.fixture
-def proxy(ground: Ground) -> Iterator[Proxy]:
+def proxy(sandbox: StoreFixture) -> Iterator[Proxy]:
     """A wire to the server that can be cut."""
-    server = urlsplit(ground.url)
+    server = urlsplit(sandbox.url)
     with Proxy(server.hostname or "", server.port or 5432) as proxy:
         yield proxy
 
 
-def through(proxy: Proxy, ground: Ground) -> str:
+def through(proxy: Proxy, sandbox: StoreFixture) -> str:
     """Return the address of the server at the other end of the wire."""
-    server = urlsplit(ground.url)
+    server = urlsplit(sandbox.url)
     return server._replace(netloc=f"{server.username}@127.0.0.1:{proxy.port}").geturl()
 
 
 @asynccontextmanager
-async def role(ground: Ground, *options: str) -> AsyncIterator[str]:
+async def role(sandbox: StoreFixture, *options: str) -> AsyncIterator[str]:
     """Make a role that may do everything in the schema; give its address."""
     name = f"postroom_test_{uuid4().hex[:8]}"
-    server = urlsplit(ground.url)
-    async with ground.connected() as connection:
+    server = urlsplit(sandbox.url)
+    async with sandbox.connected() as connection:
         await connection.execute(f"create role {name} login {' '.join(options)}")
         try:
             yield server._replace(netloc=f"{name}@{server.hostname}:{server.port}").geturl()
@@ -55,17 +63,17 @@ async def role(ground: Ground, *options: str) -> AsyncIterator[str]:
             await connection.execute(f"drop role {name}")
 
 
-async def unsent(ground: Ground) -> list[str]:
+async def unsent(sandbox: StoreFixture) -> list[str]:
     """Return the ids of all ready rows."""
-    rows = await ground.sql("select id from postroom_outbox where state = 'ready' order by seq")
+    rows = await sandbox.sql("select id from postroom_outbox where state = 'ready' order by seq")
     return [row["id"] for row in rows]
 
 
 async def test_a_server_that_is_not_there_is_told_and_may_come(
-    ground: Ground, proxy: Proxy
+    sandbox: StoreFixture, proxy: Proxy
 ) -> None:
     proxy.refuse()
-    store = PostgresqlStore(through(proxy, ground), schema=ground.schema)
+    store = PostgresqlStore(through(proxy, sandbox), schema=sandbox.schema)
 
     with pytest.raises(StoreUnavailable):
         await store.open()
@@ -76,11 +84,11 @@ async def test_a_server_that_is_not_there_is_told_and_may_come(
     await store.close()
 
 
-async def test_a_wire_cut_without_a_word_hangs_nobody(ground: Ground, proxy: Proxy) -> None:
-    store = await ground.store(impatient=True, url=through(proxy, ground))
+async def test_a_wire_cut_without_a_word_hangs_nobody(sandbox: StoreFixture, proxy: Proxy) -> None:
+    store = await sandbox.store(impatient=True, url=through(proxy, sandbox))
     lanes = await lease(store)
-    await ground.put(message("a"))
-    (entry,) = await ground.look(store, lanes)
+    await sandbox.put(message("a"))
+    (entry,) = await sandbox.look(store, lanes)
     proxy.silence()
 
     async with asyncio.timeout(20):
@@ -92,8 +100,10 @@ async def test_a_wire_cut_without_a_word_hangs_nobody(ground: Ground, proxy: Pro
     assert await store.settle(lanes, sent(entry), keep=False) == {entry.seq}
 
 
-async def test_connections_that_died_while_idle_are_replaced(ground: Ground, proxy: Proxy) -> None:
-    store = await ground.store(url=through(proxy, ground))
+async def test_connections_that_died_while_idle_are_replaced(
+    sandbox: StoreFixture, proxy: Proxy
+) -> None:
+    store = await sandbox.store(url=through(proxy, sandbox))
     await asyncio.gather(*(lease(store, f"relay-{number}") for number in range(4)))
 
     proxy.reset()
@@ -101,17 +111,17 @@ async def test_connections_that_died_while_idle_are_replaced(ground: Ground, pro
         await lease(store)
 
 
-async def test_a_backend_ended_inside_a_transaction_changes_nothing(ground: Ground) -> None:
-    store = await ground.store()
+async def test_a_backend_ended_inside_a_transaction_changes_nothing(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
     lanes = await lease(store)
-    await ground.put(message("a"), message("b"))
-    entries = await ground.look(store, lanes)
+    await sandbox.put(message("a"), message("b"))
+    entries = await sandbox.look(store, lanes)
 
-    async with ground.connected() as person, person.transaction():
+    async with sandbox.connected() as person, person.transaction():
         await person.execute("select from postroom_outbox where id = 'b' for update")
         settling = asyncio.ensure_future(store.settle(lanes, sent(*entries), keep=False))
-        await waiting(ground, person)
-        await ground.sql(
+        await waiting(sandbox, person)
+        await sandbox.sql(
             "select pg_terminate_backend(pid) from pg_stat_activity "
             "where $1 = any (pg_blocking_pids(pid))",
             person.get_server_pid(),
@@ -119,7 +129,7 @@ async def test_a_backend_ended_inside_a_transaction_changes_nothing(ground: Grou
         with pytest.raises(StoreUnavailable, match=r"08003|57P01"):
             await settling
 
-    assert await unsent(ground) == ["a", "b"]
+    assert await unsent(sandbox) == ["a", "b"]
     assert len(await store.settle(lanes, sent(*entries), keep=False)) == 2
 
 
@@ -131,19 +141,19 @@ async def test_a_server_that_was_away_is_used_again(how: str) -> None:
     server = PostgresqlServer(installed()[-1])
     try:
         server.start()
-        ground = Ground(server.url, "own")
-        store = await ground.store()
+        sandbox = StoreFixture(server.url, "own")
+        store = await sandbox.store()
         await store.migrate()
         lanes = await lease(store)
-        await ground.put(message("a"), message("b"))
-        entries = await ground.look(store, lanes)
+        await sandbox.put(message("a"), message("b"))
+        entries = await sandbox.look(store, lanes)
 
         server.stop() if how == "restarted" else server.kill()
         with pytest.raises(StoreUnavailable):
             await store.settle(lanes, sent(*entries), keep=False)
         server.start()
 
-        assert await ground.look(store, lanes) == entries
+        assert await sandbox.look(store, lanes) == entries
         assert len(await store.settle(lanes, sent(*entries), keep=False)) == 2
         await store.close()
     finally:
@@ -167,67 +177,69 @@ def test_a_killed_server_leaves_no_process_behind() -> None:
         server.remove()
 
 
-async def test_a_demoted_server_is_left_for_the_new_one(ground: Ground) -> None:
+async def test_a_demoted_server_is_left_for_the_new_one(sandbox: StoreFixture) -> None:
     """The same connection would stay with the standby for ever."""
-    async with role(ground, "superuser") as url:
+    async with role(sandbox, "superuser") as url:
         name = urlsplit(url).username
-        store = await ground.store(url=url)
+        store = await sandbox.store(url=url)
         lanes = await lease(store)
-        await ground.sql(f"alter role {name} set default_transaction_read_only = on")
+        await sandbox.sql(f"alter role {name} set default_transaction_read_only = on")
         await store.close()
         await store.open()
 
         with pytest.raises(StoreUnavailable, match="25006"):
             await lease(store)
-        await ground.sql(f"alter role {name} set default_transaction_read_only = off")
+        await sandbox.sql(f"alter role {name} set default_transaction_read_only = off")
 
         assert await lease(store) == lanes
         await store.close()
 
 
-async def test_a_server_without_a_connection_left_is_told(ground: Ground) -> None:
-    async with role(ground, "connection limit 0") as url:
+async def test_a_server_without_a_connection_left_is_told(sandbox: StoreFixture) -> None:
+    async with role(sandbox, "connection limit 0") as url:
         with pytest.raises(StoreUnavailable, match="max_connections"):
             await PostgresqlStore(url).open()
 
 
-async def test_a_database_that_does_not_exist_is_told(ground: Ground) -> None:
-    url = urlsplit(ground.url)._replace(path="/no_such_database").geturl()
+async def test_a_database_that_does_not_exist_is_told(sandbox: StoreFixture) -> None:
+    url = urlsplit(sandbox.url)._replace(path="/no_such_database").geturl()
 
     with pytest.raises(StoreUnavailable, match="create it"):
         await PostgresqlStore(url).open()
 
 
-async def test_a_lock_held_too_long_is_told(ground: Ground) -> None:
-    store = await ground.store(impatient=True)
+async def test_a_lock_held_too_long_is_told(sandbox: StoreFixture) -> None:
+    store = await sandbox.store(impatient=True)
     lanes = await lease(store)
-    await ground.put(message("a"))
-    entries = await ground.look(store, lanes)
-    async with ground.connected() as person, person.transaction():
+    await sandbox.put(message("a"))
+    entries = await sandbox.look(store, lanes)
+    async with sandbox.connected() as person, person.transaction():
         await person.execute("select from postroom_outbox for update")
 
         with pytest.raises(StoreUnavailable, match="transaction that stays open"):
             await store.settle(lanes, sent(*entries), keep=False)
-        assert ids(await ground.look(store, lanes)) == ["a"]
+        assert ids(await sandbox.look(store, lanes)) == ["a"]
 
     assert len(await store.settle(lanes, sent(*entries), keep=False)) == 1
 
 
-async def test_a_statement_that_takes_too_long_is_ended(ground: Ground) -> None:
-    store = await ground.store(impatient=True)
+async def test_a_statement_that_takes_too_long_is_ended(sandbox: StoreFixture) -> None:
+    store = await sandbox.store(impatient=True)
     lanes = await lease(store)
-    async with ground.connected() as person, person.transaction():
+    async with sandbox.connected() as person, person.transaction():
         await person.execute("lock table postroom_outbox in access exclusive mode")
 
         with pytest.raises(StoreUnavailable, match="57014"):
-            await ground.look(store, lanes)
+            await sandbox.look(store, lanes)
 
-    assert await ground.look(store, lanes) == []
+    assert await sandbox.look(store, lanes) == []
 
 
 @pytest.mark.parametrize("state", ["40001", "40P01"])
-async def test_a_transaction_that_met_another_is_run_again(ground: Ground, state: str) -> None:
-    store = await ground.store()
+async def test_a_transaction_that_met_another_is_run_again(
+    sandbox: StoreFixture, state: str
+) -> None:
+    store = await sandbox.store()
     runs = 0
 
     async def unlucky(tx: Transaction) -> int:
@@ -240,8 +252,8 @@ async def test_a_transaction_that_met_another_is_run_again(ground: Ground, state
     assert await store._database.write(unlucky) == 3
 
 
-async def test_a_transaction_that_meets_others_for_ever_is_given_up(ground: Ground) -> None:
-    store = await ground.store()
+async def test_a_transaction_that_meets_others_for_ever_is_given_up(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
 
     async def unlucky(tx: Transaction) -> None:
         await tx.script("do $$ begin raise exception using errcode = '40001'; end $$")
@@ -258,8 +270,8 @@ async def test_a_transaction_that_meets_others_for_ever_is_given_up(ground: Grou
         "XX000",
     ],
 )
-async def test_what_waiting_may_cure_is_an_outage(ground: Ground, state: str) -> None:
-    store = await ground.store()
+async def test_what_waiting_may_cure_is_an_outage(sandbox: StoreFixture, state: str) -> None:
+    store = await sandbox.store()
 
     async def unlucky(tx: Transaction) -> None:
         await tx.script(f"do $$ begin raise exception using errcode = '{state}'; end $$")
@@ -269,8 +281,8 @@ async def test_what_waiting_may_cure_is_an_outage(ground: Ground, state: str) ->
 
 
 @pytest.mark.parametrize("state", ["22012", "23505", "42501", "42601", "P0001"])
-async def test_what_waiting_cannot_cure_is_none(ground: Ground, state: str) -> None:
-    store = await ground.store()
+async def test_what_waiting_cannot_cure_is_none(sandbox: StoreFixture, state: str) -> None:
+    store = await sandbox.store()
 
     async def wrong(tx: Transaction) -> None:
         await tx.script(f"do $$ begin raise exception using errcode = '{state}'; end $$")
@@ -280,11 +292,11 @@ async def test_what_waiting_cannot_cure_is_none(ground: Ground, state: str) -> N
     assert not isinstance(caught.value, StoreUnavailable)
 
 
-async def test_tables_that_were_dropped_are_told_and_made_again(ground: Ground) -> None:
-    store = await ground.store()
+async def test_tables_that_were_dropped_are_told_and_made_again(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
     await lease(store)
-    async with ground.connected() as person:
-        quoted = ground.schema.replace('"', '""')
+    async with sandbox.connected() as person:
+        quoted = sandbox.schema.replace('"', '""')
         await person.execute(f'drop schema "{quoted}" cascade')
 
     with pytest.raises(SchemaMismatch, match="postroom init"):
@@ -294,9 +306,9 @@ async def test_tables_that_were_dropped_are_told_and_made_again(ground: Ground) 
     assert len(await lease(store)) == 64
 
 
-async def test_another_fault_of_the_tables_is_no_outage(ground: Ground) -> None:
-    store = await ground.store()
-    await ground.sql("alter table postroom_relay rename column lease to rent")
+async def test_another_fault_of_the_tables_is_no_outage(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
+    await sandbox.sql("alter table postroom_relay rename column lease to rent")
 
     with pytest.raises(StoreError, match="42703") as caught:
         await lease(store)
@@ -304,16 +316,16 @@ async def test_another_fault_of_the_tables_is_no_outage(ground: Ground) -> None:
     assert not isinstance(caught.value, StoreUnavailable)
 
 
-async def test_newer_tables_are_left_alone(ground: Ground) -> None:
-    store = await ground.store()
-    await ground.sql("insert into postroom_schema values (99, 'later', 0)")
+async def test_newer_tables_are_left_alone(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
+    await sandbox.sql("insert into postroom_schema values (99, 'later', 0)")
 
     with pytest.raises(SchemaMismatch, match="upgrade Postroom"):
         await lease(store)
 
 
-async def test_a_store_that_is_not_open_says_so(ground: Ground) -> None:
-    store = PostgresqlStore(ground.url)
+async def test_a_store_that_is_not_open_says_so(sandbox: StoreFixture) -> None:
+    store = PostgresqlStore(sandbox.url)
 
     with pytest.raises(StoreError, match=r"store\.open"):
         await store.stats()
@@ -330,18 +342,18 @@ def test_no_error_repeats_a_password() -> None:
     assert "s3cr3t" not in str(caught.value)
 
 
-async def test_a_cancelled_write_goes_on_to_its_end(ground: Ground) -> None:
-    store = await ground.store()
+async def test_a_cancelled_write_goes_on_to_its_end(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
     lanes = await lease(store)
-    await ground.put(message("a"))
-    entries = await ground.look(store, lanes)
+    await sandbox.put(message("a"))
+    entries = await sandbox.look(store, lanes)
 
-    async with ground.connected() as person:
+    async with sandbox.connected() as person:
         transaction = person.transaction()
         await transaction.start()
         await person.execute("select from postroom_outbox for update")
         settling = asyncio.ensure_future(store.settle(lanes, sent(*entries), keep=True))
-        await waiting(ground, person)
+        await waiting(sandbox, person)
         settling.cancel()
         await transaction.rollback()
         await asyncio.gather(settling, return_exceptions=True)
@@ -350,17 +362,17 @@ async def test_a_cancelled_write_goes_on_to_its_end(ground: Ground) -> None:
     assert len(await store.find(Query(states=[State.SENT]), limit=9)) == 1
 
 
-async def test_a_cancelled_read_leaves_the_store_working(ground: Ground) -> None:
-    store = await ground.store()
+async def test_a_cancelled_read_leaves_the_store_working(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
     lanes = await lease(store)
-    async with ground.connected() as person, person.transaction():
+    async with sandbox.connected() as person, person.transaction():
         await person.execute("lock table postroom_outbox in access exclusive mode")
-        reading = asyncio.ensure_future(ground.look(store, lanes))
-        await waiting(ground, person)
+        reading = asyncio.ensure_future(sandbox.look(store, lanes))
+        await waiting(sandbox, person)
         reading.cancel()
         await asyncio.gather(reading, return_exceptions=True)
 
-    assert await asyncio.gather(*(ground.look(store, lanes) for _ in range(8))) == [[]] * 8
+    assert await asyncio.gather(*(sandbox.look(store, lanes) for _ in range(8))) == [[]] * 8
 
 
 BROKEN = {
@@ -372,13 +384,13 @@ BROKEN = {
 
 
 @pytest.mark.parametrize("change", BROKEN.values(), ids=BROKEN.keys())
-async def test_a_row_that_cannot_be_read_stops_no_other(ground: Ground, change: str) -> None:
-    store = await ground.store()
+async def test_a_row_that_cannot_be_read_stops_no_other(sandbox: StoreFixture, change: str) -> None:
+    store = await sandbox.store()
     lanes = await lease(store)
-    await ground.put(message("a"), message("b"), message("c"))
-    await ground.sql(f"update postroom_outbox set {change} where id = 'b'")  # noqa: S608
+    await sandbox.put(message("a"), message("b"), message("c"))
+    await sandbox.sql(f"update postroom_outbox set {change} where id = 'b'")  # noqa: S608
 
-    entries = await ground.look(store, lanes)
+    entries = await sandbox.look(store, lanes)
     found = await store.find(Query(), limit=9)
 
     assert ids(entries) == ["a", "b", "c"]

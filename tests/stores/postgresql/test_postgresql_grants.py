@@ -20,7 +20,7 @@ from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.names import identifier
 from tests.stores.postgresql.fixtures import (
     SECOND,
-    Ground,
+    StoreFixture,
     connected,
     lease,
     message,
@@ -55,84 +55,86 @@ def rights() -> list[Right]:
 
 
 @dataclass(frozen=True, slots=True)
-class Staff:
+class RestrictedRole:
     """A schema, and a role that has just the rights of the page."""
 
-    ground: Ground
+    sandbox: StoreFixture
     role: str
 
     def address(self) -> str:
         """Return the server's address for this role."""
-        server = urlsplit(self.ground.url)
+        server = urlsplit(self.sandbox.url)
         return server._replace(netloc=f"{self.role}@{server.hostname}:{server.port}").geturl()
 
     async def change(self, right: Right, verb: str) -> None:
         """Grant or revoke a right."""
         preposition = {"grant": "to", "revoke": "from"}[verb]
         on = right.on.replace("postroom.postroom_", "postroom_").replace(
-            "schema postroom", f"schema {identifier(self.ground.schema)}"
+            "schema postroom", f"schema {identifier(self.sandbox.schema)}"
         )
-        await self.ground.sql(f"{verb} {right.what} on {on} {preposition} {self.role}")
+        await self.sandbox.sql(f"{verb} {right.what} on {on} {preposition} {self.role}")
 
     async def store(self) -> PostgresqlStore:
         """Return an open store of this role; the last one is closed."""
-        for store in self.ground.stores[1:]:
+        for store in self.sandbox.stores[1:]:
             await store.close()
-        return await self.ground.store(url=self.address())
+        return await self.sandbox.store(url=self.address())
 
 
 @pytest.fixture
-async def staff(ground: Ground, request: pytest.FixtureRequest) -> AsyncIterator[Staff]:
+async def staff(
+    sandbox: StoreFixture, request: pytest.FixtureRequest
+) -> AsyncIterator[RestrictedRole]:
     """The role that the test is about."""
     kind: str = request.param
-    staff = Staff(ground, f"postroom_{kind}_{uuid4().hex[:8]}")
-    await ground.sql(f"create role {staff.role} login")
+    staff = RestrictedRole(sandbox, f"postroom_{kind}_{uuid4().hex[:8]}")
+    await sandbox.sql(f"create role {staff.role} login")
     # A strict database has done this for all functions.
     for function in ("wake", "seen", "behind"):
-        await ground.sql(f"revoke execute on function postroom_{function} from public")
+        await sandbox.sql(f"revoke execute on function postroom_{function} from public")
     for right in rights():
         if right.role == kind:
             await staff.change(right, "grant")
     yield staff
-    for store in ground.stores[1:]:
+    for store in sandbox.stores[1:]:
         await store.close()
-    await ground.sql(f"drop owned by {staff.role}")
-    await ground.sql(f"drop role {staff.role}")
+    await sandbox.sql(f"drop owned by {staff.role}")
+    await sandbox.sql(f"drop role {staff.role}")
 
 
-async def write(staff: Staff) -> None:
+async def write(staff: RestrictedRole) -> None:
     """Do everything that a writer does; a relay sleeps and is woken."""
-    await staff.ground.sql("select setval('postroom_asleep', 9000000000000000)")
+    await staff.sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
     async with connected(staff.address()) as connection, connection.transaction():
-        await put(connection, staff.ground.stores[0], message(uuid4().hex))
-        await put(connection, staff.ground.stores[0], message(uuid4().hex), message(uuid4().hex))
+        await put(connection, staff.sandbox.stores[0], message(uuid4().hex))
+        await put(connection, staff.sandbox.stores[0], message(uuid4().hex), message(uuid4().hex))
     await woken(staff)
 
 
-async def woken(staff: Staff) -> None:
+async def woken(staff: RestrictedRole) -> None:
     """Ask that somebody has woken the relay."""
-    (asleep,) = await staff.ground.sql("select last_value from postroom_asleep")
+    (asleep,) = await staff.sandbox.sql("select last_value from postroom_asleep")
     assert asleep["last_value"] == 0, "nobody was woken"
 
 
-async def plan(staff: Staff) -> None:
+async def plan(staff: RestrictedRole) -> None:
     """Cancel one message and move another; a relay sleeps and is woken."""
-    store, later = staff.ground.stores[0], staff.ground.clock.now() + timedelta(days=1)
+    store, later = staff.sandbox.stores[0], staff.sandbox.clock.now() + timedelta(days=1)
     ids = [uuid4().hex for _ in range(2)]
-    await staff.ground.put(*(replace(message(one), deliver_at=later) for one in ids))
-    await staff.ground.sql("select setval('postroom_asleep', 9000000000000000)")
+    await staff.sandbox.put(*(replace(message(one), deliver_at=later) for one in ids))
+    await staff.sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
     async with connected(staff.address()) as connection, connection.transaction():
         assert await run(connection, store.cancel(ids[:1])) == 1
         assert await run(connection, store.move(ids, later)) == 1
     await woken(staff)
 
 
-async def consume(staff: Staff) -> None:
+async def consume(staff: RestrictedRole) -> None:
     """Do everything that a consumer does; a relay sleeps and is woken."""
-    store, seen = staff.ground.stores[0], uuid4().hex
+    store, seen = staff.sandbox.stores[0], uuid4().hex
     early = Retry(delay=SECOND, error="", blocks=False)
     another = store.mark("shipping", uuid4().hex)
-    await staff.ground.sql("select setval('postroom_asleep', 9000000000000000)")
+    await staff.sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
     async with connected(staff.address()) as connection, connection.transaction():
         for statement in (
             store.start("shipping", seen, 0, most=2),
@@ -152,22 +154,24 @@ async def consume(staff: Staff) -> None:
     await woken(staff)
 
 
-def failure(ground: Ground) -> Failure:
+def failure(sandbox: StoreFixture) -> Failure:
     """Return a failure that happens now."""
-    return Failure(message_id="m", route="default", at=ground.clock.now(), outcome="dead", error="")
+    return Failure(
+        message_id="m", route="default", at=sandbox.clock.now(), outcome="dead", error=""
+    )
 
 
-async def relay(staff: Staff) -> None:
+async def relay(staff: RestrictedRole) -> None:
     """Do everything that a relay does."""
-    ground, name = staff.ground, uuid4().hex
+    sandbox, name = staff.sandbox, uuid4().hex
     store = await staff.store()
     for table in ("outbox", "lane", "relay"):
-        await ground.sql(f"delete from postroom_{table}")  # noqa: S608
+        await sandbox.sql(f"delete from postroom_{table}")  # noqa: S608
     lanes = await lease(store, name)
     assert not await store.started("billing", name)
-    await ground.put(*(message(f"{name}{n}", key=str(n)) for n in range(8)))
-    await ground.put(message(f"{name}next", key="0"))
-    first, second, third, fourth, *_ = await ground.look(store, lanes)
+    await sandbox.put(*(message(f"{name}{n}", key=str(n)) for n in range(8)))
+    await sandbox.put(message(f"{name}next", key="0"))
+    first, second, third, fourth, *_ = await sandbox.look(store, lanes)
     await store.settle(
         lanes,
         [
@@ -178,36 +182,36 @@ async def relay(staff: Staff) -> None:
         keep=True,
     )
     await store.settle(lanes, sent(fourth), keep=False)
-    behind = [entry for entry in await ground.look(store, lanes) if entry.behind]
+    behind = [entry for entry in await sandbox.look(store, lanes) if entry.behind]
     assert await store.hold(lanes, behind) == 1
-    ground.clock.advance(2)
-    await ground.sql("update postroom_outbox set state = 'scheduled', due_at = 1 where key = '7'")
+    sandbox.clock.advance(2)
+    await sandbox.sql("update postroom_outbox set state = 'scheduled', due_at = 1 where key = '7'")
     swept = await store.sweep(lanes, limit=9, orphans=True)
     assert (swept.due, swept.scheduled) == (1, 1)
     assert store._listener is not None
-    await ground.sql("select setval('postroom_asleep', 0)")
+    await sandbox.sql("select setval('postroom_asleep', 0)")
     assert await store._listener._listen()
     await store._listener._wrap(store._listener._connection, 9).rows("sleep", length=1)
     await store._keep_marks(lanes)
     await store.stats()
-    await store.record_failures([failure(ground)])
+    await store.record_failures([failure(sandbox)])
     await store.give(lanes[:1])
     await store.leave(name)
 
 
-async def attend(staff: Staff) -> None:
+async def attend(staff: RestrictedRole) -> None:
     """Do everything that people do."""
-    ground = staff.ground
-    owner = ground.stores[0]
+    sandbox = staff.sandbox
+    owner = sandbox.stores[0]
     lanes = await lease(owner, "owner")
-    await ground.put(*(message(uuid4().hex, key=str(n)) for n in range(5)))
-    entries = await ground.look(owner, lanes)
+    await sandbox.put(*(message(uuid4().hex, key=str(n)) for n in range(5)))
+    entries = await sandbox.look(owner, lanes)
     dead = [Settled(one, Dead(error="", blocks=number < 2)) for number, one in enumerate(entries)]
     await owner.settle(lanes, [*dead[:4], *sent(*entries[4:])], keep=True)
-    async with ground.connected() as connection:
+    async with sandbox.connected() as connection:
         await run(connection, owner.mark("shipping", uuid4().hex))
-    await owner.record_failures([failure(ground)])
-    ground.clock.advance(9)
+    await owner.record_failures([failure(sandbox)])
+    sandbox.clock.advance(9)
 
     desk = await staff.store()
     await desk.stats()
@@ -218,7 +222,7 @@ async def attend(staff: Staff) -> None:
     assert await desk.discard(Query(ids=[entries[3].message.id]), limit=1, **ADA) == 1
     assert await desk.find(Query(states=[State.DEAD]), limit=9)
     assert await desk.failures("m")
-    now = ground.clock.now() + timedelta(seconds=1)
+    now = sandbox.clock.now() + timedelta(seconds=1)
     sent_rows, inbox_rows = await desk.prune(sent_before=now, inbox_before=now, limit=1, **ADA)
     assert sent_rows
     assert inbox_rows
@@ -232,7 +236,7 @@ REFUSED = (
     AssertionError,
 )
 ADA: dict[str, Any] = {"actor": "ada", "dry_run": False}
-WORK: dict[str, Callable[[Staff], Awaitable[None]]] = {
+WORK: dict[str, Callable[[RestrictedRole], Awaitable[None]]] = {
     "writer": write,
     "planner": plan,
     "consumer": consume,
@@ -242,13 +246,13 @@ WORK: dict[str, Callable[[Staff], Awaitable[None]]] = {
 
 
 @pytest.mark.parametrize(("staff", "kind"), [(kind, kind) for kind in WORK], indirect=["staff"])
-async def test_the_rights_of_a_role_are_enough(staff: Staff, kind: str) -> None:
+async def test_the_rights_of_a_role_are_enough(staff: RestrictedRole, kind: str) -> None:
     await WORK[kind](staff)
 
 
 @pytest.mark.parametrize(("staff", "kind"), [(kind, kind) for kind in WORK], indirect=["staff"])
 @pytest.mark.soak
-async def test_every_right_of_a_role_is_needed(staff: Staff, kind: str) -> None:
+async def test_every_right_of_a_role_is_needed(staff: RestrictedRole, kind: str) -> None:
     spare = []
     for right in rights():
         if right.role != kind:
@@ -266,34 +270,34 @@ async def test_every_right_of_a_role_is_needed(staff: Staff, kind: str) -> None:
 
 
 @pytest.mark.parametrize("staff", ["writer"], indirect=True)
-async def test_a_writer_cannot_read_what_others_wrote(staff: Staff) -> None:
+async def test_a_writer_cannot_read_what_others_wrote(staff: RestrictedRole) -> None:
     async with connected(staff.address()) as connection:
         with pytest.raises(asyncpg.InsufficientPrivilegeError):
             await connection.fetch(
-                f"select * from {identifier(staff.ground.schema)}.postroom_outbox"  # noqa: S608
+                f"select * from {identifier(staff.sandbox.schema)}.postroom_outbox"  # noqa: S608
             )
 
 
 @pytest.mark.parametrize("staff", ["desk"], indirect=True)
-async def test_a_role_without_access_to_failures_still_prunes(staff: Staff) -> None:
+async def test_a_role_without_access_to_failures_still_prunes(staff: RestrictedRole) -> None:
     await staff.change(Right(role="desk", what="all", on="postroom_failure"), "revoke")
-    desk, now = await staff.store(), staff.ground.clock.now()
+    desk, now = await staff.store(), staff.sandbox.clock.now()
 
     assert await desk.prune(sent_before=now, inbox_before=now, limit=1, **ADA) == (0, 0)
 
 
 @pytest.mark.parametrize("staff", ["relay"], indirect=True)
 async def test_a_role_that_may_not_apply_optional_migrations_still_starts(
-    staff: Staff, caplog: pytest.LogCaptureFixture
+    staff: RestrictedRole, caplog: pytest.LogCaptureFixture
 ) -> None:
     for statement in DOWNGRADE:
-        await staff.ground.sql(statement)
+        await staff.sandbox.sql(statement)
     store = await staff.store()
 
     assert await store.migrate() == []
 
     assert "optional migrations were skipped" in caplog.text
     assert len(await lease(store)) == 64
-    await staff.ground.sql("delete from postroom_schema where version = 2")
+    await staff.sandbox.sql("delete from postroom_schema where version = 2")
     with pytest.raises(StoreError, match="42501"):
         await store.migrate()

@@ -10,7 +10,15 @@ from postroom.outcome import Dead, Settled
 from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore, settling, sweeping
 from tests.stores.explaining import Seen, buffers, seen
-from tests.stores.postgresql.fixtures import ALL, Ground, Plant, exhausted, lease, message, sent
+from tests.stores.postgresql.fixtures import (
+    ALL,
+    Plant,
+    StoreFixture,
+    exhausted,
+    lease,
+    message,
+    sent,
+)
 
 __all__ = ["seen"]
 
@@ -27,12 +35,12 @@ KEYS = "abcdef"
 planted = pytest.mark.parametrize("plants", [(), (UNTOLD,)], ids=["as it is", "untold"])
 
 
-async def parked(ground: Ground, store: PostgresqlStore) -> list[Lane]:
+async def parked(sandbox: StoreFixture, store: PostgresqlStore) -> list[Lane]:
     """Give each key a dead head with one row behind it; return the lanes, searched in vain."""
     store._progress = exhausted()
     lanes = await lease(store)
-    await ground.put(*(message(f"{key}{number}", key) for number in (1, 2) for key in KEYS))
-    entries = await ground.look(store, lanes)
+    await sandbox.put(*(message(f"{key}{number}", key) for number in (1, 2) for key in KEYS))
+    entries = await sandbox.look(store, lanes)
     heads = [Settled(one, Dead(error="no", blocks=True)) for one in entries[: len(KEYS)]]
     await store.settle(lanes, heads, keep=False)
     await store.hold(lanes, entries[len(KEYS) :])
@@ -44,18 +52,18 @@ async def freed(store: PostgresqlStore, lanes: Sequence[Lane], *, limit: int = A
     return (await store.sweep(lanes, limit=limit, orphans=True)).freed
 
 
-async def act(ground: Ground, action: str) -> None:
+async def act(sandbox: StoreFixture, action: str) -> None:
     """Do that to every dead head, from another process."""
-    await getattr(ground.stores[0], action)(Query(), limit=len(KEYS), actor="ada", dry_run=False)
+    await getattr(sandbox.stores[0], action)(Query(), limit=len(KEYS), actor="ada", dry_run=False)
 
 
 @planted
 @pytest.mark.parametrize("action", ["release", "discard"])
 async def test_the_next_sweep_frees_what_a_person_let_go(
-    ground: Ground, action: str, plants: Sequence[Plant]
+    sandbox: StoreFixture, action: str, plants: Sequence[Plant]
 ) -> None:
-    store, desk = await ground.store(), await ground.store(*plants)
-    lanes = await parked(ground, store)
+    store, desk = await sandbox.store(), await sandbox.store(*plants)
+    lanes = await parked(sandbox, store)
 
     await getattr(desk, action)(Query(ids=["a1"]), limit=1, actor="ada", dry_run=False)
 
@@ -64,11 +72,11 @@ async def test_the_next_sweep_frees_what_a_person_let_go(
 
 @planted
 async def test_sweeps_go_on_while_one_has_no_room_for_all(
-    ground: Ground, plants: Sequence[Plant]
+    sandbox: StoreFixture, plants: Sequence[Plant]
 ) -> None:
-    store = await ground.store(*plants)
-    lanes = await parked(ground, store)
-    await act(ground, "release")
+    store = await sandbox.store(*plants)
+    lanes = await parked(sandbox, store)
+    await act(sandbox, "release")
 
     counts = [await freed(store, lanes, limit=4) for _ in range(2)]
 
@@ -77,35 +85,35 @@ async def test_sweeps_go_on_while_one_has_no_room_for_all(
 
 @planted
 async def test_the_next_sweep_frees_what_a_settle_had_no_room_for(
-    ground: Ground, plants: Sequence[Plant], monkeypatch: pytest.MonkeyPatch
+    sandbox: StoreFixture, plants: Sequence[Plant], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(settling, "ROOM", 4)
-    store = await ground.store(*plants)
-    lanes = await parked(ground, store)
-    await act(ground, "replay")
+    store = await sandbox.store(*plants)
+    lanes = await parked(sandbox, store)
+    await act(sandbox, "replay")
     assert await freed(store, lanes) == 0
 
-    await store.settle(lanes, sent(*await ground.look(store, lanes)), keep=False)
+    await store.settle(lanes, sent(*await sandbox.look(store, lanes)), keep=False)
 
     assert await freed(store, lanes) == (0 if plants else 2)
 
 
 async def test_every_page_of_keys_is_searched(
-    ground: Ground, monkeypatch: pytest.MonkeyPatch
+    sandbox: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store = await ground.store()
-    lanes = await parked(ground, store)
+    store = await sandbox.store()
+    lanes = await parked(sandbox, store)
     monkeypatch.setattr(sweeping, "KEYS", 2)
-    await act(ground, "release")
+    await act(sandbox, "release")
 
     assert sum([await freed(store, lanes) for _ in KEYS]) == len(KEYS)
 
 
-async def test_what_a_sweep_could_not_write_is_found_again(ground: Ground) -> None:
-    store = await ground.store(("begin-write", "{lock}", "'200ms'"))
-    lanes = await parked(ground, store)
-    await act(ground, "release")
-    async with ground.connected() as other, other.transaction():
+async def test_what_a_sweep_could_not_write_is_found_again(sandbox: StoreFixture) -> None:
+    store = await sandbox.store(("begin-write", "{lock}", "'200ms'"))
+    lanes = await parked(sandbox, store)
+    await act(sandbox, "release")
+    async with sandbox.connected() as other, other.transaction():
         await other.execute("select from postroom_lane for update")
         with pytest.raises(StoreUnavailable):
             await freed(store, lanes)
@@ -113,9 +121,9 @@ async def test_what_a_sweep_could_not_write_is_found_again(ground: Ground) -> No
     assert await freed(store, lanes) == len(KEYS)
 
 
-async def test_without_a_reason_nothing_is_searched(ground: Ground, seen: Seen) -> None:
-    store = await ground.store()
-    lanes = await parked(ground, store)
+async def test_without_a_reason_nothing_is_searched(sandbox: StoreFixture, seen: Seen) -> None:
+    store = await sandbox.store()
+    lanes = await parked(sandbox, store)
 
     await freed(store, lanes)
 
@@ -124,15 +132,15 @@ async def test_without_a_reason_nothing_is_searched(ground: Ground, seen: Seen) 
 
 @pytest.mark.parametrize("plants", [(), (FROM_THE_START,)], ids=["as it is", "from the start"])
 async def test_a_release_does_not_walk_over_what_vacuum_must_keep(
-    ground: Ground, seen: Seen, plants: Sequence[Plant]
+    sandbox: StoreFixture, seen: Seen, plants: Sequence[Plant]
 ) -> None:
-    store = await ground.store(*plants)
-    async with ground.connected() as other, other.transaction(isolation="repeatable_read"):
+    store = await sandbox.store(*plants)
+    async with sandbox.connected() as other, other.transaction(isolation="repeatable_read"):
         await other.fetch("select from postroom_lane")
-        await ground.sql(PAST)
-        await ground.sql("delete from postroom_outbox")
-        lanes = await parked(ground, store)
-        await act(ground, "release")
+        await sandbox.sql(PAST)
+        await sandbox.sql("delete from postroom_outbox")
+        lanes = await parked(sandbox, store)
+        await act(sandbox, "release")
 
         assert await freed(store, lanes) == len(KEYS)
 

@@ -20,7 +20,7 @@ from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.low_water_marks import LOOKBACK
 from postroom.stores.postgresql.names import identifier
 from tests.stores.explaining import Seen, buffers, nodes, seen
-from tests.stores.postgresql.fixtures import SECOND, Ground, drop, lease, sent
+from tests.stores.postgresql.fixtures import SECOND, StoreFixture, drop, lease, sent
 from tests.support.postgresql import database
 from tests.support.servers import Server, needed, postgresql_servers
 from tests.support.waiting import until
@@ -105,7 +105,7 @@ def server(request: pytest.FixtureRequest) -> Server:
 
 
 @pytest.fixture(scope="module", params=STATISTICS)
-def ground(server: Server, request: pytest.FixtureRequest) -> Iterator[Ground]:
+def sandbox(server: Server, request: pytest.FixtureRequest) -> Iterator[StoreFixture]:
     """A full table, left as it was by every test.
 
     In a database of its own: an old transaction of another test would keep what is deleted in
@@ -115,17 +115,17 @@ def ground(server: Server, request: pytest.FixtureRequest) -> Iterator[Ground]:
     # In a thread, because the tests' own event loop lives in this one.
     with database(server.url) as url, ThreadPoolExecutor(max_workers=1) as thread:
         thread.submit(asyncio.run, fill(url, schema, request.param)).result()
-        yield Ground(url, schema)
+        yield StoreFixture(url, schema)
 
 
 @pytest.fixture
-async def store(ground: Ground) -> AsyncIterator[PostgresqlStore]:
+async def store(sandbox: StoreFixture) -> AsyncIterator[PostgresqlStore]:
     """A store on the full table, with a hundred rows to send."""
-    await ground.sql(rows(100, state="ready", key="'new-' || n"))
-    store = await ground.store(timed=False)
+    await sandbox.sql(rows(100, state="ready", key="'new-' || n"))
+    store = await sandbox.store(timed=False)
     yield store
     await store.close()
-    await ground.sql("delete from postroom_outbox where state = 'ready' or key like 'new-%'")
+    await sandbox.sql("delete from postroom_outbox where state = 'ready' or key like 'new-%'")
 
 
 def check(seen: Seen, name: str, most: int, *indexes: str) -> None:
@@ -146,9 +146,9 @@ async def read(store: PostgresqlStore, lanes: list[Lane]) -> list[Entry]:
     return list(await store.read(lanes, limit=500, per_lane=500, max_bytes=8 << 20))
 
 
-async def test_read(store: PostgresqlStore, ground: Ground, seen: Seen) -> None:
+async def test_read(store: PostgresqlStore, sandbox: StoreFixture, seen: Seen) -> None:
     lanes = await lease(store)
-    assert await ground.raised(store, lanes)
+    assert await sandbox.raised(store, lanes)
     seen.clear()
 
     assert len(await read(store, lanes)) == 100
@@ -157,11 +157,11 @@ async def test_read(store: PostgresqlStore, ground: Ground, seen: Seen) -> None:
 
 
 async def test_read_and_look_that_were_planned_for_no_values(
-    store: PostgresqlStore, ground: Ground
+    store: PostgresqlStore, sandbox: StoreFixture
 ) -> None:
     """As the connection does on which it is prepared, from the first read on."""
     lanes = await lease(store)
-    assert await ground.raised(store, lanes)
+    assert await sandbox.raised(store, lanes)
     reader = store._reader
     assert reader is not None
     await until(lambda: reader.ready)
@@ -206,10 +206,12 @@ async def generic(store: PostgresqlStore, lanes: Sequence[Lane], query: str) -> 
     return plan
 
 
-async def test_read_with_nothing_ready(store: PostgresqlStore, ground: Ground, seen: Seen) -> None:
+async def test_read_with_nothing_ready(
+    store: PostgresqlStore, sandbox: StoreFixture, seen: Seen
+) -> None:
     lanes = await lease(store)
     await store.settle(lanes, sent(*await read(store, lanes)), keep=False)
-    assert await ground.raised(store, lanes)
+    assert await sandbox.raised(store, lanes)
     seen.clear()
 
     assert await read(store, lanes) == []
@@ -241,23 +243,25 @@ async def test_hold(store: PostgresqlStore, seen: Seen) -> None:
     check(seen, "hold", 100 * WRITTEN, "outbox_pkey")
 
 
-async def test_release(store: PostgresqlStore, ground: Ground, seen: Seen) -> None:
+async def test_release(store: PostgresqlStore, sandbox: StoreFixture, seen: Seen) -> None:
     """The head of a key with thousands of held rows goes, and the first chunk follows."""
-    await ground.sql("update postroom_outbox set key = 'hot', lane = 2 where state = 'ready'")
+    await sandbox.sql("update postroom_outbox set key = 'hot', lane = 2 where state = 'ready'")
     lanes = await lease(store)
     head, *_ = await read(store, lanes)
 
     await store.settle(lanes, sent(head), keep=False)
 
     check(seen, "release", 500 * WRITTEN, "outbox_pkey", "outbox_blockers", "outbox_ready")
-    await ground.sql("delete from postroom_outbox where state = 'ready'")
-    await ground.sql(rows(500, state="held", blocks="true", key="'hot'", lane="2"))
+    await sandbox.sql("delete from postroom_outbox where state = 'ready'")
+    await sandbox.sql(rows(500, state="held", blocks="true", key="'hot'", lane="2"))
 
 
-async def test_sweep(store: PostgresqlStore, ground: Ground, seen: Seen) -> None:
-    await ground.sql(rows(50, state="waiting", blocks="true", due=1, key="'due-' || n"))
-    await ground.sql(rows(50, state="scheduled", due=1, key="'later-' || n"))
-    await ground.sql(rows(5, state="dead", blocks="true", settled=1, expires=1, key="'new-x' || n"))
+async def test_sweep(store: PostgresqlStore, sandbox: StoreFixture, seen: Seen) -> None:
+    await sandbox.sql(rows(50, state="waiting", blocks="true", due=1, key="'due-' || n"))
+    await sandbox.sql(rows(50, state="scheduled", due=1, key="'later-' || n"))
+    await sandbox.sql(
+        rows(5, state="dead", blocks="true", settled=1, expires=1, key="'new-x' || n")
+    )
     lanes = await lease(store)
 
     swept = await store.sweep(lanes, limit=500, orphans=True)
@@ -282,7 +286,7 @@ async def test_search_below_the_mark(store: PostgresqlStore, seen: Seen) -> None
     check(seen, "ready-below", 50, "outbox_ready")
 
 
-async def test_prune(store: PostgresqlStore, ground: Ground, seen: Seen) -> None:
+async def test_prune(store: PostgresqlStore, sandbox: StoreFixture, seen: Seen) -> None:
     before = datetime.fromtimestamp(0.0005, UTC)
 
     assert await store.prune(
@@ -291,8 +295,8 @@ async def test_prune(store: PostgresqlStore, ground: Ground, seen: Seen) -> None
 
     check(seen, "prune-sent", 200 * WRITTEN, "outbox_sent", "outbox_pkey")
     check(seen, "prune-inbox", 200 * WRITTEN, "inbox_handled")
-    await ground.sql(rows(499, settled="n"))
-    await ground.sql(
+    await sandbox.sql(rows(499, settled="n"))
+    await sandbox.sql(
         "insert into postroom_inbox select n, 'shipping', sha256(n::text::bytea), n::text "
         "from generate_series(1, 499) as n"
     )
@@ -318,11 +322,11 @@ async def test_discard_by_key(store: PostgresqlStore, state: State) -> None:
 
 
 async def test_a_key_with_many_held_rows_costs_the_others_nothing(
-    store: PostgresqlStore, ground: Ground, seen: Seen
+    store: PostgresqlStore, sandbox: StoreFixture, seen: Seen
 ) -> None:
     """Five thousand rows of one key are held in this table."""
     lanes = await lease(store)
-    assert await ground.raised(store, lanes)
+    assert await sandbox.raised(store, lanes)
     seen.clear()
     entries = await read(store, lanes)
     await store.settle(lanes, sent(*entries), keep=False)
@@ -332,20 +336,22 @@ async def test_a_key_with_many_held_rows_costs_the_others_nothing(
 
 
 @pytest.fixture(params=[700, 2_000, 20_000])
-async def young(server: Server, request: pytest.FixtureRequest) -> AsyncIterator[Ground]:
+async def young(server: Server, request: pytest.FixtureRequest) -> AsyncIterator[StoreFixture]:
     """A new table that has just got its first messages: nothing is known of it."""
-    ground = Ground(server.url, f"plans {uuid4().hex[:8]}")
-    store = await ground.store(timed=False)
+    sandbox = StoreFixture(server.url, f"plans {uuid4().hex[:8]}")
+    store = await sandbox.store(timed=False)
     await store.migrate()
     await store.close()
-    await ground.sql("alter table postroom_outbox set (autovacuum_enabled = off)")
-    await ground.sql(rows(request.param, state="ready"))
-    yield ground
-    await drop(server.url, ground.schema)
+    await sandbox.sql("alter table postroom_outbox set (autovacuum_enabled = off)")
+    await sandbox.sql(rows(request.param, state="ready"))
+    yield sandbox
+    await drop(server.url, sandbox.schema)
 
 
 @pytest.mark.parametrize("keep", [True, False])
-async def test_a_batch_of_a_new_table_goes_by_seq(young: Ground, seen: Seen, keep: bool) -> None:
+async def test_a_batch_of_a_new_table_goes_by_seq(
+    young: StoreFixture, seen: Seen, keep: bool
+) -> None:
     """A join would compare each row of the table with each of the batch, and take seconds."""
     store = await young.store(timed=False)
     lanes = await lease(store)

@@ -18,7 +18,7 @@ from postroom.stores.postgresql.listener import Listener
 from postroom.testing.conformance.stage import Run
 from postroom.testing.conformance.store_suite import StoreSuite
 from tests.stores.pgbouncer import SESSIONS, pooled
-from tests.stores.postgresql.fixtures import Ground, connected, drop, lease, run, unhurried
+from tests.stores.postgresql.fixtures import StoreFixture, connected, drop, lease, run, unhurried
 from tests.support.postgresql import AWKWARD
 from tests.support.servers import Server, needed, postgresql_servers
 
@@ -73,20 +73,20 @@ class TestBehindPooler(StoreSuite):
 
 
 @pytest.fixture
-async def ground(url: str) -> AsyncIterator[Ground]:
+async def sandbox(url: str) -> AsyncIterator[StoreFixture]:
     """A schema behind the pooler."""
-    ground = Ground(url, f"pooled {uuid4().hex[:8]}")
-    await (await ground.store()).migrate()
-    yield ground
-    for store in ground.stores:
+    sandbox = StoreFixture(url, f"pooled {uuid4().hex[:8]}")
+    await (await sandbox.store()).migrate()
+    yield sandbox
+    for store in sandbox.stores:
         await store.close()
-    await drop(url, ground.schema)
+    await drop(url, sandbox.schema)
 
 
 async def test_it_is_said_once_that_nothing_is_heard(
-    ground: Ground, caplog: pytest.LogCaptureFixture
+    sandbox: StoreFixture, caplog: pytest.LogCaptureFixture
 ) -> None:
-    store = await ground.store(timed=False)
+    store = await sandbox.store(timed=False)
 
     with caplog.at_level(logging.WARNING, "postroom.stores.postgresql"):
         for _ in range(3):
@@ -97,9 +97,9 @@ async def test_it_is_said_once_that_nothing_is_heard(
 
 
 async def test_a_direct_connection_is_not_taken_for_a_pooler(
-    ground: Ground, server: Server, caplog: pytest.LogCaptureFixture
+    sandbox: StoreFixture, server: Server, caplog: pytest.LogCaptureFixture
 ) -> None:
-    store = PostgresqlStore(server.url, schema=ground.schema)
+    store = PostgresqlStore(server.url, schema=sandbox.schema)
     await store.open()
 
     await store.wait(timedelta(milliseconds=5))
@@ -110,11 +110,11 @@ async def test_a_direct_connection_is_not_taken_for_a_pooler(
     await store.close()
 
 
-async def test_nothing_stays_behind_in_a_session(ground: Ground, server: Server) -> None:
+async def test_nothing_stays_behind_in_a_session(sandbox: StoreFixture, server: Server) -> None:
     """Whoever gets the server's connection next finds it as it was."""
     with pooled(server.url) as untouched:
         before = await state(untouched)
-        store = PostgresqlStore(untouched, schema=ground.schema)
+        store = PostgresqlStore(untouched, schema=sandbox.schema)
         await store.open()
         lanes = await lease(store)
 
@@ -136,7 +136,7 @@ async def test_nothing_stays_behind_in_a_session(ground: Ground, server: Server)
 
 
 async def test_a_pooler_that_is_found_out_late_keeps_no_listener(
-    ground: Ground, server: Server, monkeypatch: pytest.MonkeyPatch
+    sandbox: StoreFixture, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By chance it may have given each question a session of its own until then."""
 
@@ -146,7 +146,7 @@ async def test_a_pooler_that_is_found_out_late_keeps_no_listener(
     monkeypatch.setattr(Listener, "_shared", hidden)
     with pooled(server.url) as untouched:
         before = await state(untouched)
-        store = PostgresqlStore(untouched, schema=ground.schema)
+        store = PostgresqlStore(untouched, schema=sandbox.schema)
         await store.open()
         await store.wait(timedelta(0))
 

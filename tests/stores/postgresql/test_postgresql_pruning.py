@@ -7,7 +7,7 @@ from postroom.stores.actions import Cutoffs
 from postroom.stores.postgresql.transaction import Transaction
 from postroom.stores.sql import retention
 from postroom.stores.sql.retention import Progress
-from tests.stores.postgresql.fixtures import Ground, ids, lease, message, put, sent
+from tests.stores.postgresql.fixtures import StoreFixture, ids, lease, message, put, sent
 
 FILL = """
 insert into postroom_outbox (id, lane, type, topic, payload, state, settled_at)
@@ -15,11 +15,11 @@ select 'old-' || n, n % 64, 't', 't', '', 'sent', n from generate_series(1, 2000
 """
 
 
-async def test_a_prune_in_the_middle_blocks_no_put_and_no_relay(ground: Ground) -> None:
-    store = await ground.store(timed=False)
+async def test_a_prune_in_the_middle_blocks_no_put_and_no_relay(sandbox: StoreFixture) -> None:
+    store = await sandbox.store(timed=False)
     lanes = await lease(store)
-    await ground.sql(FILL)
-    await ground.put(message("before"))
+    await sandbox.sql(FILL)
+    await sandbox.put(message("before"))
     deleted, end = asyncio.Event(), asyncio.Event()
 
     async def slowly(tx: Transaction) -> Progress:
@@ -31,10 +31,10 @@ async def test_a_prune_in_the_middle_blocks_no_put_and_no_relay(ground: Ground) 
 
     pruned = asyncio.ensure_future(store._database.write(slowly))
     await deleted.wait()
-    async with ground.connected() as writer, writer.transaction():
+    async with sandbox.connected() as writer, writer.transaction():
         await writer.execute("set local lock_timeout = '1ms'")
         await put(writer, store, message("during"))
-    entries = await ground.look(store, lanes)
+    entries = await sandbox.look(store, lanes)
     settled = await store.settle(lanes, sent(*entries), keep=True)
     end.set()
 

@@ -3,7 +3,7 @@
 import pytest
 
 from postroom.stores.postgresql import low_water_marks
-from tests.stores.postgresql.fixtures import Ground, ids, lease, message, sent
+from tests.stores.postgresql.fixtures import StoreFixture, ids, lease, message, sent
 
 RESETS = {
     "truncate": ["truncate postroom_outbox restart identity"],
@@ -16,27 +16,27 @@ RESETS = {
 @pytest.mark.parametrize("count", [5, 30], ids=["below-the-mark", "past-the-mark"])
 @pytest.mark.parametrize("relay", ["stopped", "running"])
 async def test_all_messages_are_read_in_order(
-    ground: Ground, reset: str, count: int, relay: str
+    sandbox: StoreFixture, reset: str, count: int, relay: str
 ) -> None:
-    store = await ground.store()
+    store = await sandbox.store()
     store._marks.lookback = getattr(low_water_marks, "LOOKBACK", 0)
     lanes = await lease(store)
-    await ground.put(*(message(f"old-{n}") for n in range(20)))
-    await store.settle(lanes, sent(*await ground.look(store, lanes)), keep=False)
-    assert await ground.raised(store, lanes)
+    await sandbox.put(*(message(f"old-{n}") for n in range(20)))
+    await store.settle(lanes, sent(*await sandbox.look(store, lanes)), keep=False)
+    assert await sandbox.raised(store, lanes)
     if relay == "stopped":
         await store.give(lanes)
-        store = await ground.store()
-    await ground.sql(*RESETS[reset])
-    await ground.put(*(message(str(n)) for n in range(count)))
+        store = await sandbox.store()
+    await sandbox.sql(*RESETS[reset])
+    await sandbox.put(*(message(str(n)) for n in range(count)))
 
-    found = await ground.look(store, await lease(store))
+    found = await sandbox.look(store, await lease(store))
 
     assert ids(found) == [str(n) for n in range(count)]
 
 
-async def test_a_slow_check_of_the_marks_gets_the_long_timeout(ground, monkeypatch):
-    store, timeouts = await ground.store(), []
+async def test_a_slow_check_of_the_marks_gets_the_long_timeout(sandbox, monkeypatch):
+    store, timeouts = await sandbox.store(), []
 
     async def slow_once(work, lanes):
         assert lanes
@@ -46,7 +46,7 @@ async def test_a_slow_check_of_the_marks_gets_the_long_timeout(ground, monkeypat
         return False
 
     monkeypatch.setattr("postroom.stores.postgresql.reading.any_hidden", slow_once)
-    await ground.put(message("one"))
+    await sandbox.put(message("one"))
 
-    assert ids(await ground.look(store, await lease(store))) == ["one"]
+    assert ids(await sandbox.look(store, await lease(store))) == ["one"]
     assert timeouts[0] != timeouts[1] == "1min"

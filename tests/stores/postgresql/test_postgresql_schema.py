@@ -16,7 +16,16 @@ from postroom.store import Query
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.names import identifier
 from postroom.testing.conformance.stage import SECOND
-from tests.stores.postgresql.fixtures import ALL, Ground, connected, drop, ids, lease, message, put
+from tests.stores.postgresql.fixtures import (
+    ALL,
+    StoreFixture,
+    connected,
+    drop,
+    ids,
+    lease,
+    message,
+    put,
+)
 from tests.support.postgresql import database
 
 DOCS = Path(__file__).parents[3] / "docs"
@@ -56,25 +65,25 @@ async def likeness(connection: Any, schema: str) -> list[tuple[str, ...]]:
     return [tuple(value.replace(schema, "S") for value in row) for row in rows]
 
 
-async def test_what_is_printed_makes_what_migrate_makes(ground: Ground) -> None:
+async def test_what_is_printed_makes_what_migrate_makes(sandbox: StoreFixture) -> None:
     token = uuid4().hex[:8]
     made, printed = f"made {token}", f"printed {token}"
-    store = PostgresqlStore(ground.url, schema=made)
+    store = PostgresqlStore(sandbox.url, schema=made)
     await store.open()
-    async with connected(ground.url) as connection:
+    async with connected(sandbox.url) as connection:
         try:
             await store.migrate()
-            await connection.execute(PostgresqlStore(ground.url, schema=printed).schema())
+            await connection.execute(PostgresqlStore(sandbox.url, schema=printed).schema())
             assert await likeness(connection, printed) == await likeness(connection, made)
         finally:
             await store.close()
-            await drop(ground.url, made)
-            await drop(ground.url, printed)
+            await drop(sandbox.url, made)
+            await drop(sandbox.url, printed)
 
 
-async def test_several_instances_that_start_at_once_migrate_once(ground: Ground) -> None:
-    await drop(ground.url, ground.schema)
-    stores = [await ground.store() for _ in range(6)]
+async def test_several_instances_that_start_at_once_migrate_once(sandbox: StoreFixture) -> None:
+    await drop(sandbox.url, sandbox.schema)
+    stores = [await sandbox.store() for _ in range(6)]
 
     applied = await asyncio.gather(*(store.migrate() for store in stores))
 
@@ -82,13 +91,15 @@ async def test_several_instances_that_start_at_once_migrate_once(ground: Ground)
     assert len(await lease(stores[0])) == 64
 
 
-async def test_tables_of_the_first_version_are_upgraded_with_their_messages(ground: Ground) -> None:
-    await drop(ground.url, ground.schema)
-    old, new = await ground.store(), await ground.store()
+async def test_tables_of_the_first_version_are_upgraded_with_their_messages(
+    sandbox: StoreFixture,
+) -> None:
+    await drop(sandbox.url, sandbox.schema)
+    old, new = await sandbox.store(), await sandbox.store()
     old._migrations = old._migrations[:1]
     await old.migrate()
     await lease(old)
-    await ground.put(message("a"))
+    await sandbox.put(message("a"))
     with pytest.raises(SchemaMismatch, match="postroom init"):
         await lease(new)
 
@@ -96,28 +107,28 @@ async def test_tables_of_the_first_version_are_upgraded_with_their_messages(grou
 
     lanes = await lease(new)
     await new.sweep(lanes, limit=9, orphans=True)
-    assert ids(await ground.look(new, lanes)) == ["a"]
+    assert ids(await sandbox.look(new, lanes)) == ["a"]
 
 
-async def test_a_migration_that_fails_leaves_nothing(ground: Ground) -> None:
-    await drop(ground.url, ground.schema)
-    async with connected(ground.url) as connection:
+async def test_a_migration_that_fails_leaves_nothing(sandbox: StoreFixture) -> None:
+    await drop(sandbox.url, sandbox.schema)
+    async with connected(sandbox.url) as connection:
         await connection.execute(
-            f"create schema {identifier(ground.schema)} create table postroom_audit (other text)"
+            f"create schema {identifier(sandbox.schema)} create table postroom_audit (other text)"
         )
-    store = await ground.store()
+    store = await sandbox.store()
 
     with pytest.raises(Exception, match="postroom_audit"):
         await store.migrate()
 
-    rows = await ground.sql("select from pg_tables where schemaname = $1", ground.schema)
+    rows = await sandbox.sql("select from pg_tables where schemaname = $1", sandbox.schema)
     assert len(rows) == 1
 
 
-async def test_without_a_schema_the_search_path_decides(ground: Ground) -> None:
+async def test_without_a_schema_the_search_path_decides(sandbox: StoreFixture) -> None:
     own = f"own_{uuid4().hex[:8]}"
-    store = PostgresqlStore(f"{ground.url}?search_path={own}", prefix="mail_")
-    async with connected(ground.url) as connection:
+    store = PostgresqlStore(f"{sandbox.url}?search_path={own}", prefix="mail_")
+    async with connected(sandbox.url) as connection:
         await connection.execute(f"create schema {own}")
         try:
             await store.open()
@@ -131,21 +142,21 @@ async def test_without_a_schema_the_search_path_decides(ground: Ground) -> None:
             )
         finally:
             await store.close()
-            await drop(ground.url, own)
+            await drop(sandbox.url, own)
 
     assert ids(entries) == ["a"]
     assert {row["tablename"].partition("_")[0] for row in tables} == {"mail"}
 
 
-async def test_a_writer_may_have_another_search_path(ground: Ground) -> None:
+async def test_a_writer_may_have_another_search_path(sandbox: StoreFixture) -> None:
     """Nothing of the tables, their trigger included, looks for a name in it."""
-    await ground.sql("select setval('postroom_asleep', 9000000000000000)")
-    async with connected(ground.url) as connection:
+    await sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
+    async with connected(sandbox.url) as connection:
         await connection.execute("set search_path = pg_catalog")
-        await put(connection, ground.stores[0], message("a"), message("b"))
-        await put(connection, ground.stores[0], message("c"))
+        await put(connection, sandbox.stores[0], message("a"), message("b"))
+        await put(connection, sandbox.stores[0], message("c"))
 
-    assert len(await ground.sql("select from postroom_outbox")) == 3
+    assert len(await sandbox.sql("select from postroom_outbox")) == 3
 
 
 @pytest.mark.parametrize("schema", ["", "a\0b", "x" * 64, "\N{SNOWMAN}" * 22])
@@ -171,23 +182,23 @@ def block(start: str) -> str:
     return str(found)
 
 
-async def test_the_insert_of_the_page_is_sent(ground: Ground) -> None:
-    store = await ground.store()
+async def test_the_insert_of_the_page_is_sent(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
     lanes = await lease(store)
 
-    await ground.sql(block("insert into").replace("postroom.postroom_", "postroom_"))
+    await sandbox.sql(block("insert into").replace("postroom.postroom_", "postroom_"))
 
-    (entry,) = await ground.look(store, lanes)
+    (entry,) = await sandbox.look(store, lanes)
     assert (entry.message.key, entry.message.content_type) == ("order-1", "application/json")
     assert (dict(entry.message.headers), entry.message.payload) == ({}, b'{"order_id": 1}')
     assert ("order-1", entry.lane) in KEYS
 
 
-async def test_a_scheduled_insert_is_sent_when_it_is_due(ground: Ground) -> None:
-    store = await ground.store()
+async def test_a_scheduled_insert_is_sent_when_it_is_due(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
     lanes = await lease(store)
-    due = int(ground.clock.now().timestamp() + 5) * 1_000_000
-    await ground.sql(
+    due = int(sandbox.clock.now().timestamp() + 5) * 1_000_000
+    await sandbox.sql(
         "insert into postroom_outbox "
         "(id, lane, type, topic, payload, state, deliver_at, due_at) "
         "values ('a', 3, 't', 't', '', 'scheduled', $1, $1)",
@@ -195,11 +206,11 @@ async def test_a_scheduled_insert_is_sent_when_it_is_due(ground: Ground) -> None
     )
 
     early = await store.sweep(lanes, limit=9, orphans=False)
-    ground.clock.advance(5 * SECOND)
+    sandbox.clock.advance(5 * SECOND)
     late = await store.sweep(lanes, limit=9, orphans=False)
 
     assert (early.scheduled, late.scheduled) == (0, 1)
-    assert ids(await ground.look(store, lanes)) == ["a"]
+    assert ids(await sandbox.look(store, lanes)) == ["a"]
 
 
 @pytest.mark.parametrize(
@@ -217,12 +228,12 @@ async def test_a_scheduled_insert_is_sent_when_it_is_due(ground: Ground) -> None
     ],
 )
 async def test_a_row_that_no_relay_could_handle_is_refused(
-    ground: Ground, column: str, value: object
+    sandbox: StoreFixture, column: str, value: object
 ) -> None:
-    await ground.put(message("a"))
+    await sandbox.put(message("a"))
 
     with pytest.raises(asyncpg.CheckViolationError):
-        await ground.sql(f"update postroom_outbox set {column} = {value}")  # noqa: S608
+        await sandbox.sql(f"update postroom_outbox set {column} = {value}")  # noqa: S608
 
 
 @pytest.mark.parametrize(
@@ -239,7 +250,7 @@ async def test_a_row_that_no_relay_could_handle_is_refused(
     ids="-".join,
 )
 async def test_an_insert_with_parameters_is_refused_too(
-    ground: Ground, wrong: dict[str, object]
+    sandbox: StoreFixture, wrong: dict[str, object]
 ) -> None:
     """Through a client that asks the server for the type of each parameter."""
     row = {"id": "a", "lane": 3, "type": "t", "topic": "t", "payload": b"", **wrong}
@@ -247,14 +258,14 @@ async def test_an_insert_with_parameters_is_refused_too(
     insert = f"insert into postroom_outbox ({', '.join(row)}) values ({places})"  # noqa: S608
 
     with pytest.raises(asyncpg.CheckViolationError):
-        await ground.sql(insert, *row.values())
+        await sandbox.sql(insert, *row.values())
 
 
-async def test_the_lane_function_of_the_page_agrees_with_the_vectors(ground: Ground) -> None:
-    await ground.sql(block("create function").replace("postroom.lane_of", "lane_of"))
+async def test_the_lane_function_of_the_page_agrees_with_the_vectors(sandbox: StoreFixture) -> None:
+    await sandbox.sql(block("create function").replace("postroom.lane_of", "lane_of"))
     keys = [key for key, _ in KEYS if "\0" not in key]
 
-    rows = await ground.sql(
+    rows = await sandbox.sql(
         "select lane_of(key) as lane from unnest($1::text[]) with ordinality as one (key, place) "
         "order by place",
         keys,
@@ -263,14 +274,14 @@ async def test_the_lane_function_of_the_page_agrees_with_the_vectors(ground: Gro
     assert [row["lane"] for row in rows] == [lane for key, lane in KEYS if "\0" not in key]
 
 
-async def test_the_checksum_of_newer_servers_agrees_with_the_vectors(ground: Ground) -> None:
+async def test_the_checksum_of_newer_servers_agrees_with_the_vectors(sandbox: StoreFixture) -> None:
     (short,) = re.findall(r"On PostgreSQL 18 it is shorter: `(.+?)`", PAGE)
-    (version,) = await ground.sql("show server_version_num")
+    (version,) = await sandbox.sql("show server_version_num")
     if int(version[0]) < 180_000:
         pytest.skip("PostgreSQL before 18 has no crc32()")
     keys = [key for key, _ in KEYS if "\0" not in key]
 
-    rows = await ground.sql(
+    rows = await sandbox.sql(
         f"select {short} from unnest($1::text[]) with ordinality as k (key, n) order by n",  # noqa: S608
         keys,
     )
@@ -278,19 +289,19 @@ async def test_the_checksum_of_newer_servers_agrees_with_the_vectors(ground: Gro
     assert [row[0] for row in rows] == [lane for key, lane in KEYS if "\0" not in key]
 
 
-async def test_every_state_is_allowed_by_the_table(ground: Ground) -> None:
-    await ground.put(message("a"))
+async def test_every_state_is_allowed_by_the_table(sandbox: StoreFixture) -> None:
+    await sandbox.put(message("a"))
 
     for state in State:
-        await ground.sql("update postroom_outbox set state = $1", str(state))
+        await sandbox.sql("update postroom_outbox set state = $1", str(state))
 
-    assert len(await ground.stores[0].find(Query(), limit=ALL)) == 1
+    assert len(await sandbox.stores[0].find(Query(), limit=ALL)) == 1
 
 
-async def test_a_database_that_cannot_keep_every_text_is_refused(ground: Ground) -> None:
+async def test_a_database_that_cannot_keep_every_text_is_refused(sandbox: StoreFixture) -> None:
     """An error of the broker in another alphabet would end the relay, again and again."""
     latin = "encoding 'LATIN1' lc_collate 'C' lc_ctype 'C' template template0"
-    with database(ground.url, latin) as url:
+    with database(sandbox.url, latin) as url:
         store = PostgresqlStore(url)
         await store.open()
         with pytest.raises(StoreError, match="UTF8"):

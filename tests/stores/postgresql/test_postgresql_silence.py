@@ -11,7 +11,7 @@ from postroom.errors import StoreUnavailable
 from postroom.lab.servers.proxy import Proxy
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.database import Patience
-from tests.stores.postgresql.fixtures import Ground, lease, message, sent
+from tests.stores.postgresql.fixtures import StoreFixture, lease, message, sent
 
 PATIENCE = timedelta(seconds=0.3)
 LIMIT = 45.0
@@ -34,13 +34,13 @@ async def work(store: PostgresqlStore) -> NoReturn:
             await asyncio.wait((waiting,))
 
 
-async def cut(ground: Ground, packets: int) -> BaseException | None:
+async def cut(sandbox: StoreFixture, packets: int) -> BaseException | None:
     """Return what the work says of a wire that goes dead after so many packets."""
-    server = urlsplit(ground.url)
+    server = urlsplit(sandbox.url)
     with Proxy(server.hostname or "", server.port or 5432) as proxy:
         url = server._replace(netloc=f"{server.username}@127.0.0.1:{proxy.port}").geturl()
         store = PostgresqlStore(
-            url, schema=ground.schema, patience=Patience(connect=PATIENCE, statement=PATIENCE)
+            url, schema=sandbox.schema, patience=Patience(connect=PATIENCE, statement=PATIENCE)
         )
         proxy.silence(after=packets)
         # What hangs may well not be ended by cancelling it either: it is left, and then cut off.
@@ -54,14 +54,14 @@ async def cut(ground: Ground, packets: int) -> BaseException | None:
 
 
 @pytest.mark.soak
-async def test_a_wire_that_dies_after_any_packet_is_told(ground: Ground) -> None:
-    await ground.store()
-    await ground.put(*(message(f"m{number}") for number in range(20)))
+async def test_a_wire_that_dies_after_any_packet_is_told(sandbox: StoreFixture) -> None:
+    await sandbox.store()
+    await sandbox.put(*(message(f"m{number}") for number in range(20)))
     turns = asyncio.Semaphore(AT_A_TIME)
 
     async def take_turns(packets: int) -> BaseException | None:
         async with turns:
-            return await cut(ground, packets)
+            return await cut(sandbox, packets)
 
     said = await asyncio.gather(*map(take_turns, PACKETS))
 

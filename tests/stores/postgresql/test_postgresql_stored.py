@@ -12,7 +12,7 @@ from postroom.outcome import Retry
 from postroom.statement import Statement
 from postroom.store import Kept, Query, inbox_route
 from tests.stores.explaining import buffers
-from tests.stores.postgresql.fixtures import SECOND, Ground, message, put, run
+from tests.stores.postgresql.fixtures import SECOND, StoreFixture, message, put, run
 
 FILL = """
 insert into postroom_outbox (id, route, lane, key, type, topic, payload, state, blocks, due_at)
@@ -63,12 +63,12 @@ def _text(value: Any) -> str:
     return rf"\x{value.hex()}" if isinstance(value, bytes) else str(value)
 
 
-async def test_a_plan_from_when_the_tables_were_small_does_no_harm(ground: Ground) -> None:
+async def test_a_plan_from_when_the_tables_were_small_does_no_harm(sandbox: StoreFixture) -> None:
     """Nothing was analyzed since, and 50,000 messages are stored."""
-    store = await ground.store(timed=False)
+    store = await sandbox.store(timed=False)
     waits = Retry(delay=SECOND, error="", blocks=False)
 
-    async with ground.connected() as connection:
+    async with sandbox.connected() as connection:
         session = Session(connection)
 
         async def most(kind: str) -> dict[str, int]:
@@ -88,32 +88,32 @@ async def test_a_plan_from_when_the_tables_were_small_does_no_harm(ground: Groun
                     taken[statement.name] = max(count, taken.get(statement.name, 0))
             return taken
 
-        await ground.sql("alter table postroom_outbox set (autovacuum_enabled = off)")
-        await ground.sql("alter table postroom_inbox set (autovacuum_enabled = off)")
-        await ground.put(message("a"))
+        await sandbox.sql("alter table postroom_outbox set (autovacuum_enabled = off)")
+        await sandbox.sql("alter table postroom_inbox set (autovacuum_enabled = off)")
+        await sandbox.put(message("a"))
         await run(connection, store.mark("shipping", "a"))
-        await ground.sql("analyze postroom_outbox, postroom_inbox")
+        await sandbox.sql("analyze postroom_outbox, postroom_inbox")
         await most("before")
-        await ground.sql(FILL, inbox_route("shipping"))
-        await ground.sql(SEEN)
+        await sandbox.sql(FILL, inbox_route("shipping"))
+        await sandbox.sql(SEEN)
         after = await most("after")
 
-    async with ground.connected() as connection:
+    async with sandbox.connected() as connection:
         called = await Session(connection).buffers(store.hurry("shipping", "key-7"))
 
     assert after == {name: pytest.approx(0, abs=MOST) for name in after}
     assert called < 2 * MOST
 
 
-async def test_a_put_touches_nothing_that_is_for_stored_messages(ground: Ground) -> None:
+async def test_a_put_touches_nothing_that_is_for_stored_messages(sandbox: StoreFixture) -> None:
     """Counted in pages of the index that is for them alone."""
     sizes = []
     for route in ("default", inbox_route("shipping")):
-        async with ground.connected() as connection:
+        async with sandbox.connected() as connection:
             for number in range(3):
                 batch = (message(f"{route}{number}-{n}", str(n)) for n in range(300))
-                await put(connection, ground.stores[0], *batch, route=route)
-        ((size,),) = await ground.sql("select pg_relation_size('postroom_outbox_stored')")
+                await put(connection, sandbox.stores[0], *batch, route=route)
+        ((size,),) = await sandbox.sql("select pg_relation_size('postroom_outbox_stored')")
         sizes.append(size // 8192)
 
     assert sizes[0] == 1
@@ -121,21 +121,21 @@ async def test_a_put_touches_nothing_that_is_for_stored_messages(ground: Ground)
 
 
 async def test_a_replay_in_several_transactions_sets_back_the_versions_of_all(
-    ground: Ground, monkeypatch: pytest.MonkeyPatch
+    sandbox: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first ones alone are old, and would be passed over."""
     monkeypatch.setattr("postroom.stores.sql.store._REPLAY_BATCH", 2)
-    store, versions = ground.stores[0], range(1, 6)
+    store, versions = sandbox.stores[0], range(1, 6)
     advances = [store.advance("shipping", "k", n, gapless_from=1) for n in versions]
-    async with ground.connected() as connection:
+    async with sandbox.connected() as connection:
         kept = [Kept("shipping", replace(message(str(n)), version=n), None) for n in versions]
         await run(connection, store.keep(kept))
         assert [await run(connection, one) for one in advances] == [1] * 5
-    await ground.sql("update postroom_outbox set state = 'sent', settled_at = 1")
+    await sandbox.sql("update postroom_outbox set state = 'sent', settled_at = 1")
 
     replayed = await store.replay(Query(states=[State.SENT]), limit=9, actor="", dry_run=False)
 
     assert replayed == 5
-    async with ground.connected() as connection:
+    async with sandbox.connected() as connection:
         assert [await run(connection, one) for one in advances] == [1] * 5
     assert [one.count for one in await store.audit(limit=9)] == [1, 2, 2]

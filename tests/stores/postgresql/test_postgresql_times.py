@@ -8,7 +8,7 @@ from postroom._internal.clock import to_micros
 from tests.stores.explaining import Seen, buffers, seen
 from tests.stores.postgresql.fixtures import (
     SECOND,
-    Ground,
+    StoreFixture,
     exhausted,
     lease,
     message,
@@ -27,16 +27,16 @@ MANY = 3_000
 
 
 async def test_rows_that_were_due_before_are_not_walked_over_each_time(
-    ground: Ground, seen: Seen
+    sandbox: StoreFixture, seen: Seen
 ) -> None:
-    store = await ground.store()
+    store = await sandbox.store()
     store._progress = exhausted()
     lanes = await lease(store)
-    long_ago = to_micros(ground.clock.now()) - 60_000_000
-    async with ground.connected() as other, other.transaction(isolation="repeatable_read"):
+    long_ago = to_micros(sandbox.clock.now()) - 60_000_000
+    async with sandbox.connected() as other, other.transaction(isolation="repeatable_read"):
         await other.fetch("select from postroom_lane")  # from here on vacuum must keep everything
-        await ground.sql(ADD, long_ago, MANY)
-        await ground.sql("delete from postroom_outbox")
+        await sandbox.sql(ADD, long_ago, MANY)
+        await sandbox.sql("delete from postroom_outbox")
 
         await store.sweep(lanes, limit=500, orphans=False)
         await store.sweep(lanes, limit=500, orphans=False)
@@ -48,36 +48,36 @@ async def test_rows_that_were_due_before_are_not_walked_over_each_time(
 
 @pytest.mark.parametrize(("late", "found"), [(5, 1), (60, 0)])
 async def test_a_row_that_was_committed_after_it_was_due_is_found(
-    ground: Ground, late: int, found: int
+    sandbox: StoreFixture, late: int, found: int
 ) -> None:
     """Usually at once; if its transaction was very long, by the next search of everything."""
-    store = await ground.store()
+    store = await sandbox.store()
     store._progress = exhausted()
     lanes = await lease(store)
     await store.sweep(lanes, limit=500, orphans=False)
-    await ground.sql(ADD, to_micros(ground.clock.now()) - late * 1_000_000, 1)
+    await sandbox.sql(ADD, to_micros(sandbox.clock.now()) - late * 1_000_000, 1)
 
     assert (await store.sweep(lanes, limit=500, orphans=False)).scheduled == found
-    store._progress.of("default").times = unhurried(ground.clock).of("default").times
+    store._progress.of("default").times = unhurried(sandbox.clock).of("default").times
     assert (await store.sweep(lanes, limit=500, orphans=False)).scheduled == 1 - found
 
 
-async def test_a_new_owner_finds_what_was_due_before_it_came(ground: Ground) -> None:
-    store = await ground.store()
+async def test_a_new_owner_finds_what_was_due_before_it_came(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
     store._progress = exhausted()
-    await ground.sql(ADD, 1, 1)
+    await sandbox.sql(ADD, 1, 1)
 
     assert (await store.sweep(await lease(store), limit=500, orphans=False)).scheduled == 1
 
 
-async def test_what_is_moved_into_the_past_is_found_at_once(ground: Ground) -> None:
-    store = await ground.store()
+async def test_what_is_moved_into_the_past_is_found_at_once(sandbox: StoreFixture) -> None:
+    store = await sandbox.store()
     store._progress = exhausted()
-    lanes, now = await lease(store), ground.clock.now()
-    await ground.put(replace(message("a"), deliver_at=now + 60 * SECOND))
+    lanes, now = await lease(store), sandbox.clock.now()
+    await sandbox.put(replace(message("a"), deliver_at=now + 60 * SECOND))
     await store.sweep(lanes, limit=500, orphans=False)
 
-    async with ground.connected() as connection:
+    async with sandbox.connected() as connection:
         await run(connection, store.move(["a"], now - 60 * SECOND))
 
     assert (await store.sweep(lanes, limit=500, orphans=False)).scheduled == 1

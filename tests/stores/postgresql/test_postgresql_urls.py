@@ -133,9 +133,9 @@ async def test_the_password_callback_is_called_for_each_connection(secured, asyn
 @pytest.mark.parametrize(
     "role", ["&target_session_attrs=read-write", pytest.param("", marks=pytest.mark.soak)]
 )
-async def test_a_silent_host_is_skipped(ground, role):
+async def test_a_silent_host_is_skipped(sandbox, role):
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        url = ground.url.replace("@", f"@127.0.0.1:{silent.getsockname()[1]},")
+        url = sandbox.url.replace("@", f"@127.0.0.1:{silent.getsockname()[1]},")
 
         await connect(f"{url}?connect_timeout=2{role}")
 
@@ -162,9 +162,9 @@ async def test_a_read_only_host_is_used_only_if_no_other_can_write(standby):
         writer.remove()
 
 
-async def test_no_primary_is_an_outage(ground):
-    server = urlsplit(ground.url)
-    url = ground.url.replace("@", f"@{server.hostname}:{server.port},")
+async def test_no_primary_is_an_outage(sandbox):
+    server = urlsplit(sandbox.url)
+    url = sandbox.url.replace("@", f"@{server.hostname}:{server.port},")
 
     with pytest.raises(StoreUnavailable, match="failover"):
         await connect(f"{url}?target_session_attrs=read-write&default_transaction_read_only=on")
@@ -183,9 +183,9 @@ async def test_a_full_pooler_is_an_outage():
             await connect(f"postgresql://ann@127.0.0.1:{port}/shop?sslmode=disable")
 
 
-async def test_an_old_server_is_refused(ground, monkeypatch):
+async def test_an_old_server_is_refused(sandbox, monkeypatch):
     old = asyncpg.types.ServerVersion(12, 0, 9, "final", 0)
     monkeypatch.setattr(asyncpg.Connection, "get_server_version", lambda _: old)
 
     with pytest.raises(StoreError, match=r"runs PostgreSQL \d+.*needs 13 or newer"):
-        await connect(ground.url)
+        await connect(sandbox.url)

@@ -11,7 +11,7 @@ import pytest
 
 from postroom.lab.servers.proxy import Proxy
 from postroom.stores.postgresql import PostgresqlStore, listener
-from tests.stores.postgresql.fixtures import Ground, message
+from tests.stores.postgresql.fixtures import StoreFixture, message
 
 LONG = timedelta(hours=1)
 NOW = timedelta(0)
@@ -19,16 +19,16 @@ PLAIN = "insert into postroom_outbox (id, lane, type, topic, payload) values ($1
 
 
 @pytest.fixture
-def proxy(ground: Ground) -> Iterator[Proxy]:
+def proxy(sandbox: StoreFixture) -> Iterator[Proxy]:
     """A wire to the server that can be cut."""
-    server = urlsplit(ground.url)
+    server = urlsplit(sandbox.url)
     with Proxy(server.hostname or "", server.port or 5432) as proxy:
         yield proxy
 
 
-async def asleep(ground: Ground, url: str | None = None) -> PostgresqlStore:
+async def asleep(sandbox: StoreFixture, url: str | None = None) -> PostgresqlStore:
     """Return a store that listens, has said that it sleeps, and has heard nothing yet."""
-    store = await ground.store(timed=False, url=url)
+    store = await sandbox.store(timed=False, url=url)
     for _ in range(3):
         await store.wait(NOW)
     return store
@@ -50,11 +50,11 @@ async def quiet(store: PostgresqlStore) -> bool:
     return False
 
 
-async def notifications(ground: Ground, store: PostgresqlStore, *inserts: str) -> int:
+async def notifications(sandbox: StoreFixture, store: PostgresqlStore, *inserts: str) -> int:
     """Return how often the server says something while these are committed."""
     channel = await store._database.read(lambda work: work.value("channel"))
     heard = []
-    async with ground.connected() as other, ground.connected() as writer:
+    async with sandbox.connected() as other, sandbox.connected() as writer:
         await other.add_listener(channel, lambda *said: heard.append(said))
         for each in inserts:
             await writer.execute(PLAIN, each)
@@ -64,38 +64,38 @@ async def notifications(ground: Ground, store: PostgresqlStore, *inserts: str) -
     return len(heard)
 
 
-async def test_plain_sql_of_any_client_wakes(ground: Ground) -> None:
-    store = await asleep(ground)
+async def test_plain_sql_of_any_client_wakes(sandbox: StoreFixture) -> None:
+    store = await asleep(sandbox)
     assert await quiet(store)
     listener = asyncio.ensure_future(soon(store))
     await asyncio.sleep(0)
 
-    await ground.sql(PLAIN, "a")
+    await sandbox.sql(PLAIN, "a")
 
     await listener
 
 
-async def test_nobody_notifies_while_nobody_sleeps(ground: Ground) -> None:
-    store = await ground.store(timed=False)
+async def test_nobody_notifies_while_nobody_sleeps(sandbox: StoreFixture) -> None:
+    store = await sandbox.store(timed=False)
 
-    awake = await notifications(ground, store, "a", "b")
-    await ground.sql("select setval('postroom_asleep', 9000000000000000)")
-    sleeping = await notifications(ground, store, "c", "d", "e")
+    awake = await notifications(sandbox, store, "a", "b")
+    await sandbox.sql("select setval('postroom_asleep', 9000000000000000)")
+    sleeping = await notifications(sandbox, store, "c", "d", "e")
 
     assert (awake, sleeping) == (0, 1)
 
 
-async def test_whoever_died_asleep_is_woken_once(ground: Ground) -> None:
+async def test_whoever_died_asleep_is_woken_once(sandbox: StoreFixture) -> None:
     """Writers do not compare his word with the clock, and the first one takes it back."""
-    store = await ground.store(timed=False)
-    await ground.sql("select setval('postroom_asleep', 1)")
+    store = await sandbox.store(timed=False)
+    await sandbox.sql("select setval('postroom_asleep', 1)")
 
-    assert await notifications(ground, store, "a", "b", "c") == 1
+    assert await notifications(sandbox, store, "a", "b", "c") == 1
 
 
-async def test_a_rollback_wakes_nobody(ground: Ground) -> None:
-    store = await asleep(ground)
-    async with ground.connected() as writer:
+async def test_a_rollback_wakes_nobody(sandbox: StoreFixture) -> None:
+    store = await asleep(sandbox)
+    async with sandbox.connected() as writer:
         transaction = writer.transaction()
         await transaction.start()
         await writer.execute(PLAIN, "a")
@@ -104,73 +104,73 @@ async def test_a_rollback_wakes_nobody(ground: Ground) -> None:
     assert await quiet(store)
 
 
-async def test_whoever_falls_asleep_looks_once_more(ground: Ground) -> None:
+async def test_whoever_falls_asleep_looks_once_more(sandbox: StoreFixture) -> None:
     """What was committed before the word reached the writers was told to nobody."""
-    store = await asleep(ground)
-    await ground.sql("select setval('postroom_asleep', 0)")
-    await ground.sql(PLAIN, "unheard")
+    store = await asleep(sandbox)
+    await sandbox.sql("select setval('postroom_asleep', 0)")
+    await sandbox.sql(PLAIN, "unheard")
     assert store._listener is not None
     store._listener._heartbeat_at = 0.0
 
     await soon(store)
 
 
-async def test_each_of_many_commits_is_heard_by_the_wait_after_it(ground: Ground) -> None:
-    store = await asleep(ground)
+async def test_each_of_many_commits_is_heard_by_the_wait_after_it(sandbox: StoreFixture) -> None:
+    store = await asleep(sandbox)
 
     for number in range(10):
-        await ground.sql(PLAIN, str(number))
+        await sandbox.sql(PLAIN, str(number))
         await soon(store)
 
     assert await quiet(store)
 
 
 async def test_commits_that_follow_each_other_share_one_word(
-    ground: Ground, monkeypatch: pytest.MonkeyPatch
+    sandbox: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever was woken says only after a while that it sleeps again, and then looks once more."""
     monkeypatch.setattr(listener, "NOTIFY_COOLDOWN", 1.0)
-    store = await asleep(ground)
-    await ground.sql(PLAIN, "wakes")
+    store = await asleep(sandbox)
+    await sandbox.sql(PLAIN, "wakes")
     await soon(store)
     again = asyncio.ensure_future(soon(store))
     await asyncio.sleep(0)
 
-    told = await notifications(ground, store, *(f"meanwhile-{number}" for number in range(5)))
+    told = await notifications(sandbox, store, *(f"meanwhile-{number}" for number in range(5)))
     await again
 
     assert told == 0
 
 
 async def test_nobody_is_told_while_each_look_finds_something(
-    ground: Ground, monkeypatch: pytest.MonkeyPatch
+    sandbox: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In a busy time the relay asks by itself, so that no writer pays for telling it."""
     monkeypatch.setattr(listener, "BUSY_PERIOD", 3600.0)
-    store = await asleep(ground)
+    store = await asleep(sandbox)
     assert store._listener is not None
-    await ground.sql(PLAIN, "wakes")
+    await sandbox.sql(PLAIN, "wakes")
     await soon(store)
 
     told = 0
     for number in range(5):
         for found in (True, False):
             store._listener.record_read(found=found)
-        told += await notifications(ground, store, f"busy-{number}")
+        told += await notifications(sandbox, store, f"busy-{number}")
         await soon(store)
     assert told == 0
 
     await soon(store)
-    assert await notifications(ground, store, "after a look that found nothing") == 1
+    assert await notifications(sandbox, store, "after a look that found nothing") == 1
 
 
 async def test_a_writer_that_gives_up_costs_no_more_than_a_poll(
-    ground: Ground, monkeypatch: pytest.MonkeyPatch
+    sandbox: StoreFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It has taken the word of the sleeper back, and told nobody."""
     monkeypatch.setattr(listener, "HEARTBEAT_INTERVAL", 0.05)
-    store = await asleep(ground)
-    async with ground.connected() as writer:
+    store = await asleep(sandbox)
+    async with sandbox.connected() as writer:
         transaction = writer.transaction()
         await transaction.start()
         await writer.execute(PLAIN, "a")
@@ -179,23 +179,25 @@ async def test_a_writer_that_gives_up_costs_no_more_than_a_poll(
     await soon(store)
 
 
-async def test_every_sleeper_is_woken(ground: Ground) -> None:
-    stores = [await asleep(ground) for _ in range(3)]
+async def test_every_sleeper_is_woken(sandbox: StoreFixture) -> None:
+    stores = [await asleep(sandbox) for _ in range(3)]
     waits = [asyncio.ensure_future(soon(store)) for store in stores]
     await asyncio.sleep(0)
 
-    await ground.put(message("a"))
+    await sandbox.put(message("a"))
 
     await asyncio.gather(*waits)
 
 
-async def test_a_sleeper_that_was_woken_looks_again_although_another_sleeps(ground: Ground) -> None:
+async def test_a_sleeper_that_was_woken_looks_again_although_another_sleeps(
+    sandbox: StoreFixture,
+) -> None:
     """What is committed between the wake-up and the word of either is told to nobody."""
-    first, second = await asleep(ground), await asleep(ground)
-    await ground.sql(PLAIN, "a")
+    first, second = await asleep(sandbox), await asleep(sandbox)
+    await sandbox.sql(PLAIN, "a")
     await soon(first)
     await soon(second)
-    await ground.sql(PLAIN, "unheard")
+    await sandbox.sql(PLAIN, "unheard")
 
     await soon(first)
     await soon(second)
@@ -204,35 +206,35 @@ async def test_a_sleeper_that_was_woken_looks_again_although_another_sleeps(grou
     assert await quiet(second)
 
 
-async def test_a_listener_that_was_ended_mends_itself(ground: Ground) -> None:
+async def test_a_listener_that_was_ended_mends_itself(sandbox: StoreFixture) -> None:
     """And ends the wait, for something may have been missed."""
-    store = await asleep(ground)
+    store = await asleep(sandbox)
     assert store._listener is not None
     pid = store._listener._connection.get_server_pid()
     listener = asyncio.ensure_future(soon(store))
     await asyncio.sleep(0)
 
-    await ground.sql("select pg_terminate_backend($1)", pid)
+    await sandbox.sql("select pg_terminate_backend($1)", pid)
     await listener
     for _ in range(3):
         await store.wait(NOW)
     listener = asyncio.ensure_future(soon(store))
     await asyncio.sleep(0)
-    await ground.put(message("a"))
+    await sandbox.put(message("a"))
 
     await listener
     assert store._listener._connection.get_server_pid() != pid
 
 
 async def test_a_silent_wire_is_noticed(
-    ground: Ground, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+    sandbox: StoreFixture, proxy: Proxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Packets are dropped and nobody says so: the wait ends, and the next one listens anew."""
     monkeypatch.setattr(listener, "HEARTBEAT_INTERVAL", 0.05)
     monkeypatch.setattr(listener, "REPLY_TIMEOUT", 0.3)
-    server = urlsplit(ground.url)
+    server = urlsplit(sandbox.url)
     address = server._replace(netloc=f"{server.username}@127.0.0.1:{proxy.port}").geturl()
-    store = await asleep(ground, address)
+    store = await asleep(sandbox, address)
     monkeypatch.setattr(listener, "REPLY_TIMEOUT", 0.1)
     proxy.silence()
 
@@ -242,23 +244,25 @@ async def test_a_silent_wire_is_noticed(
     for _ in range(3):
         await store.wait(NOW)
     waits = asyncio.ensure_future(soon(store))
-    await ground.put(message("a"))
+    await sandbox.put(message("a"))
 
     await waits
 
 
-async def test_an_outage_leaves_nothing_but_the_time_out(ground: Ground, proxy: Proxy) -> None:
-    server = urlsplit(ground.url)
+async def test_an_outage_leaves_nothing_but_the_time_out(
+    sandbox: StoreFixture, proxy: Proxy
+) -> None:
+    server = urlsplit(sandbox.url)
     address = server._replace(netloc=f"{server.username}@127.0.0.1:{proxy.port}").geturl()
-    store = await asleep(ground, address)
+    store = await asleep(sandbox, address)
     proxy.refuse()
 
     for _ in range(5):
         await soon(store, timedelta(milliseconds=10))
 
 
-async def test_close_ends_a_wait(ground: Ground) -> None:
-    store = await asleep(ground)
+async def test_close_ends_a_wait(sandbox: StoreFixture) -> None:
+    store = await asleep(sandbox)
     listener = asyncio.ensure_future(soon(store))
     await asyncio.sleep(0)
 
@@ -267,22 +271,22 @@ async def test_close_ends_a_wait(ground: Ground) -> None:
     await listener
 
 
-async def test_sleeping_leaves_no_dead_rows(ground: Ground) -> None:
+async def test_sleeping_leaves_no_dead_rows(sandbox: StoreFixture) -> None:
     """Every insert looks at it: it must not grow while vacuum is held back."""
-    store = await asleep(ground)
+    store = await asleep(sandbox)
     assert store._listener is not None
     for _ in range(20):
         store._listener._heartbeat_at = 0.0
         await store.wait(NOW)
 
-    (row,) = await ground.sql("select pg_relation_size('postroom_asleep') as size")
+    (row,) = await sandbox.sql("select pg_relation_size('postroom_asleep') as size")
 
     assert row["size"] == 8192
 
 
-async def test_two_relays_may_wait_through_one_store(ground: Ground) -> None:
+async def test_two_relays_may_wait_through_one_store(sandbox: StoreFixture) -> None:
     """A relay and a consumer of one program do so: one connection is enough, and is closed."""
-    store = await ground.store(timed=False)
+    store = await sandbox.store(timed=False)
 
     await asyncio.gather(store.wait(NOW), store.wait(NOW))
     await store.close()

@@ -55,9 +55,9 @@ topic = "{prefix}orders"
 class Shop:
     """An application with an external route and an ordinary one, which share a topic."""
 
-    def __init__(self, postroom, connection, connect, config, ground):
+    def __init__(self, postroom, connection, connect, config, sandbox):
         self.postroom, self.connection, self.connect = postroom, connection, connect
-        self.config, self.ground = config, ground
+        self.config, self.sandbox = config, sandbox
         self.expected, self.handled = [], []
 
     async def command(self, *arguments, code=0):
@@ -97,8 +97,8 @@ class Shop:
         return await Operations(self.postroom).prune(sent_older_than=timedelta(0)).apply(actor="t")
 
     def ids_in_kafka(self):
-        reader = KafkaConsumer({"bootstrap.servers": self.ground.servers, "group.id": uuid4().hex})
-        partitions = [TopicPartition(f"{self.ground.prefix}orders", n, 0) for n in range(3)]
+        reader = KafkaConsumer({"bootstrap.servers": self.sandbox.servers, "group.id": uuid4().hex})
+        partitions = [TopicPartition(f"{self.sandbox.prefix}orders", n, 0) for n in range(3)]
         try:
             count = sum(reader.get_watermark_offsets(one, 30)[1] for one in partitions)
             reader.assign(partitions)
@@ -114,12 +114,12 @@ async def shop(request, tmp_path):
     # Not at collection: only `make soak` fetches Debezium, and `make test` collects this file too.
     if not (debezium.installed() and postgresql.installed()):
         missing("Debezium")
-    ground = kafka.ground(request.param.url)
+    sandbox = kafka.sandbox(request.param.url)
     server = postgresql.any_server(settings={"wal_level": "logical"})
     (tmp_path / "connect").mkdir()
-    connect = debezium.Connect(tmp_path / "connect", ground.servers, "unused")
+    connect = debezium.Connect(tmp_path / "connect", sandbox.servers, "unused")
     config = tmp_path / "postroom.toml"
-    config.write_text(SETTINGS.format(store=server.url, broker=ground.url, prefix=ground.prefix))
+    config.write_text(SETTINGS.format(store=server.url, broker=sandbox.url, prefix=sandbox.prefix))
     with ExitStack() as stack:
         stack.callback(server.remove)
         stack.callback(connect.kill)
@@ -128,8 +128,8 @@ async def shop(request, tmp_path):
         stack.callback(pool.terminate)
         async with Postroom(Settings.load(config, {})) as postroom, pool.acquire() as connection:
             await postroom.store.migrate()
-            await postroom.broker.apply_topology({"billing": [f"{ground.prefix}orders"]})
-            made = Shop(postroom, connection, connect, config, ground)
+            await postroom.broker.apply_topology({"billing": [f"{sandbox.prefix}orders"]})
+            made = Shop(postroom, connection, connect, config, sandbox)
             consumer = Consumer("billing", store=postroom.store, begin=asyncpg_transactions(pool))
 
             @consumer.on("order.placed")
@@ -171,7 +171,7 @@ async def test_messages_reach_a_consumer_intact_and_in_order_through_restarts(sh
         await transaction.rollback()
         async with connection.transaction():
             mail = Message(type="mail.due", payload=b"{}")
-            stored = replace(order, id=str(uuid4()), topic=f"{shop.ground.prefix}orders")
+            stored = replace(order, id=str(uuid4()), topic=f"{shop.sandbox.prefix}orders")
             await postroom.outbox.put(connection, mail)
             dead = Kept("other", stored, Dead(error="failed", blocks=False), 1)
             await run_async(connection, postroom.store.keep([dead]))

@@ -45,13 +45,13 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # 
 ):
     if not (debezium.installed() and postgresql.installed()):
         missing("Debezium")
-    ground = kafka.ground(broker.url)
+    sandbox = kafka.sandbox(broker.url)
     server = postgresql.any_server(settings={"wal_level": "logical"})
-    connect = debezium.Connect(tmp_path, ground.servers, "unused")
+    connect = debezium.Connect(tmp_path, sandbox.servers, "unused")
     config = tmp_path / "postroom.toml"
-    config.write_text(SETTINGS.format(store=server.url, broker=ground.url, prefix=ground.prefix))
+    config.write_text(SETTINGS.format(store=server.url, broker=sandbox.url, prefix=sandbox.prefix))
     postroom = Postroom(Settings.load(config, {}))
-    shop = Shop(postroom, None, connect, config, ground)
+    shop = Shop(postroom, None, connect, config, sandbox)
     ids = set()
 
     def run(sql):
@@ -77,7 +77,7 @@ async def test_a_skipped_message_is_reported_and_published_after_the_repair(  # 
         server.start()
         async with postroom:
             await postroom.store.migrate()
-            await postroom.broker.apply_topology({"billing": [f"{ground.prefix}orders"]})
+            await postroom.broker.apply_topology({"billing": [f"{sandbox.prefix}orders"]})
             source = await postroom.store.replication_source()
             run(setup_sql(source))
             await publish()

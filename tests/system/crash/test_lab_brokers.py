@@ -26,7 +26,7 @@ from postroom.lab.scenarios import servicebus
 from postroom.lab.servers import kafka, nats, redis
 from postroom.lab.servers.postgresql import installed as postgresql_installed
 from tests.brokers.redis.fixtures import do
-from tests.support.nats import ground
+from tests.support.nats import sandbox
 from tests.support.servers import Server, kafka_servers, nats_servers, needed, redis_servers
 from tests.system.crash.running import LONGEST, run_lab, scenarios_on
 
@@ -76,7 +76,7 @@ def kafka_things(url: str) -> set[str]:
 
 def nats_things(url: str) -> set[str]:
     async def names() -> set[str]:
-        async with ground(url).jetstream() as context:
+        async with sandbox(url).jetstream() as context:
             return {one.config.name or "" for one in await context.streams_info()}
 
     return asyncio.run(names())

@@ -41,10 +41,10 @@ def database_of(address: str) -> tuple[Store, Any]:
     if not schema:
         return SqliteStore(address), sqlite3_transactions(address)
     # Loaded for PostgreSQL alone: four workers are started, one after the other.
-    from tests.support.postgresql import Ground  # noqa: PLC0415
+    from tests.support.postgresql import Sandbox  # noqa: PLC0415
     from tests.system.field.conftest import PostgresqlShop  # noqa: PLC0415
 
-    place = Ground(url, schema, cast("Any", None))
+    place = Sandbox(url, schema, cast("Any", None))
     return place.store, PostgresqlShop(place.store, place).begin
 
 

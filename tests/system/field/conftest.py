@@ -15,7 +15,7 @@ import pytest
 
 from postroom.connections import sqlite3_transactions
 from postroom.stores.sqlite import SqliteStore
-from tests.support.postgresql import Ground, ground
+from tests.support.postgresql import Sandbox, sandbox
 from tests.support.processes import processes
 from tests.support.servers import needed, postgresql_servers
 from tests.system.field import stopping
@@ -62,7 +62,7 @@ class Shop:
 class PostgresqlShop(Shop):
     """A schema of a shop in PostgreSQL."""
 
-    place: Ground
+    place: Sandbox
 
     @property
     def address(self) -> str:
@@ -89,7 +89,7 @@ SERVERS: list[Any] = list(needed(postgresql_servers(), "PostgreSQL"))
 @pytest.fixture(params=SERVERS)
 def postgresql_shop(request: pytest.FixtureRequest) -> Iterator[PostgresqlShop]:
     """Return a shop in a schema of its own, on every version of the server."""
-    with ground(request.param.url, "create table orders (id text primary key)") as place:
+    with sandbox(request.param.url, "create table orders (id text primary key)") as place:
         yield PostgresqlShop(place.store, place)
 
 
@@ -99,7 +99,7 @@ def shop(request: pytest.FixtureRequest) -> Iterator[Shop]:
     if request.param is None:
         yield request.getfixturevalue("small_shop")
         return
-    with ground(request.param.url, "create table orders (id text primary key)") as place:
+    with sandbox(request.param.url, "create table orders (id text primary key)") as place:
         yield PostgresqlShop(place.store, place)
 
 

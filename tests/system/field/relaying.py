@@ -13,11 +13,11 @@ from postroom.outbox import SyncOutbox
 from postroom.relay import Relay, RelayOptions
 from postroom.stores.postgresql import PostgresqlStore
 from postroom.testing.scripted import ScriptedBroker
-from tests.support.postgresql import Ground
+from tests.support.postgresql import Sandbox
 from tests.support.waiting import until
 
 
-class Noting(PostgresqlStore):
+class WaitCountingStore(PostgresqlStore):
     """Notes how often a relay has waited for commits."""
 
     waits = 0
@@ -33,7 +33,7 @@ class Noting(PostgresqlStore):
 class Running:
     """A relay at work."""
 
-    def __init__(self, place: Ground, store: Noting) -> None:
+    def __init__(self, place: Sandbox, store: WaitCountingStore) -> None:
         self._place = place
         self._store = store
         self._sent: asyncio.Queue[str] = asyncio.Queue()
@@ -91,12 +91,12 @@ class Running:
 
 
 @asynccontextmanager
-async def relaying(place: Ground, url: str, *, poll: float) -> AsyncIterator[Running]:
+async def relaying(place: Sandbox, url: str, *, poll: float) -> AsyncIterator[Running]:
     """Run a relay that reaches the server by that address, and look every `poll` seconds.
 
     It has sent one message already, and rests.
     """
-    store = Noting(url, schema=place.schema)
+    store = WaitCountingStore(url, schema=place.schema)
     await store.open()
     running, stop = Running(place, store), asyncio.Event()
     relay = Relay(

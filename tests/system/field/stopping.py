@@ -20,7 +20,7 @@ from postroom.connections import asyncpg_transactions
 from postroom.connections.sqlalchemy import begin_immediately
 from postroom.integrations.sqlalchemy import SessionOutbox
 from postroom.stores.sqlite import SqliteStore
-from tests.support.postgresql import Ground
+from tests.support.postgresql import Sandbox
 
 POINTS = ("begun", "first", "second", "committed")
 MESSAGE_ID = "018f0000-0000-7000-8000-000000000001"
@@ -116,7 +116,7 @@ async def handle_aiosqlite(store: SqliteStore, name: str, reached: Reached) -> N
         reached("committed")
 
 
-async def place_asyncpg(place: Ground, name: str, reached: Reached) -> None:
+async def place_asyncpg(place: Sandbox, name: str, reached: Reached) -> None:
     """Write the order, then its message."""
     async with asyncpg.create_pool(
         place.url, min_size=1, max_size=1, server_settings={"search_path": place.path}
@@ -130,7 +130,7 @@ async def place_asyncpg(place: Ground, name: str, reached: Reached) -> None:
         reached("committed")
 
 
-def place_psycopg(place: Ground, name: str, reached: Reached) -> None:
+def place_psycopg(place: Sandbox, name: str, reached: Reached) -> None:
     """Write the message, then the order."""
     with psycopg.connect(place.url, options=place.options) as connection:
         with connection.transaction():
@@ -142,7 +142,7 @@ def place_psycopg(place: Ground, name: str, reached: Reached) -> None:
         reached("committed")
 
 
-def place_late(place: Ground, name: str, reached: Reached) -> None:
+def place_late(place: Sandbox, name: str, reached: Reached) -> None:
     """Put the message into the session, to be written at its commit; then write the order."""
     engine = place.engine("psycopg2")
     outbox = SessionOutbox(place.store)
@@ -156,7 +156,7 @@ def place_late(place: Ground, name: str, reached: Reached) -> None:
     engine.dispose()
 
 
-async def handle_asyncpg(place: Ground, name: str, reached: Reached) -> None:
+async def handle_asyncpg(place: Sandbox, name: str, reached: Reached) -> None:
     """Write the inbox row, then the effect."""
     async with asyncpg.create_pool(
         place.url, min_size=1, max_size=1, server_settings={"search_path": place.path}
@@ -189,7 +189,7 @@ def database(address: str) -> Any:
     url, _, schema = address.partition("#")
     if not schema:
         return SqliteStore(Path(address))
-    return Ground(url, schema, cast("Any", None))  # nobody watches here
+    return Sandbox(url, schema, cast("Any", None))  # nobody watches here
 
 
 def main(pipe: Connection, path: str, kind: str, work: str, stop_at: str) -> None:

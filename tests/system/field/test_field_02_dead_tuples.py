@@ -17,7 +17,7 @@ from postroom.stores.postgresql import PostgresqlStore
 from postroom.stores.postgresql.low_water_marks import Marks
 from tests.stores.explaining import Seen, buffers, seen
 from tests.stores.postgresql.fixtures import lease, sent
-from tests.support.postgresql import Ground, ground
+from tests.support.postgresql import Sandbox, sandbox
 from tests.support.servers import Server
 from tests.support.waiting import until
 from tests.system.field.conftest import SERVERS
@@ -37,7 +37,7 @@ from generate_series(1, %s) as n
 @pytest.mark.parametrize("keep", [False, True], ids=["deleted", "kept"])
 @pytest.mark.parametrize("server", SERVERS)
 async def test_field_02_dead_tuples(server: Server, seen: Seen, *, keep: bool) -> None:
-    with ground(server.url) as place, psycopg.connect(server.url) as analyst:
+    with sandbox(server.url) as place, psycopg.connect(server.url) as analyst:
         analyst.isolation_level = psycopg.IsolationLevel.REPEATABLE_READ
         analyst.execute("select count(*) from pg_class")
         store = PostgresqlStore(server.url, schema=place.schema)
@@ -57,7 +57,7 @@ async def test_field_02_dead_tuples(server: Server, seen: Seen, *, keep: bool) -
     assert end <= 3 * start, touched
 
 
-async def others_are_done(place: Ground) -> None:
+async def others_are_done(place: Sandbox) -> None:
     """Wait for the transactions of other tests: until they end no mark can rise."""
     [[ours]] = place.query("select pg_current_xact_id()::text::bigint")
     oldest = "select pg_snapshot_xmin(pg_current_snapshot())::text::bigint"

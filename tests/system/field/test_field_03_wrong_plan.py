@@ -13,9 +13,8 @@ import pytest
 from postroom.lane import Lane
 from postroom.stores.postgresql import PostgresqlStore
 from tests.stores.explaining import Seen, buffers, nodes, seen
-from tests.stores.postgresql.fixtures import Ground as Relays
-from tests.stores.postgresql.fixtures import lease, sent
-from tests.support.postgresql import Ground, ground
+from tests.stores.postgresql.fixtures import StoreFixture, lease, sent
+from tests.support.postgresql import Sandbox, sandbox
 from tests.support.servers import Server
 from tests.system.field.conftest import SERVERS
 
@@ -31,7 +30,7 @@ from generate_series(1, %s) as n
 LATER = 4_000_000_000_000_000
 
 
-def fill(place: Ground, state: str, count: int) -> None:
+def fill(place: Sandbox, state: str, count: int) -> None:
     """Add rows of a state."""
     settled = 1 if state == "sent" else None
     due = LATER if state == "waiting" else None
@@ -40,13 +39,13 @@ def fill(place: Ground, state: str, count: int) -> None:
 
 @pytest.mark.parametrize("server", SERVERS)
 async def test_field_03_wrong_plan(server: Server, seen: Seen) -> None:
-    with ground(server.url) as place:
+    with sandbox(server.url) as place:
         place.query("alter table postroom_outbox set (autovacuum_enabled = off)")
         fill(place, "ready", 2_000)
         place.query("analyze postroom_outbox")
         place.query("update postroom_outbox set state = 'sent', settled_at = 1")
         fill(place, "sent", 200_000)
-        relays = Relays(server.url, place.schema)
+        relays = StoreFixture(server.url, place.schema)
         store = await relays.store(timed=False)
         lanes = await lease(store)
         for waiting in (50, 50_000):

@@ -11,7 +11,7 @@ import pytest
 
 from postroom.lab.servers.proxy import Proxy
 from postroom.stores.postgresql import listener as listener_module
-from tests.support.postgresql import ground
+from tests.support.postgresql import sandbox
 from tests.support.servers import Server
 from tests.system.field.conftest import SERVERS
 from tests.system.field.relaying import relaying
@@ -21,7 +21,7 @@ POLL = 4.0
 
 @pytest.mark.parametrize("server", SERVERS)
 async def test_field_05_listener_ended(server: Server) -> None:
-    with ground(server.url) as place:
+    with sandbox(server.url) as place:
         async with relaying(place, server.url, poll=3600) as relay:
             listener = await relay.listener()
             for number in range(3):
@@ -41,7 +41,7 @@ async def test_field_05_silent_wire(server: Server, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(listener_module, "HEARTBEAT_INTERVAL", 0.2)
     monkeypatch.setattr(listener_module, "REPLY_TIMEOUT", 1.0)
     address = urlsplit(server.url)
-    with ground(server.url) as place, Proxy(address.hostname or "", address.port or 5432) as proxy:
+    with sandbox(server.url) as place, Proxy(address.hostname or "", address.port or 5432) as proxy:
         through = address._replace(netloc=f"{address.username}@127.0.0.1:{proxy.port}").geturl()
         async with relaying(place, through, poll=POLL) as relay:
             proxy.silence()

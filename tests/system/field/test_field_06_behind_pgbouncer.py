@@ -11,7 +11,7 @@ import logging
 import pytest
 
 from tests.stores.pgbouncer import pooled
-from tests.support.postgresql import ground
+from tests.support.postgresql import sandbox
 from tests.support.servers import Server
 from tests.system.field.conftest import SERVERS
 from tests.system.field.relaying import relaying
@@ -21,7 +21,7 @@ POLL = 0.2
 
 @pytest.mark.parametrize("server", SERVERS)
 async def test_field_06_behind_pgbouncer(server: Server, caplog: pytest.LogCaptureFixture) -> None:
-    with ground(server.url) as place, pooled(server.url) as url:
+    with sandbox(server.url) as place, pooled(server.url) as url:
         async with relaying(place, url, poll=POLL) as relay:
             for number in range(20):
                 relay.commit(f"{number}")

@@ -90,7 +90,7 @@ async def test_field_23_on_postgresql_and_rabbitmq(
     postgresql_shop: Shop, server: Server, service: Any
 ) -> None:
     """Where the broker keeps what has failed."""
-    with rabbitmq.ground(server.url) as place:
+    with rabbitmq.sandbox(server.url) as place:
         broker = RabbitmqBroker(place.url)
         await broker.open()
         await broker.apply_topology({"billing": [TOPIC]})

@@ -51,7 +51,7 @@ async def broker(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterato
         yield embedded
         await embedded.close()
         return
-    with rabbitmq.ground(request.param.url) as place:
+    with rabbitmq.sandbox(request.param.url) as place:
         rabbit = RabbitmqBroker(place.url)
         await rabbit.open()
         await rabbit.apply_topology({"billing": [TOPIC]})

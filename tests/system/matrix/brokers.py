@@ -81,7 +81,7 @@ class Place:
 class Log(Place):
     """A topic in Kafka, which counts by offsets."""
 
-    ground: kafka.Ground
+    sandbox: kafka.Sandbox
     sent: list[Message]
 
     def publish(self, *messages: Message) -> None:
@@ -92,7 +92,7 @@ class Log(Place):
     def left(self, group: str) -> int:
         """Return how many records follow the offset of the group."""
         done = offsets(
-            self.ground.servers, f"{self.ground.prefix}{group}", self.topic, partitions=PARTITIONS
+            self.sandbox.servers, f"{self.sandbox.prefix}{group}", self.topic, partitions=PARTITIONS
         )
         return len(self.sent) - sum(offset or 0 for offset in done)
 
@@ -108,21 +108,21 @@ def _embedded(_server: Server, folder: Path) -> Iterator[Place]:
 
 @contextmanager
 def _rabbitmq(server: Server, _folder: Path) -> Iterator[Place]:
-    with rabbitmq.ground(server.url) as made:
+    with rabbitmq.sandbox(server.url) as made:
         yield Place(f"{made.url}?groups={','.join(GROUPS)}", _topic())
 
 
 @contextmanager
 def _kafka(server: Server, _folder: Path) -> Iterator[Place]:
     kafka.wait(server.url)
-    made = kafka.ground(server.url)
+    made = kafka.sandbox(server.url)
     options = f"group_prefix={made.prefix}&partitions={PARTITIONS}&session_timeout={LEASE}"
     yield Log(f"{made.url}?{options}", _topic(), made, [])
 
 
 @contextmanager
 def _nats(server: Server, _folder: Path) -> Iterator[Place]:
-    made = nats.ground(server.url)
+    made = nats.sandbox(server.url)
     yield Place(f"{made.url}?stream={made.stream}&ack_wait={LEASE}", made.topic)
     asyncio.run(made.remove())
 

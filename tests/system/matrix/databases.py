@@ -14,7 +14,7 @@ from postroom.stores.rows import text_of
 from postroom.stores.sqlite import SqliteStore
 from tests.stores.mysql.fixtures import script
 from tests.support import mysql
-from tests.support.postgresql import Ground, ground
+from tests.support.postgresql import Sandbox, sandbox
 from tests.support.servers import Server
 
 
@@ -93,7 +93,7 @@ class Locked:
 class Schema:
     """A schema in PostgreSQL."""
 
-    place: Ground
+    place: Sandbox
 
     def told(self) -> dict[str, Any]:
         """Return its address."""
@@ -160,7 +160,7 @@ def database(server: Server | None, path: Path) -> Iterator[Database]:
             yield Mysql(url)
         return
     if server is not None:
-        with ground(server.url, table) as place:
+        with sandbox(server.url, table) as place:
             yield Schema(place)
         return
     with closing(sqlite3.connect(path)) as connection:

@@ -33,7 +33,7 @@ _MOST = 8
 """Lives after which something is stuck."""
 
 
-class Life:
+class ProcessRun:
     """A consumer's process, from its start to its end."""
 
     def __init__(self, brief: Brief) -> None:
@@ -92,7 +92,7 @@ class Life:
         self._pipe.close()
 
 
-def first(kind: str, *lives: Life) -> Life:
+def first(kind: str, *lives: ProcessRun) -> ProcessRun:
     """Wait until one of them has said something, and return it."""
     until = time.monotonic() + PATIENCE
     while time.monotonic() < until:
@@ -121,10 +121,10 @@ class Site:
         self.sent.update(orders)
 
     @contextmanager
-    def life(self, **told: Any) -> Iterator[Life]:
+    def life(self, **told: Any) -> Iterator[ProcessRun]:
         """Give a process that consumes."""
         places = {"broker": self.place.url, "topic": self.place.topic}
-        life = Life(Brief(**{**places, **self.database.told(), **told}))
+        life = ProcessRun(Brief(**{**places, **self.database.told(), **told}))
         try:
             yield life
         finally:

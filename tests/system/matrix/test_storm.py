@@ -15,7 +15,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.system.matrix.site import Life, Site, pairs, site
+from tests.system.matrix.site import ProcessRun, Site, pairs, site
 
 __all__ = ["site"]
 
@@ -41,8 +41,8 @@ ASLEEP = 2
 def test_the_sum_is_exact_after_a_storm(site: Site) -> None:
     chance = random.Random(SEED)  # noqa: S311
     ordered, blows = 0, Counter[str]()
-    awake: list[Life] = []
-    asleep: list[Life] = []
+    awake: list[ProcessRun] = []
+    asleep: list[ProcessRun] = []
     until = time.monotonic() + SECONDS
 
     sys.stdout.write(f"seed {SEED}\n")
@@ -71,7 +71,7 @@ def place(site: Site, chance: random.Random) -> int:
     return amount * TOGETHER
 
 
-def strike(chance: random.Random, awake: list[Life], asleep: list[Life]) -> str:
+def strike(chance: random.Random, awake: list[ProcessRun], asleep: list[ProcessRun]) -> str:
     """Do something to one of the processes, or nothing; return what."""
     blow = chance.choice(("nothing", "nothing", "kill", "freeze", "stop"))
     if blow == "nothing":

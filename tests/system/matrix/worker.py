@@ -24,7 +24,7 @@ from postroom.statement import Statement
 from postroom.store import Store
 from postroom.stores.mysql import MysqlStore
 from postroom.stores.sqlite import SqliteStore
-from tests.support.postgresql import Ground
+from tests.support.postgresql import Sandbox
 
 CONSUMER = "billing"
 TYPE = "shop.order-placed"
@@ -134,7 +134,7 @@ def _database(brief: Brief) -> Iterator[tuple[Store, Callable[[], Any]]]:
         yield SqliteStore(brief.database, busy_timeout=patience), begin
         begin.close()
         return
-    place = Ground(brief.database, brief.schema, cast("Any", None))  # nobody watches here
+    place = Sandbox(brief.database, brief.schema, cast("Any", None))  # nobody watches here
 
     options = f"{place.options} -c idle_in_transaction_session_timeout={_IDLE}"
 
