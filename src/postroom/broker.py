@@ -36,6 +36,16 @@ class BrokerFeatures:
     """Larger messages are refused permanently; None where the broker sets no limit."""
     ordered_across_topics: bool = True
     """A key keeps its order even if its messages go to different topics."""
+    read_only_ping: bool = False
+    """`ping` changes nothing."""
+    browses_dead_letters: bool = False
+    """Listing dead letters changes nothing, and reads only as many as were asked for."""
+    connects_per_queue: bool = False
+    """Listing dead letters connects to each queue, which is too slow for a monitor."""
+    retention_is_ttl: bool = False
+    """`Rewindable.kept_for` is a time to live: handled messages are deleted, duplicates are not."""
+    external_routes: bool = False
+    """It can be the broker of a route that Debezium publishes."""
 
 
 class Publisher(Protocol):

@@ -173,7 +173,7 @@ async def broker_retention(
         return None
     keeps = f"it keeps messages for {span(redeliverable)} and can deliver them again"
     fix = f'set inbox = "{span(redeliverable)}" under [retention]'
-    if broker.name == "servicebus":  # it deletes handled messages, but not their duplicates
+    if broker.features.retention_is_ttl:
         keeps = f"a message can wait there for its time to live of {span(redeliverable)}"
         fix += ", or lower the time to live"
     return Finding(
@@ -235,7 +235,7 @@ async def old_letters(broker: Broker, retention: Retention) -> AsyncIterator[Fin
     if not isinstance(broker, Keeper):
         return
     now = datetime.now(UTC)
-    max_letters = _MAX_SCANNED if broker.name == "amqp" else math.inf
+    max_letters = math.inf if broker.features.browses_dead_letters else _MAX_SCANNED
     for group in sorted(
         {queue.group for queue in await broker.queues() if 0 < queue.dead <= max_letters}
     ):
@@ -357,13 +357,13 @@ def replication(status: ReplicationStatus | None) -> Finding | None:
 def external_broker(settings: Settings, brokers: Mapping[str, Broker]) -> Finding | None:
     """Report an external route whose configured broker is not Kafka."""
     for route in Routes(settings.routes).external:
-        driver = brokers[route.broker].name
+        broker = brokers[route.broker]
         implicit = route.broker == DEFAULT_BROKER and settings.broker_is_implicit
-        if driver not in {"kafka", "memory"} and not implicit:
+        if not broker.features.external_routes and not implicit:
             return Finding(
                 about=f"route {route.name}",
                 problem=f"it is external, so Debezium publishes it to Kafka, but its broker is "
-                f"{driver}",
+                f"{broker.name}",
                 fix="give it the broker that Kafka Connect writes to, or remove `external`",
             )
     return None

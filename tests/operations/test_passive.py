@@ -5,6 +5,7 @@ import json
 import subprocess
 import sys
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import timedelta
 from uuid import uuid4
 
@@ -120,6 +121,7 @@ async def fail(*_, **__):
 
 class UnknownBroker(MemoryBroker):
     name = "unknown"
+    features = replace(MemoryBroker().features, read_only_ping=False, browses_dead_letters=False)
 
 
 async def test_an_unknown_driver_is_only_asked_for_its_queues(tmp_path, monkeypatch):

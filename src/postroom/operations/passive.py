@@ -1,34 +1,25 @@
 """What each broker driver can tell without changing anything."""
 
 from postroom.broker import Broker, Keeper, PassivePing
+from postroom.doctor import file_of
 from postroom.operations.notices import Notice, broker_title, counted
-
-_BROWSABLE = frozenset({"sqlite", "memory", "nats", "redis", "servicebus"})
-"""Drivers that read a dead letter without taking it; RabbitMQ would republish the whole queue."""
-_READ_ONLY_PING = frozenset({"memory", "kafka", "redis", "servicebus"})
-"""Drivers whose `ping` stores nothing. Redis discards its probe before the server runs it."""
 
 
 def can_browse(broker: Broker | Keeper) -> bool:
     """Return whether `dead_letters` is known to change nothing."""
-    return getattr(broker, "name", None) in _BROWSABLE
-
-
-def has_read_only_ping(broker: Broker) -> bool:
-    """Return whether the driver's own `ping` is known to change nothing."""
-    return broker.name in _READ_ONLY_PING
+    return isinstance(broker, Broker) and broker.features.browses_dead_letters
 
 
 def can_ping(broker: Broker) -> bool:
-    """Return whether `ping_passively` tests this broker."""
-    return isinstance(broker, PassivePing) or has_read_only_ping(broker)
+    """Return whether a passive `ping` tests this broker."""
+    return isinstance(broker, PassivePing) or broker.features.read_only_ping
 
 
-async def ping_passively(broker: Broker) -> None:
-    """Ping the broker, unless that may write. Raises BrokerUnavailable."""
-    if isinstance(broker, PassivePing):
+async def ping(broker: Broker, *, probe: bool, passive: bool) -> None:
+    """Ping the broker as far as allowed; a broker in a file tests itself by writing."""
+    if passive and isinstance(broker, PassivePing):
         await broker.ping_passively()
-    elif has_read_only_ping(broker):
+    elif broker.features.read_only_ping or probe or not (passive or file_of(broker)):
         await broker.ping()
 
 

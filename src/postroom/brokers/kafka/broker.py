@@ -148,6 +148,8 @@ class KafkaBroker:
             reports_unroutable=False,
             max_message_bytes=self._limit,
             ordered_across_topics=False,
+            read_only_ping=True,
+            external_routes=True,
         )
 
     async def open(self) -> None:

@@ -58,6 +58,9 @@ class MemoryBroker:
             dead_letters=True,
             reports_unroutable=False,
             max_message_bytes=self._limit,
+            read_only_ping=True,
+            browses_dead_letters=True,
+            external_routes=True,
         )
 
     async def open(self) -> None:

@@ -159,6 +159,7 @@ class NatsBroker:
             dead_letters=True,
             reports_unroutable=True,
             max_message_bytes=self._limit,
+            browses_dead_letters=True,
         )
 
     async def open(self) -> None:

@@ -153,6 +153,8 @@ class RedisBroker:
             reports_unroutable=not self._publish_options.create,
             max_message_bytes=self._publish_options.limit,
             ordered_across_topics=False,
+            read_only_ping=True,
+            browses_dead_letters=True,
         )
 
     async def open(self) -> None:

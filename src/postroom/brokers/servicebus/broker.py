@@ -158,6 +158,10 @@ class ServiceBusBroker:
             reports_unroutable=False,
             max_message_bytes=self._limit,
             ordered_across_topics=False,
+            read_only_ping=True,
+            browses_dead_letters=True,
+            connects_per_queue=True,
+            retention_is_ttl=True,
         )
 
     async def open(self) -> None:

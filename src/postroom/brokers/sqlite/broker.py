@@ -115,6 +115,7 @@ class EmbeddedBroker:
             dead_letters=True,
             reports_unroutable=False,
             max_message_bytes=self._limit,
+            browses_dead_letters=True,
         )
 
     async def open(self) -> None:

@@ -21,8 +21,8 @@ from postroom.errors import (
     TopologyMissing,
 )
 from postroom.operations.groups import introduce, introduce_topics, is_own_group, published_topic
-from postroom.operations.passive import can_browse, has_read_only_ping
-from postroom.operations.status.model import collect_status, ping
+from postroom.operations.passive import can_browse, ping
+from postroom.operations.status.model import collect_status
 from postroom.outboxes.member import location_of
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX, Settings
@@ -103,7 +103,7 @@ def _skipped(postroom: Postroom, consumers: Sequence[Consumer]) -> Iterator[Find
     if consumers:
         checks.append("whether each consumer's `begin` uses the database of its store")
     for name, broker in postroom.brokers.items():
-        if not has_read_only_ping(broker):
+        if not broker.features.read_only_ping:
             checks.append(f"whether broker {name} accepts messages")
         if isinstance(broker, Keeper) and not can_browse(broker):
             checks.append(f"the age of the dead letters in broker {name}")

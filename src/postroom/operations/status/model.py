@@ -11,12 +11,11 @@ from postroom._internal.clock import span
 from postroom._internal.external import ReplicationStatus
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
-from postroom.broker import Broker, Introduced, Keeper, QueueStatus, TopicsIntroduced
+from postroom.broker import Introduced, Keeper, QueueStatus, TopicsIntroduced
 from postroom.consumer import Consumer
 from postroom.doctor import (
     Advice,
     Finding,
-    file_of,
     missing_queues,
     replication,
     replication_status,
@@ -25,7 +24,7 @@ from postroom.errors import BrokerError, ListingUnavailable, StoreUnavailable, T
 from postroom.message import Entry, State
 from postroom.operations.groups import consumer_of_group, introduce, own_queues
 from postroom.operations.notices import Notice, broker_title, counted, first_line
-from postroom.operations.passive import can_ping, ping_passively
+from postroom.operations.passive import can_ping, ping
 from postroom.operations.selection import known_consumers
 from postroom.store import Query, RelayStatus, Stats, Store, consumer_of, inbox_route
 
@@ -340,14 +339,6 @@ async def _errors(
     found = await store.find(Query(states=(State.WAITING,), route=route), limit=_SAMPLED)
     errors = {first_line(one.error) for one in found if one.error and include(one)}
     return tuple(sorted(errors)[:_MAX_ERRORS])
-
-
-async def ping(broker: Broker, *, probe: bool, passive: bool = False) -> None:
-    """Ping the broker, unless that needs a probe: a broker in a file tests itself by writing."""
-    if passive:
-        await ping_passively(broker)
-    elif probe or file_of(broker) is None:
-        await broker.ping()
 
 
 async def broker_status(

@@ -106,7 +106,11 @@ async def monitored_broker(
         async with asyncio.timeout(_TIMEOUT):
             status = await broker_status(postroom, name, probe=False, passive=passive)
             # Service Bus needs a new link for each queue, which may not fit into the timeout.
-            if isinstance(broker, Keeper) and can_browse(broker) and broker.name != "servicebus":
+            if (
+                isinstance(broker, Keeper)
+                and can_browse(broker)
+                and not broker.features.connects_per_queue
+            ):
                 dead_since = {
                     group: letter.died_at
                     for group in {one.group for one in status.queues or () if one.dead}
