@@ -11,6 +11,7 @@ RETIRED = {
     "browsing": "_internal.browsing",
     "cloudevents": "_internal.cloudevents",
     "connections.dbapi": "connections.sqlite",
+    "doctor": "checks.finding checks.store checks.broker checks.consumer",
     "external": "_internal.external",
     "limits": "message",
     "observers": "_internal.observers",
@@ -33,7 +34,7 @@ RETIRED = {
     "status": "store",
     "whereabouts": "store",
 }
-"""Each retired module of the package, and the one that has its public names now."""
+"""Each retired module of the package, and those that have its public names now."""
 
 
 class _RetiredModules(MetaPathFinder, Loader):
@@ -46,8 +47,9 @@ class _RetiredModules(MetaPathFinder, Loader):
         return ModuleSpec(fullname, self) if package == "postroom" and name in RETIRED else None
 
     def exec_module(self, module: ModuleType) -> None:
-        target = import_module(f"postroom.{RETIRED[module.__name__.partition('.')[2]]}")
-        vars(module).update({name: value for name, value in vars(target).items() if name[0] != "_"})
+        for target in RETIRED[module.__name__.partition(".")[2]].split():
+            names = vars(import_module(f"postroom.{target}"))
+            vars(module).update({name: value for name, value in names.items() if name[0] != "_"})
 
 
 def register() -> None:

@@ -18,18 +18,13 @@ from postroom._internal.observers import Observers, Subscribers, naming
 from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import task_group
 from postroom.broker import Broker, Introduced, TopicsIntroduced
+from postroom.checks.broker import implicit_broker
+from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit, partly_patched
+from postroom.checks.finding import Finding
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox
 from postroom.consumer import Consumer
 from postroom.desk import Desk
-from postroom.doctor import (
-    Finding,
-    at_start,
-    grace_exceeded,
-    implicit_broker,
-    mismatch_after_commit,
-    partly_patched,
-)
 from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.events import Committed, ConsumerPaused, Event, Observer, Stopping, Subscribed, Warned
@@ -324,7 +319,7 @@ class Postroom:
 
     def _report(self, found: Finding | None) -> None:
         if found is not None:
-            warning = Warned(about=found.about, problem=found.problem, cure=found.fix)
+            warning = Warned(about=found.about, problem=found.problem, cure=found.rendered().fix)
             Observers(self.observers).emit(warning)
 
     async def _warn(self, found: AsyncIterator[Finding]) -> None:

@@ -9,10 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from postroom import doctor, events
+from postroom import events
 from postroom.app import Postroom
 from postroom.broker import Rewindable
 from postroom.brokers.memory import MemoryBroker
+from postroom.checks import broker as broker_checks
+from postroom.checks import consumer as consumer_checks
+from postroom.checks import store as store_checks
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Consumer
 from postroom.consumer.options import Begin
@@ -66,8 +69,8 @@ async def test_a_new_name_beside_a_silent_one_is_probably_a_renamed_consumer(
     await keep_alive(store, "shipping")
     clock.advance(60)
 
-    assert await doctor.is_new(store, "invoicing")
-    found = await doctor.predecessors(store, "invoicing")
+    assert await consumer_checks.is_new(store, "invoicing")
+    found = await consumer_checks.predecessors(store, "invoicing")
 
     assert found is not None
     assert found.about == "consumer invoicing"
@@ -78,13 +81,13 @@ async def test_a_new_name_beside_a_silent_one_is_probably_a_renamed_consumer(
 async def test_who_is_known_or_alone_or_beside_the_living_is_no_surprise(
     store: MemoryStore, clock: ManualClock
 ) -> None:
-    assert not await doctor.is_new(store, "billing")
+    assert not await consumer_checks.is_new(store, "billing")
     handle(store, "billing", "1")
-    assert not await doctor.is_new(store, "billing")
+    assert not await consumer_checks.is_new(store, "billing")
     clock.advance(60)
     await keep_alive(store, "billing")
 
-    assert await doctor.predecessors(store, "invoicing") is None
+    assert await consumer_checks.predecessors(store, "invoicing") is None
 
 
 async def test_a_rename_is_found_afterwards_too(store: MemoryStore, clock: ManualClock) -> None:
@@ -99,14 +102,14 @@ async def test_a_rename_is_found_afterwards_too(store: MemoryStore, clock: Manua
     for consumer in ("later", "invoicing", "audit"):
         handle(store, consumer, "3")
 
-    found = list(doctor.successors(await store.inboxes(window=DAY), await store.now()))
+    found = list(consumer_checks.successors(await store.inboxes(window=DAY), await store.now()))
 
     assert [one.about for one in found] == ["consumer invoicing"]
     assert found[0].problem.startswith("it started 5m after billing became inactive")
 
 
 async def test_a_broker_that_remembers_longer_than_the_inbox_is_told_with_the_numbers() -> None:
-    found = await doctor.broker_retention("default", Log(), ["t"], Retention())
+    found = await broker_checks.broker_retention("default", Log(), ["t"], Retention())
 
     assert found is not None
     assert "keeps messages for 60d" in found.problem
@@ -114,13 +117,18 @@ async def test_a_broker_that_remembers_longer_than_the_inbox_is_told_with_the_nu
         found.problem
     )
     assert found.fix == 'set inbox = "60d" under [retention]'
-    assert await doctor.broker_retention("default", Log(), ["t"], Retention(inbox=60 * DAY)) is None
-    assert await doctor.broker_retention("default", MemoryBroker(), ["t"], Retention()) is None
+    assert (
+        await broker_checks.broker_retention("default", Log(), ["t"], Retention(inbox=60 * DAY))
+        is None
+    )
+    assert (
+        await broker_checks.broker_retention("default", MemoryBroker(), ["t"], Retention()) is None
+    )
 
 
 async def test_a_consumer_warns_when_it_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Once each, and it works all the same."""
-    monkeypatch.setattr(doctor, "SETTLED", timedelta(milliseconds=50))
+    monkeypatch.setattr("postroom.checks.consumer.SETTLED", timedelta(milliseconds=50))
     store, stop = MemoryStore(), asyncio.Event()
     handle(store, "billing", "1")
     warned: list[events.Warned] = []
@@ -186,14 +194,14 @@ async def test_a_file_with_a_second_name_is_told(tmp_path: Path) -> None:
     await store.open()
     await store.migrate()
     await store.close()
-    assert doctor.hard_link("store", store) is None
+    assert store_checks.hard_link("store", store) is None
 
     (tmp_path / "other.db").hardlink_to(store.path)
 
-    found = doctor.hard_link("store", store)
+    found = store_checks.hard_link("store", store)
     assert found is not None
     assert "hard link" in found.problem
-    assert doctor.hard_link("store", MemoryStore()) is None
+    assert store_checks.hard_link("store", MemoryStore()) is None
 
 
 @contextmanager
@@ -216,7 +224,7 @@ async def test_the_cure_for_a_full_disk_is_space(tmp_path: Path, begin: Begin, c
     consumer = Consumer("billing", begin=begin, store=SqliteStore(tmp_path / "shop.db"))
     consumer.on("t")(lambda _message, _context: None)
 
-    found = await doctor.database_mismatch(consumer)
+    found = await consumer_checks.database_mismatch(consumer)
 
     assert found is not None
     assert found.fix.startswith(cure)
@@ -250,4 +258,4 @@ async def test_effects_where_the_store_is_are_well(store: MemoryStore) -> None:
     handle(store, "billing", "1")
     consumer = Consumer("billing", begin=store.begin, store=store)
 
-    assert [one async for one in doctor.mismatch_after_commit(consumer, effect)] == []
+    assert [one async for one in consumer_checks.mismatch_after_commit(consumer, effect)] == []

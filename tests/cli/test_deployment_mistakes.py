@@ -11,8 +11,8 @@ import psycopg
 import pytest
 
 from postroom import Consumer, Message, Postroom, Settings, SyncOutbox, events, message
+from postroom.checks.consumer import subscription
 from postroom.connections import sqlite3_transactions
-from postroom.doctor import subscription
 from postroom.drivers import open_broker
 from postroom.errors import StoreError
 from postroom.route import Route, Routes

@@ -8,10 +8,10 @@ import psycopg
 import pytest
 
 from postroom import Backoff, Consumer, Message, Postroom, RetryPolicy, Route, Settings, events, ids
+from postroom.checks.broker import implicit_broker
 from postroom.cli.commands.workers import _check_routes
 from postroom.connections import sqlite3_transactions
 from postroom.consumer import Result
-from postroom.doctor import implicit_broker
 from postroom.errors import SettingsError
 from postroom.operations import Operations, Search, Selection
 from postroom.store import Query

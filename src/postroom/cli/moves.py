@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 from postroom.broker import Broker, Keeper
 from postroom.brokers.partitions import Move
+from postroom.checks.store import file_of
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.output import eprint
-from postroom.doctor import file_of
 from postroom.drivers import store_of
 from postroom.errors import PostroomError
 from postroom.route import Routes

@@ -20,13 +20,13 @@ import typer
 
 from postroom._internal import signals
 from postroom.app import Postroom
+from postroom.checks.store import file_of
 from postroom.cli.confirmation import confirm
 from postroom.cli.event_loop import LoopFactory
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.loader import add_working_directory
 from postroom.cli.outbox_choice import settings_of_one
 from postroom.cli.output import eprint
-from postroom.doctor import file_of
 from postroom.drivers import MEMORY, scheme_of
 from postroom.errors import SchemaMismatch, SettingsError
 from postroom.events import Event, Observer

@@ -3,7 +3,7 @@
 Start with `Operations(postroom)`.
 """
 
-from postroom.doctor import Finding
+from postroom.checks.finding import Finding
 from postroom.operations.api import Operations
 from postroom.operations.changes.change import Change
 from postroom.operations.changes.forecast import ConsumerForecast

@@ -5,9 +5,9 @@ from datetime import timedelta
 from functools import partial
 from typing import TypeVar
 
-from postroom import doctor
 from postroom._internal.arguments import check_arguments
 from postroom.app import Postroom
+from postroom.checks import consumer as consumer_checks
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, StoreUnavailable
 from postroom.message import Entry
@@ -85,7 +85,7 @@ class Operations:
             try:
                 consumer = await self._postroom.prepare(given)
                 if probe and all(given is not one for one in self._probed):
-                    if found := await doctor.database_mismatch(consumer):
+                    if found := await consumer_checks.database_mismatch(consumer):
                         findings.append(found)
                     else:
                         self._probed.append(given)

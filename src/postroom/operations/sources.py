@@ -5,11 +5,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Self, TypeVar
 
-from postroom import doctor
 from postroom._internal.arguments import check_arguments
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.broker import Introduced, Keeper, QueueStatus
+from postroom.checks import store as store_checks
 from postroom.consumer import Consumer
 from postroom.desk import Desk
 from postroom.errors import (
@@ -150,7 +150,7 @@ class Sources:
 
     async def check_migrations(self) -> None:
         """Warn of each database that lacks optional migrations."""
-        findings = await self.each(lambda home: doctor.unmigrated(home.title, home.store))
+        findings = await self.each(lambda home: store_checks.unmigrated(home.title, home.store))
         for finding in filter(None, findings.values()):
             message = f"{finding.about}: {finding.problem}; {finding.fix}"
             self.warnings.append(Notice(code="migrations_pending", message=message))

@@ -11,7 +11,7 @@ from postroom import events
 from postroom._internal.observers import Observers
 from postroom.app import Postroom
 from postroom.broker import Broker
-from postroom.doctor import Finding
+from postroom.checks.finding import Finding
 from postroom.drivers import MEMORY, open_store
 from postroom.errors import StoreError
 from postroom.message import State

@@ -24,8 +24,8 @@ from postroom._internal.signals import stopped_by_signals
 from postroom._internal.tasks import task_group
 from postroom.app import Postroom, in_background, require_unique_names
 from postroom.broker import Broker
+from postroom.checks.broker import implicit_broker
 from postroom.consumer import Consumer
-from postroom.doctor import implicit_broker
 from postroom.drivers import broker_of, store_of
 from postroom.errors import PostroomError, SettingsError, StoreError
 from postroom.events import Event, Observer

@@ -18,11 +18,12 @@ from azure.servicebus._pyamqp.utils import generate_sas_token
 from azure.servicebus.amqp import AmqpAnnotatedMessage
 from azure.servicebus.management import FalseRuleFilter, SqlRuleFilter
 
-from postroom import Consumer, Postroom, Settings, doctor
+from postroom import Consumer, Postroom, Settings
 from postroom.brokers.servicebus import dead_letters, diagnostics
 from postroom.brokers.servicebus.management import Management
 from postroom.brokers.servicebus.names import Source
 from postroom.brokers.servicebus.topology import Mark, rule_for
+from postroom.checks import broker as broker_checks
 from postroom.drivers import open_broker
 from postroom.errors import (
     BrokerUnavailable,
@@ -443,11 +444,13 @@ async def test_limits_are_compared_with_the_settings(bus):
     bus.create("-unlimited")
     broker = await manager(bus)
 
-    size = await doctor.server_size_limit("default", broker, Limits())
-    age = await doctor.broker_retention("default", broker, [bus.topic], Retention())
+    size = await broker_checks.server_size_limit("default", broker, Limits())
+    age = await broker_checks.broker_retention("default", broker, [bus.topic], Retention())
 
     assert "max_payload_bytes = 225280" in size.fix
-    assert not await doctor.server_size_limit("default", broker, Limits(max_payload_bytes=225280))
+    assert not await broker_checks.server_size_limit(
+        "default", broker, Limits(max_payload_bytes=225280)
+    )
     assert "time to live of 60d" in age.problem
     assert await broker.kept_for([f"{bus.topic}-unlimited"]) is None
 

@@ -8,6 +8,7 @@ import typer
 
 from postroom._internal.clock import span
 from postroom._internal.external import Replicating
+from postroom.checks.broker import external_broker
 from postroom.cli.debezium_setup import (
     connector,
     removal_sql,
@@ -19,7 +20,6 @@ from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.filters import parse_duration
 from postroom.cli.output import echo, eprint, print_json
 from postroom.cli.runtime import examples, opened, run
-from postroom.doctor import external_broker
 from postroom.errors import OperationError
 
 app = typer.Typer()

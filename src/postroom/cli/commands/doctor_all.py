@@ -7,11 +7,11 @@ import typer
 
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
+from postroom.checks.finding import Finding
 from postroom.cli.exit_codes import CommandFailed
 from postroom.cli.outboxes import about, on_each, outboxes_by_item
 from postroom.cli.output import echo, print_json, reworded
 from postroom.cli.runtime import fail_if, opened_all
-from postroom.doctor import Finding
 from postroom.operations import CheckReport, Operations
 from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.notices import with_outbox_option

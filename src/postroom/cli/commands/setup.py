@@ -9,6 +9,7 @@ import typer
 
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
+from postroom.checks.store import alembic
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.outboxes import on_each
 from postroom.cli.output import echo, eprint, print_json
@@ -23,7 +24,6 @@ from postroom.cli.runtime import (
     run,
 )
 from postroom.cli.views.template import SECRETS_OMITTED, template
-from postroom.doctor import alembic
 from postroom.drivers import broker_of, store_of
 from postroom.errors import BrokerError, TopologyMissing
 from postroom.operations.status.checks import fix_for

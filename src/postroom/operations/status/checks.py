@@ -1,15 +1,17 @@
-"""Run the checks of `postroom.doctor` on all stores, brokers and named consumers."""
+"""Run the checks of `postroom.checks` on all stores, brokers and named consumers."""
 
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from postroom import doctor
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.broker import Broker, Keeper, TopicsIntroduced
+from postroom.checks import broker as broker_checks
+from postroom.checks import consumer as consumer_checks
+from postroom.checks import store as store_checks
+from postroom.checks.finding import Finding, diagnosed
 from postroom.consumer import Consumer
-from postroom.doctor import Finding
 from postroom.drivers import MEMORY
 from postroom.errors import (
     BrokerUnavailable,
@@ -164,10 +166,10 @@ class _Checker:
             named = [one.name for one in available if location_of(one.store) == location]
             await self._collect(name, self._store_findings(name, store, named))
         for consumer in available if self._probe else ():
-            mismatch = await doctor.database_mismatch(consumer)
-            self._add(mismatch or await doctor.missing_commit(consumer))
+            mismatch = await consumer_checks.database_mismatch(consumer)
+            self._add(mismatch or await consumer_checks.missing_commit(consumer))
         self._add(postroom.implicit_broker())
-        self._add(doctor.external_broker(postroom.settings, postroom.brokers))
+        self._add(broker_checks.external_broker(postroom.settings, postroom.brokers))
         for name, broker in postroom.brokers.items():
             suffix = "" if name == DEFAULT_BROKER else f"S__{name.upper()}"
             own = [one for one in prepared if one.broker == name]
@@ -197,10 +199,10 @@ class _Checker:
         ]
 
     def _add(self, finding: Finding | None) -> None:
-        if isinstance(finding, doctor.Advice):
+        if finding and finding.severity == "warning":
             self._warnings.append(finding)
         elif finding is not None:
-            self._findings.append(finding)
+            self._findings.append(finding.rendered())
 
     async def _collect(
         self, name: str, findings: AsyncIterator[Finding | None], *, variable: str = ""
@@ -217,47 +219,49 @@ class _Checker:
     async def _store_findings(
         self, name: str, store: Store, consumers: Sequence[str]
     ) -> AsyncIterator[Finding | None]:
-        yield doctor.hard_link("store", store)
-        yield doctor.low_disk("store", store)
-        async for one in doctor.diagnosed("store", store):
+        yield store_checks.hard_link("store", store)
+        yield store_checks.low_disk("store", store)
+        async for one in diagnosed("store", store):
             yield one
         if store is self._postroom.store:
-            yield doctor.replication(await doctor.replication_status(store, self._postroom.routes))
-        if found := await doctor.unmigrated(name, store):
+            yield store_checks.replication(
+                await store_checks.replication_status(store, self._postroom.routes)
+            )
+        if found := await store_checks.unmigrated(name, store):
             self._warnings.append(found)
-        if found := await doctor.alembic(name, store):
+        if found := await store_checks.alembic(name, store):
             self._notes.append(found)
-        now, inboxes = await store.now(), await store.inboxes(window=doctor.SETTLED)
+        now, inboxes = await store.now(), await store.inboxes(window=consumer_checks.SETTLED)
         introduce(self._postroom, (each.consumer for each in inboxes))
         for one in (
-            *doctor.successors(inboxes, now),
-            *doctor.possible_renames(inboxes, consumers, now),
+            *consumer_checks.successors(inboxes, now),
+            *consumer_checks.possible_renames(inboxes, consumers, now),
         ):
             yield one
-        yield await doctor.old_dead(store, self._postroom.settings.retention)
-        yield await doctor.unpruned(store, self._postroom.settings.retention)
+        yield await store_checks.old_dead(store, self._postroom.settings.retention)
+        yield await store_checks.unpruned(store, self._postroom.settings.retention)
 
     async def _broker_findings(
         self, name: str, broker: Broker, consumers: Sequence[Consumer]
     ) -> AsyncIterator[Finding | None]:
         settings, about = self._postroom.settings, f"broker {name}"
-        yield doctor.hard_link(about, broker)
-        yield doctor.low_disk(about, broker)
-        yield doctor.size_limit(name, broker, settings.limits)
+        yield store_checks.hard_link(about, broker)
+        yield store_checks.low_disk(about, broker)
+        yield broker_checks.size_limit(name, broker, settings.limits)
         await ping(broker, probe=self._probe, passive=self._passive)
         introduce_topics(broker, consumers)
         if isinstance(broker, TopicsIntroduced):
             broker.know_topics(await self._published_topics(name), group=None)
-        yield await doctor.server_size_limit(name, broker, settings.limits)
+        yield await broker_checks.server_size_limit(name, broker, settings.limits)
         topics = {topic for consumer in consumers for topic in consumer.topics}
-        yield await doctor.broker_retention(name, broker, topics, settings.retention)
-        yield await doctor.compacted(name, broker, topics)
+        yield await broker_checks.broker_retention(name, broker, topics, settings.retention)
+        yield await broker_checks.compacted(name, broker, topics)
         note, readable = None, not self._passive or can_browse(broker)
         for check in (
-            doctor.idle_queues(broker, [consumer.group for consumer in consumers]),
-            *(doctor.subscription(consumer, broker) for consumer in consumers),
-            doctor.diagnosed(about, broker),
-            *([doctor.old_letters(broker, settings.retention)] if readable else ()),
+            broker_checks.idle_queues(broker, [consumer.group for consumer in consumers]),
+            *(consumer_checks.subscription(consumer, broker) for consumer in consumers),
+            diagnosed(about, broker),
+            *([broker_checks.old_letters(broker, settings.retention)] if readable else ()),
         ):
             try:
                 async for one in check:
@@ -265,7 +269,7 @@ class _Checker:
                     if group == one.about or is_own_group(self._postroom, group):
                         yield one
             except ListingUnavailable as error:
-                note = doctor.unlisted(name, error)
+                note = broker_checks.unlisted(name, error)
         if note is not None:
             self._notes.append(note)
 

@@ -12,14 +12,10 @@ from postroom._internal.external import ReplicationStatus
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.broker import Introduced, Keeper, QueueStatus, TopicsIntroduced
+from postroom.checks.broker import missing_queues
+from postroom.checks.finding import Finding
+from postroom.checks.store import replication, replication_status
 from postroom.consumer import Consumer
-from postroom.doctor import (
-    Advice,
-    Finding,
-    missing_queues,
-    replication,
-    replication_status,
-)
 from postroom.errors import BrokerError, ListingUnavailable, StoreUnavailable, TopologyMissing
 from postroom.message import Entry, State
 from postroom.operations.groups import consumer_of_group, introduce, own_queues
@@ -226,7 +222,7 @@ async def build_status(
         consumer_databases=consumer_databases,
         replication=connector,
     )
-    if (stopped := replication(connector)) and not isinstance(stopped, Advice):
+    if (stopped := replication(connector)) and stopped.severity == "problem":
         findings = [*findings, stopped]
     limits = postroom.settings.health
     unsent_age = limits.max_age if max_age is None else max_age
@@ -380,7 +376,7 @@ def _replication_notices(postroom: Postroom, status: ReplicationStatus | None) -
     if status.lag_bytes is not None:
         text += f"; the connector is {status.lag_bytes:,} bytes of write-ahead log behind"
     yield Notice(code="external_routes", message=text, level="note")
-    if isinstance(found := replication(status), Advice):
+    if (found := replication(status)) and found.severity == "warning":
         yield Notice(code="replication_lag", message=_sentence(found))
 
 
@@ -415,7 +411,7 @@ def broker_warnings(postroom: Postroom, brokers: Sequence[BrokerStatus]) -> Iter
 
 
 def _sentence(finding: Finding) -> str:
-    return f"{finding.about}: {finding.problem} ({finding.fix})"
+    return finding.sentence()
 
 
 def _route_problems(route: RouteStatus, now: datetime, max_age: timedelta) -> Iterator[str]:

@@ -8,8 +8,10 @@ from datetime import timedelta
 from functools import partial
 from typing import TypeVar
 
-from postroom import doctor
 from postroom.broker import QueueStatus
+from postroom.checks import broker as broker_checks
+from postroom.checks import consumer as consumer_checks
+from postroom.checks.finding import Finding
 from postroom.consumer import Consumer
 from postroom.operations.groups import introduce, tenant_of_group, tenant_of_queue
 from postroom.operations.members import (
@@ -92,7 +94,7 @@ class _Inbox:
     """A consumer whose database is none of the outboxes."""
 
     status: ConsumerStatus
-    findings: Sequence[doctor.Finding]
+    findings: Sequence[Finding]
 
 
 class Overviews:
@@ -219,7 +221,7 @@ class Overviews:
 
     async def _status_of(self, name: str, member: Member) -> Status:
         stats, own = await self._stats(member.store), self._own[member]
-        findings: list[doctor.Finding] = []
+        findings: list[Finding] = []
         for one in () if self._monitoring else belonging_to(self._outboxes, name, self._consumers):
             findings += await self._probe(member, one)
         status = await build_status(
@@ -247,7 +249,7 @@ class Overviews:
     async def _stats(self, store: Store) -> Stats:
         return await (quick_stats(store) if self._monitoring else store.stats())
 
-    async def _probe(self, member: Member, given: AnyConsumer) -> Sequence[doctor.Finding]:
+    async def _probe(self, member: Member, given: AnyConsumer) -> Sequence[Finding]:
         """Test, until it succeeds once, that the consumer's `begin` uses its store's database."""
         if (member, given.name) in self._probed:
             return ()
@@ -255,8 +257,8 @@ class Overviews:
             (consumer,) = for_outbox(member, [given])
         except Exception as error:  # noqa: BLE001 - `begin_for` is the application's code
             problem, about = f"begin_for failed: {reason_of(error)}", f"consumer {given.name}"
-            return [doctor.Finding(about=about, problem=problem, fix="let it know this tenant")]
-        if found := await doctor.database_mismatch(await member.prepare(consumer)):
+            return [Finding(about=about, problem=problem, fix="let it know this tenant")]
+        if found := await consumer_checks.database_mismatch(await member.prepare(consumer)):
             return [found]
         self._probed.add((member, given.name))
         return ()
@@ -315,7 +317,9 @@ class Overviews:
 
     def _implicit_broker(self, members: Mapping[str, Member]) -> Sequence[Notice]:
         settings, broker = self._outboxes.settings, self._outboxes.brokers[DEFAULT_BROKER]
-        found = (doctor.implicit_broker(settings, one.store, broker) for one in members.values())
+        found = (
+            broker_checks.implicit_broker(settings, one.store, broker) for one in members.values()
+        )
         return default_broker_warning(next(filter(None, found), None))
 
 

@@ -1,0 +1,195 @@
+"""Checks of a broker: its limits, its retention and its queues."""
+
+import math
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping
+from datetime import UTC, datetime
+
+from postroom._internal.clock import span
+from postroom.broker import (
+    Broker,
+    Builder,
+    Compacting,
+    Keeper,
+    QueueStatus,
+    Rewindable,
+    SizeLimited,
+)
+from postroom.checks.finding import CONSUMER_PATH, Finding
+from postroom.checks.store import file_of
+from postroom.errors import (
+    BrokerUnavailable,
+    ListingUnavailable,
+)
+from postroom.message import Limits, made_at
+from postroom.route import DEFAULT_BROKER, Routes
+from postroom.settings import Retention, Settings
+from postroom.store import Store
+
+_MAX_SCANNED = 1000
+"""RabbitMQ has to read all dead letters of a group to find the oldest."""
+_HEADER_OVERHEAD = 4096
+"""Bytes for a message's id, type and key, Postroom's own headers, and the broker's encoding."""
+
+
+async def broker_retention(
+    name: str, broker: Broker, topics: Collection[str], retention: Retention
+) -> Finding | None:
+    """Compare how long handled ids are kept with how long the broker can deliver them again."""
+    if not isinstance(broker, Rewindable) or not topics:
+        return None
+    redeliverable = await broker.kept_for(sorted(topics))
+    if redeliverable is None or redeliverable <= retention.inbox:
+        return None
+    keeps = f"it keeps messages for {span(redeliverable)} and can deliver them again"
+    fix = f'set inbox = "{span(redeliverable)}" under [retention]'
+    if broker.features.retention_is_ttl:
+        keeps = f"a message can wait there for its time to live of {span(redeliverable)}"
+        fix += ", or lower the time to live"
+    return Finding(
+        about=f"broker {name}",
+        problem=f"{keeps}, but ids of handled messages are kept for {span(retention.inbox)} (and "
+        f"sent messages in the outbox for {span(retention.sent)}): an older duplicate takes effect "
+        "a second time",
+        fix=fix,
+    )
+
+
+async def compacted(name: str, broker: Broker, topics: Collection[str]) -> Finding | None:
+    """Report compacted topics, which can drop messages before they are read."""
+    if not isinstance(broker, Compacting) or not topics:
+        return None
+    if not (found := await broker.compacted(sorted(topics))):
+        return None
+    return Finding(
+        about=f"broker {name}",
+        problem=f"it compacts {', '.join(found)}: it keeps only the newest message of each key, "
+        "and a consumer that was down misses the others",
+        fix="set cleanup.policy=delete there; ignore this if only a key's newest message matters",
+    )
+
+
+async def idle_queues(broker: Broker, consumers: Collection[str]) -> AsyncIterator[Finding]:
+    """Yield groups with a backlog but no live consumer, and consumers that have no queue."""
+    if not isinstance(broker, Keeper):
+        return
+    queues = await broker.queues()
+    for queue in queues:
+        if queue.group and queue.ready and queue.consumers == 0:
+            yield Finding(
+                about=f"group {queue.group}",
+                problem=f"{queue.ready} message{'s' if queue.ready > 1 else ''} and no consumer is "
+                "alive",
+                fix="run it",
+                command=("consume", CONSUMER_PATH),
+            )
+    for one in missing_queues(broker, queues, consumers):
+        yield one
+
+
+def missing_queues(
+    broker: Broker, queues: Collection[QueueStatus], consumers: Collection[str]
+) -> Iterator[Finding]:
+    """Yield the consumers that have no queue in a broker where it must be created beforehand."""
+    if not isinstance(broker, Builder):
+        return
+    for group in sorted({*consumers} - {queue.group for queue in queues}):
+        yield Finding(
+            about=f"group {group}",
+            problem="it has no queue in the broker, so it receives no messages",
+            fix="create it",
+            command=("topology", CONSUMER_PATH, "--apply"),
+        )
+
+
+async def old_letters(broker: Broker, retention: Retention) -> AsyncIterator[Finding]:
+    """Yield the groups whose oldest dead letter is older than the inbox retention."""
+    if not isinstance(broker, Keeper):
+        return
+    now = datetime.now(UTC)
+    max_letters = math.inf if broker.features.browses_dead_letters else _MAX_SCANNED
+    for group in sorted(
+        {queue.group for queue in await broker.queues() if 0 < queue.dead <= max_letters}
+    ):
+        try:
+            oldest = await broker.dead_letters(group, limit=1)
+        except BrokerUnavailable:
+            continue  # a monitoring user may not read them; their count is reported anyway
+        for one in oldest:
+            age = now - (made_at(one.message.id) or one.died_at)
+            if age > retention.inbox:
+                yield Finding(
+                    about=f"group {group}",
+                    problem=f"its oldest dead letter is {span(age)} old, and ids of handled "
+                    f"messages are kept for {span(retention.inbox)}: a duplicate may have taken "
+                    "effect",
+                    fix="inspect it before a replay",
+                    command=("dead", "list", "--from", group),
+                )
+
+
+def implicit_broker(settings: Settings, store: Store, broker: Broker) -> Finding | None:
+    """Report a database server that is paired with the default local broker file."""
+    used = any(one.broker == DEFAULT_BROKER and one.uses_broker for one in Routes(settings.routes))
+    if not (used and settings.broker_is_implicit) or store.name in {"sqlite", "memory"}:
+        return None
+    return Finding(
+        about="broker",
+        problem=f"no broker is configured, so messages go to the local file {file_of(broker)}, "
+        "which other machines cannot read",
+        fix="set POSTROOM_BROKER or `broker` in postroom.toml; to keep the file, set it to "
+        f"{settings.broker}",
+    )
+
+
+def external_broker(settings: Settings, brokers: Mapping[str, Broker]) -> Finding | None:
+    """Report an external route whose configured broker is not Kafka."""
+    for route in Routes(settings.routes).external:
+        broker = brokers[route.broker]
+        implicit = route.broker == DEFAULT_BROKER and settings.broker_is_implicit
+        if not broker.features.external_routes and not implicit:
+            return Finding(
+                about=f"route {route.name}",
+                problem=f"it is external, so Debezium publishes it to Kafka, but its broker is "
+                f"{broker.name}",
+                fix="give it the broker that Kafka Connect writes to, or remove `external`",
+            )
+    return None
+
+
+def size_limit(name: str, broker: Broker, limits: Limits) -> Finding | None:
+    """Report a payload limit that was raised above what the broker accepts."""
+    accepted = broker.features.max_message_bytes
+    if accepted is None or limits.max_payload_bytes <= max(accepted, Limits().max_payload_bytes):
+        return None
+    return Finding(
+        about=f"broker {name}",
+        problem=f"it accepts payloads up to {accepted} bytes, but limits.max_payload_bytes is "
+        f"{limits.max_payload_bytes}: a larger message is committed and then dead",
+        fix="raise max_message_bytes in the broker's URL, or lower limits.max_payload_bytes",
+    )
+
+
+async def server_size_limit(name: str, broker: Broker, limits: Limits) -> Finding | None:
+    """Report a payload limit that, with the headers, exceeds the limit of the broker's server."""
+    if not isinstance(broker, SizeLimited) or (accepted := await broker.message_limit()) is None:
+        return None
+    room = accepted - min(limits.max_headers_bytes, accepted // 4) - _HEADER_OVERHEAD
+    if limits.max_payload_bytes <= room:
+        return None
+    return Finding(
+        about=f"broker {name}",
+        problem=f"it accepts messages up to {accepted} bytes with their headers, but "
+        f"limits.max_payload_bytes is {limits.max_payload_bytes}: a larger message is committed "
+        "and then dead",
+        fix=f"set max_payload_bytes = {room} under [limits], so that `put` refuses it",
+    )
+
+
+def unlisted(name: str, error: ListingUnavailable) -> Finding:
+    """Return the note that this client may not list the queues, which most checks need."""
+    return Finding(
+        about=f"broker {name}",
+        problem=f"its queues and their settings were not checked: {error.reason}",
+        fix="relays and consumers do not need this access; run the check again with it",
+        severity="note",
+    )

@@ -1,0 +1,223 @@
+"""Checks of a consumer: its name, its subscription and its transactions."""
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator, Collection, Iterator, Sequence
+from contextlib import closing, suppress
+from datetime import datetime, timedelta
+
+from postroom._internal.clock import span
+from postroom.broker import (
+    Broker,
+)
+from postroom.checks.broker import broker_retention, compacted
+from postroom.checks.finding import Finding, from_driver
+from postroom.checks.store import old_dead
+from postroom.connections.outages import disk_full, outage
+from postroom.consumer import Consumer
+from postroom.consumer.checks import (
+    MISMATCH,
+    MISMATCH_FIX,
+    has_recent_activity,
+    split_keys,
+    split_keys_in_outbox,
+    uses_other_database,
+)
+from postroom.consumer.commit_check import CommitCheck
+from postroom.consumer.executor import executor_for
+from postroom.consumer.failures import reason_without_sql
+from postroom.diagnostics import SubscriptionChecker
+from postroom.errors import (
+    NoTransaction,
+    PostroomError,
+    StoreError,
+    StoreUnavailable,
+)
+from postroom.settings import Retention
+from postroom.store import InboxStatus, Store, inbox_route
+
+SETTLED = timedelta(seconds=30)
+"""The time in which a process's consumers start and the ones that it replaces exit."""
+_RENAME_WINDOW = timedelta(hours=1)
+"""A consumer that starts within this time after another went idle may be the same one, renamed."""
+_NEW_FOR = timedelta(days=7)
+"""How long after its first message a consumer counts as new."""
+_FIX_OUTAGE = "start the database of its `begin`, or correct the URL there"
+_FIX_DISK = "free space on the disk of the database of its `begin`"
+
+
+async def is_new(store: Store, consumer: str) -> bool:
+    """Return whether this consumer has no inbox rows while other consumers do."""
+    known = {one.consumer for one in await store.inboxes(window=SETTLED)}
+    return bool(known) and consumer not in known
+
+
+async def predecessors(store: Store, consumer: str) -> Finding | None:
+    """Report inactive consumers that a new consumer may have been renamed from."""
+    now = await store.now()
+    found = await store.inboxes(window=SETTLED)
+    inactive = [
+        f"{one.consumer} (since {span(now - one.last_at)})"
+        for one in found
+        if one.consumer != consumer and not one.alive and now - one.last_at >= SETTLED
+    ]
+    return _new_name(consumer, inactive) if inactive else None
+
+
+def successors(inboxes: Sequence[InboxStatus], now: datetime) -> Iterator[Finding]:
+    """Yield the consumers that started when another stopped, and have been active since.
+
+    A consumer that was active only briefly, as in development, does not count as a predecessor.
+    """
+    for old in inboxes:
+        if old.alive or min(now - old.last_at, old.last_at - old.first_at) < _RENAME_WINDOW:
+            continue
+        for new in inboxes:
+            gap = new.first_at - old.last_at
+            if timedelta(0) <= gap < _RENAME_WINDOW <= new.last_at - old.last_at:
+                yield Finding(
+                    about=f"consumer {new.consumer}",
+                    problem=f"it started {span(gap)} after {old.consumer} became inactive; if it "
+                    f"was renamed, messages that {old.consumer} handled take effect again when "
+                    "they are redelivered",
+                    fix=f"name it {old.consumer} again; if it is a different consumer, delete the "
+                    "old ids with `postroom prune --inbox-older-than`",
+                )
+
+
+def possible_renames(
+    inboxes: Sequence[InboxStatus], named: Collection[str], now: datetime
+) -> Iterator[Finding]:
+    """Yield a warning for each new consumer whose inbox begins after another's has ended.
+
+    Unlike `successors`, it needs no history, so it can warn before a renamed consumer first runs.
+    `named` are the consumers that the application is known to have in this database.
+    """
+    reported = {finding.about for finding in successors(inboxes, now)}
+    started = dict.fromkeys(named, now) | {inbox.consumer: inbox.first_at for inbox in inboxes}
+    current = {*named, *(inbox.consumer for inbox in inboxes if inbox.alive)}
+    for name, first_at in started.items():
+        if f"consumer {name}" in reported or now - first_at > _NEW_FOR:
+            continue
+        inactive = [
+            old.consumer
+            for old in inboxes
+            if old.consumer not in {name, *current}
+            and old.last_at <= first_at
+            and (name in current or now - old.last_at >= SETTLED)
+        ]
+        if inactive:
+            yield _new_name(name, inactive)
+
+
+def _new_name(consumer: str, inactive: Sequence[str]) -> Finding:
+    return Finding(
+        severity="warning",
+        about=f"consumer {consumer}",
+        problem=f"its name is new, and these consumers are inactive: {', '.join(inactive)}; if it "
+        "was renamed, redelivered messages take effect a second time",
+        fix="restore the old name; if it is a different consumer, ignore this",
+    )
+
+
+def partly_patched() -> Finding | None:
+    """Report gevent's queues between native threads, where a waiting thread may never wake."""
+    monkey = sys.modules.get("gevent.monkey")
+    if not monkey or not monkey.is_module_patched("queue") or monkey.is_module_patched("threading"):
+        return None
+    return Finding(
+        about="gevent",
+        problem="it has patched queues but not threads, so Postroom's worker threads may hang",
+        fix="do not monkey-patch this process, or use patch_all(thread=False, queue=False)",
+    )
+
+
+def grace_exceeded(consumer: str, grace: timedelta) -> Finding:
+    """Return the warning for a consumer that is cancelled at shutdown."""
+    return Finding(
+        about=f"consumer {consumer}",
+        problem=f"still running after the grace period of {span(grace)}; its handlers are rolled "
+        "back and their messages will be delivered again",
+        fix="raise `grace` if handlers need longer",
+    )
+
+
+async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Finding]:
+    """Yield why the consumer may miss messages or receive them out of order."""
+    found = list(split_keys(consumer, broker))
+    with suppress(StoreError):  # the checks of the store report it
+        if not found and (split := await split_keys_in_outbox(consumer, broker)):
+            found.append(split)
+    if isinstance(broker, SubscriptionChecker) and consumer.topics:
+        found += await broker.check_subscription(consumer.group, consumer.topics, repair=False)
+    for one in found:
+        yield from_driver(f"consumer {consumer.name}", one)
+
+
+async def database_mismatch(consumer: Consumer) -> Finding | None:
+    """Report a consumer whose transactions are not in the database of its store."""
+    about = f"consumer {consumer.name}"
+    if not any(True for _ in consumer.handlers):
+        # Without a handler, it is unknown whether the transactions are sync or async.
+        return None
+    try:
+        if not await uses_other_database(consumer):
+            return None
+    except StoreUnavailable as error:
+        fix = _FIX_DISK if disk_full(error) else _FIX_OUTAGE
+        return Finding(about=about, problem=error.reason, fix=fix)
+    except PostroomError as error:
+        not_begun = isinstance(error.__cause__, NoTransaction)
+        fix = "correct the consumer's `begin`" if not_begun else MISMATCH_FIX
+        return Finding(about=about, problem=error.reason, fix=fix)
+    return Finding(about=about, problem=MISMATCH, fix=MISMATCH_FIX)
+
+
+async def missing_commit(consumer: Consumer) -> Finding | None:
+    """Report a consumer whose `begin` does not commit or roll back; it writes one test row."""
+    if not any(True for _ in consumer.handlers):
+        return None
+    about = f"consumer {consumer.name}"
+    with closing(executor_for(consumer)) as executor:
+        try:
+            problem = await CommitCheck(consumer, executor).problem(wait_for_store=True)
+        except Exception as error:  # noqa: BLE001 - any error of the user's `begin`
+            fix = _FIX_OUTAGE if outage(error) else "check the grants of the role of `begin`"
+            return Finding(about=about, problem=outage(error) or reason_without_sql(error), fix=fix)
+    if problem is None:
+        return None
+    return Finding(about=about, problem=problem.problem, fix=problem.fix)
+
+
+async def mismatch_after_commit(
+    consumer: Consumer, effect: asyncio.Event
+) -> AsyncIterator[Finding]:
+    """After the consumer's first commit, check that its store sees the inbox row."""
+    store = consumer.store
+    await effect.wait()
+    if isinstance(store, Store) and not await has_recent_activity(
+        store, consumer.name, within=SETTLED
+    ):
+        yield Finding(about=f"consumer {consumer.name}", problem=MISMATCH, fix=MISMATCH_FIX)
+
+
+async def at_start(
+    consumer: Consumer, broker: Broker | None, retention: Retention
+) -> AsyncIterator[Finding]:
+    """Yield the findings about a consumer that has just started.
+
+    The check for a renamed consumer runs only after `SETTLED` has elapsed.
+    """
+    store = consumer.store
+    new = isinstance(store, Store) and await is_new(store, consumer.name)
+    route, name = inbox_route(consumer.name), consumer.broker or ""
+    if isinstance(store, Store) and (old := await old_dead(store, retention, route)):
+        yield old
+    if broker and (short := await broker_retention(name, broker, consumer.topics, retention)):
+        yield short
+    if broker and (compaction := await compacted(name, broker, consumer.topics)):
+        yield compaction
+    if new and isinstance(store, Store):
+        await asyncio.sleep(SETTLED.total_seconds())
+        if (found := await predecessors(store, consumer.name)) is not None:
+            yield found

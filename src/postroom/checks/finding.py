@@ -1,0 +1,54 @@
+"""`Finding`: the result of every check and health rule."""
+
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, replace
+from typing import Literal, Self
+
+from postroom.broker import (
+    Broker,
+)
+from postroom.diagnostics import Diagnosable, Problem
+from postroom.store import Store
+
+Severity = Literal["problem", "warning", "note"]
+CONSUMER_PATH = "MODULE:CONSUMER"
+"""Stands for the import path of a consumer in a suggested command."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """A detected problem and its fix."""
+
+    about: str
+    """What was checked, such as `store` or `consumer billing`."""
+    problem: str
+    fix: str = ""
+    severity: Severity = "problem"
+    """Only a `problem` fails a check."""
+    command: tuple[str, ...] = ()
+    """The arguments of a suggested command; in a `CheckReport` it is part of `fix` instead."""
+
+    def rendered(self, outbox: str | None = None) -> Self:
+        """Return it with the command as text in `fix`, for this outbox."""
+        if not self.command:
+            return self
+        words = ["postroom", *(("--outbox", outbox) if outbox else ()), *self.command]
+        return replace(self, fix=": ".join(filter(None, (self.fix, " ".join(words)))), command=())
+
+    def sentence(self, outbox: str | None = None) -> str:
+        """Return it as one line."""
+        text = f"{self.about}: {self.problem}" if self.about else self.problem
+        return f"{text} ({fix})" if (fix := self.rendered(outbox).fix) else text
+
+
+async def diagnosed(about: str, driver: Store | Broker) -> AsyncIterator[Finding]:
+    """Yield the problems that a driver finds on its own server."""
+    if isinstance(driver, Diagnosable):
+        for one in await driver.diagnose():
+            yield from_driver(about, one)
+
+
+def from_driver(about: str, problem: Problem) -> Finding:
+    """Return a driver's problem as a finding."""
+    severity: Severity = "warning" if problem.advisory else "problem"
+    return Finding(about=about, problem=problem.problem, fix=problem.fix, severity=severity)

@@ -1,0 +1,148 @@
+"""Checks of a database, and of the file of a store or broker."""
+
+import shutil
+from pathlib import Path
+
+from postroom._internal.clock import span
+from postroom._internal.external import Replicating, ReplicationStatus, is_external
+from postroom.broker import (
+    Broker,
+)
+from postroom.checks.finding import Finding
+from postroom.message import State
+from postroom.route import Routes
+from postroom.settings import Retention
+from postroom.store import Query, Store, Upgradable
+from postroom.stores.ddl import LATEST
+from postroom.stores.sql.migrations import ALEMBIC_GUIDE
+from postroom.stores.sql.store import SqlStore
+
+_MIN_FREE_BYTES = 16 * 2**20
+"""The minimum free disk space: four times the size of a SQLite WAL at a checkpoint."""
+_MAX_LAG_BYTES = 2**30
+"""The size of unconfirmed write-ahead log from which a replication slot is reported."""
+
+
+async def old_dead(store: Store, retention: Retention, route: str | None = None) -> Finding | None:
+    """Report a dead message in the database that is older than the inbox retention."""
+    for entry in await store.find(Query(states=(State.DEAD,), route=route), limit=1):
+        age = await store.now() - (entry.created_at or await store.now())
+        if age > retention.inbox:
+            return Finding(
+                about=f"route {entry.route}",
+                problem=f"its oldest dead message is {span(age)} old, and ids of handled "
+                f"messages are kept for {span(retention.inbox)}: a duplicate may have taken effect",
+                fix="inspect it before a replay",
+                command=("dead", "list", "--route", entry.route),
+            )
+    return None
+
+
+async def unpruned(store: Store, retention: Retention) -> Finding | None:
+    """Report sent messages that are older than twice their retention period."""
+    for entry in await store.find(Query(states=(State.SENT,)), limit=1):
+        age = await store.now() - (entry.settled_at or await store.now())
+        if age > 2 * retention.sent:
+            cause = "pruning is not running"
+            if is_external(entry):
+                cause += ", or the connector has not confirmed the message"
+            return Finding(
+                about="retention.sent",
+                problem=f"the oldest sent message is {span(age)} old, but the retention is "
+                f"{span(retention.sent)}: {cause}, and the table grows",
+                fix="run `postroom prune` once a day, or set automatic = true under [retention]",
+            )
+    return None
+
+
+async def unmigrated(about: str, store: Store) -> Finding | None:
+    """Report optional migrations that were not applied."""
+    if not isinstance(store, Upgradable) or not (pending := await store.pending_migrations()):
+        return None
+    revision = f"add an Alembic revision that calls upgrade_tables(version={LATEST})"
+    return Finding(
+        about=about,
+        problem=f"it lacks migrations ({', '.join(pending)}), so failed attempts may not be "
+        "recorded, and a search by key reads all sent rows",
+        fix=revision if await _uses_alembic(store) else "run `postroom init` on it",
+        severity="warning",
+    )
+
+
+async def alembic(about: str, store: Store) -> Finding | None:
+    """Point to the Alembic integration if the database has Alembic's version table."""
+    if not await _uses_alembic(store):
+        return None
+    return Finding(
+        about=about,
+        problem="it uses Alembic, whose autogenerate drops Postroom's tables unless env.py "
+        "passes include_name=ignore_tables()",
+        fix=f"a revision can manage them with upgrade_tables(version={LATEST}); "
+        f"see {ALEMBIC_GUIDE}",
+        severity="note",
+    )
+
+
+async def _uses_alembic(store: Store) -> bool:
+    return isinstance(store, SqlStore) and await store.uses_alembic()
+
+
+async def replication_status(store: Store, routes: Routes) -> ReplicationStatus | None:
+    """Return the state of the connector; None without an external route or a publication."""
+    if isinstance(store, Replicating) and (routes.external or await store.has_publication()):
+        return await store.replication_status()
+    return None
+
+
+def replication(status: ReplicationStatus | None) -> Finding | None:
+    """Report why external routes are not published, or a slot that is far behind."""
+    if status is None:
+        return None
+    about = "external routes"
+    if status.problem is not None:
+        return Finding(about=about, problem=status.problem, fix=status.fix)
+    if (lag := status.lag_bytes or 0) < _MAX_LAG_BYTES:
+        return None
+    return Finding(
+        severity="warning",
+        about=about,
+        problem=f"the connector is {lag / 2**30:.1f} GiB of write-ahead log behind, which the "
+        "server must keep",
+        fix="check its log in Kafka Connect; max_slot_wal_keep_size limits the disk space",
+    )
+
+
+def hard_link(about: str, driver: Store | Broker) -> Finding | None:
+    """Report a store or broker file that has a second hard link."""
+    path = file_of(driver)
+    if path is None or not path.exists() or path.stat().st_nlink <= 1:
+        return None
+    return Finding(
+        about=about,
+        problem=f"{path} has another name (a hard link): a process that opens that name uses "
+        "another write-ahead log, which corrupts the file or causes I/O errors",
+        fix=f"remove the other name; `find DIRECTORY -samefile {path}` finds it",
+    )
+
+
+def low_disk(about: str, driver: Store | Broker) -> Finding | None:
+    """Report a store or broker file whose disk is nearly full."""
+    path = file_of(driver)
+    # The file itself may not exist yet.
+    if path is None or not (directory := path.resolve().parent).exists():
+        return None
+    free = shutil.disk_usage(directory).free
+    if free >= _MIN_FREE_BYTES:
+        return None
+    return Finding(
+        about=about,
+        problem=f"the disk of {path} has {free / 2**20:.1f} MiB left, and once it is full nothing "
+        "can be written",
+        fix="free space there",
+    )
+
+
+def file_of(driver: Store | Broker) -> Path | None:
+    """Return the path of a store's or broker's file, existing or not; None if it uses no file."""
+    path = getattr(driver, "path", None)
+    return path if isinstance(path, Path) else None
