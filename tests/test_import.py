@@ -28,7 +28,9 @@ def test_no_modules_import_each_other():
     assert "postroom.app" in list(TopologicalSorter(imports).static_order())
 
 
-@pytest.mark.parametrize(("retired", "current"), RETIRED.items())
+@pytest.mark.parametrize(
+    ("retired", "current"), [(old, new) for old in RETIRED for new in RETIRED[old].split()]
+)
 def test_a_retired_path_has_the_classes_of_its_successor(retired, current):
     old, new = (vars(import_module(f"postroom.{name}")) for name in (retired, current))
     classes = [name for name in new if name[0].isupper()]

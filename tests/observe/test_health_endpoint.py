@@ -143,7 +143,7 @@ async def test_a_broker_that_fails_leaves_the_other_gauges(system, endpoint, mon
 
     await system.dead()
     monkeypatch.setattr(system.postroom.broker, "queues", never if hangs else refuse)
-    monkeypatch.setattr("postroom.operations.status.snapshot._TIMEOUT", 0.05 if hangs else 60)
+    monkeypatch.setattr("postroom.operations.status.reader._BROKER_TIMEOUT", 0.05 if hangs else 60)
 
     code, status, reasons = await endpoint.health()
     found = await endpoint.metrics()
@@ -213,11 +213,13 @@ async def test_without_the_extra_only_the_metrics_are_missing(system, monkeypatc
 
 
 async def test_a_busy_consumer_database_is_not_down(system, tmp_path, monkeypatch):
-    billing = consumer_in(tmp_path / "shop.db")
+    billing = consumer_in(tmp_path / "billing.db")
+    await system.postroom.open_store(billing.store)
+    await billing.store.migrate()
 
     async with monitored(system.postroom, billing) as endpoint:
         monkeypatch.setattr(billing.store, "quick_stats", never)
-        monkeypatch.setattr("postroom.operations.status.snapshot._DATABASE_TIMEOUT", 0.01)
+        monkeypatch.setattr("postroom.operations.status.reader._DATABASE_TIMEOUT", 0.01)
 
         assert await endpoint.health() == (200, "healthy", [])
         assert (await endpoint.metrics())["database_up{consumer=billing}"] == 1

@@ -165,7 +165,7 @@ async def test_hanging_tenants_leave_the_gauges_of_the_others(outboxes, urls, mo
     await outboxes.refresh()
     for name in hanging:
         monkeypatch.setattr(outboxes[name].store, "quick_stats", asyncio.Event().wait)
-    monkeypatch.setattr("postroom.operations.status.monitor._OUTBOX_TIMEOUT", 0.01)
+    monkeypatch.setattr("postroom.operations.status.reader._DATABASE_TIMEOUT", 0.01)
     put(outboxes["bolt"])
 
     async with monitored(outboxes) as endpoint:

@@ -25,7 +25,7 @@ def broker(request, tmp_path):
 
 
 async def test_lag_and_dead_letters(broker, tmp_path, monkeypatch):
-    monkeypatch.setattr("postroom.operations.status.snapshot._TIMEOUT", 60)
+    monkeypatch.setattr("postroom.operations.status.reader._BROKER_TIMEOUT", 60)
     monkeypatch.setattr("postroom.operations.status.monitor._TIMEOUT", 60)
     kind, made = broker
     group, path = GROUPS[0], tmp_path / "shop.db"

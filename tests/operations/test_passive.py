@@ -18,7 +18,7 @@ from postroom.connections import sqlite3_transactions
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.operations import Operations, Selection
 from postroom.operations.changes.model import Outcome
-from postroom.operations.status.snapshot import Snapshots
+from postroom.operations.status.reader import StatusReader
 from postroom.stores.sqlite import SqliteStore
 from tests.brokers.rabbitmq import fixtures as rabbit
 from tests.brokers.redis import fixtures as streams
@@ -68,9 +68,9 @@ async def run_all_queries(postroom, consumer, message_id):
     await operations.dead_groups(consumers=[consumer])
     preview = await operations.preview("replay", Selection(consumer=consumer.name))
     await operations.outcome(preview.token, consumers=[consumer])
-    snapshots = Snapshots(postroom, [consumer], passive=True)
-    snapshot = await snapshots.take()
-    await snapshots.close()
+    reader = StatusReader(postroom, [consumer], monitoring=True, passive=True)
+    snapshot = await reader.read()
+    await reader.aclose()
     assert [one.error for one in (*status.brokers, *snapshot.brokers) if one.error] == []
     assert listed.total == preview.total
     return listed.total

@@ -7,7 +7,6 @@ import pytest
 
 from postroom import Consumer
 from postroom._internal.clock import to_micros
-from postroom.operations.status.checks import run_checks
 from tests.operations.system import DAY
 
 
@@ -27,6 +26,6 @@ async def test_a_new_name_after_an_inactive_one_is_a_warning(system, handled, na
         system.sql("insert into postroom_inbox values (?, ?, 'id', ?)", name, bytes([days]), at)
     consumers = [Consumer(name, begin=nullcontext, store=system.postroom.store) for name in named]
 
-    report = await run_checks(system.postroom, consumers, probe=False)
+    report = await system.operations.checks(*consumers)
 
     assert [each.about for each in report.warnings if "renamed" in each.problem] == expected

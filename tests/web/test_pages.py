@@ -12,7 +12,7 @@ from postroom._internal.payloads import Payload
 from postroom.connections import run
 from postroom.errors import StoreUnavailable
 from postroom.operations import Selection
-from postroom.operations.status import history, snapshot
+from postroom.operations.status import history, reader
 from postroom.outcome import Dead, Retry
 from postroom.store import Kept
 from postroom.web import charts
@@ -202,8 +202,8 @@ async def test_a_consumers_database_that_hangs_is_not_shown_as_empty(system, mon
     async with visiting(console) as visitor:
         assert "leave out" not in (await visitor.get("")).text
         monkeypatch.setattr(billing.store, "quick_stats", asyncio.Event().wait)
-        monkeypatch.setattr(snapshot, "_DATABASE_TIMEOUT", 0.01)
-        reading = console._targets.history._snapshots._inboxes["billing"]
+        monkeypatch.setattr(reader, "_DATABASE_TIMEOUT", 0.01)
+        reading = console._targets.history._reader._readings[system.postroom, "billing"]
         reading._last = (reading._last[0] - 11, reading._last[1])  # eleven seconds later
         page = await visitor.get("")
     await console._targets.close()

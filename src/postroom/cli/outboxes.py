@@ -13,7 +13,7 @@ from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
 from postroom.cli.output import eprint
 from postroom.errors import PostroomError
 from postroom.operations.members import Slots, members_of
-from postroom.operations.status.overview import of_outbox
+from postroom.operations.notices import of_outbox
 from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
 from postroom.outboxes.member import Member

@@ -1,13 +1,13 @@
 """`Operations`: the entry point to all operator queries and changes."""
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import aclosing
 from datetime import timedelta
 from functools import partial
 from typing import TypeVar
 
 from postroom._internal.arguments import check_arguments
 from postroom.app import Postroom
-from postroom.checks import consumer as consumer_checks
 from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, StoreUnavailable
 from postroom.message import Entry
@@ -25,12 +25,14 @@ from postroom.operations.dead.groups import DeadGroups, dead_listing
 from postroom.operations.dead.oldest import DeadMessages, oldest_dead
 from postroom.operations.dead.scan import MessageScan, Scope
 from postroom.operations.lists import Listing, Lists
+from postroom.operations.members import AnyConsumer
 from postroom.operations.row_pages import BlockedKey
 from postroom.operations.search import Search, SearchResult, find_messages
 from postroom.operations.selection import Selection, checked_limit, find_message
 from postroom.operations.sources import Sources
-from postroom.operations.status.checks import CheckReport, run_checks
-from postroom.operations.status.model import Status, collect_status
+from postroom.operations.status.checks import Checker, CheckReport
+from postroom.operations.status.model import Status
+from postroom.operations.status.reader import StatusReader
 from postroom.operations.timeline.build import Timeline, build_timeline
 from postroom.store import AuditRecord
 
@@ -60,7 +62,7 @@ class Operations:
         check_arguments(Operations.__init__, InvalidOperation, postroom=postroom, passive=passive)
         self._postroom = postroom
         self._passive = passive
-        self._probed: list[Consumer] = []
+        self._probed: list[tuple[Postroom, AnyConsumer]] = []
         """The consumers whose `begin` is known to use the database of their store."""
 
     # Queries
@@ -80,33 +82,23 @@ class Operations:
         check_arguments(Operations.status, InvalidOperation, max_age=max_age, probe=probe)
         _check_consumers(consumers)
         self._check_probe(probe=probe)
-        prepared, findings, down = [], [], {}
-        for given in consumers:
-            try:
-                consumer = await self._postroom.prepare(given)
-                if probe and all(given is not one for one in self._probed):
-                    if found := await consumer_checks.database_mismatch(consumer):
-                        findings.append(found)
-                    else:
-                        self._probed.append(given)
-            except StoreUnavailable as error:
-                consumer, down[given.name] = given.within(self._postroom.routes), error.reason
-            prepared.append(consumer)
-        return await collect_status(
+        reader = StatusReader(
             self._postroom,
-            prepared,
-            findings=findings,
-            down=down,
-            max_age=max_age,
-            probe=probe,
+            consumers,
             passive=self._passive,
+            probe=probe,
+            max_age=max_age,
+            probed=self._probed,
         )
+        async with aclosing(reader):
+            return (await reader.overview()).shared
 
     async def checks(self, *consumers: Consumer, probe: bool = False) -> CheckReport:
         """Find misconfigurations and the problems of `status`, whose arguments these are."""
         _check_consumers(consumers)
         self._check_probe(probe=probe)
-        return await run_checks(self._postroom, consumers, probe=probe, passive=self._passive)
+        checker = Checker(Sources(self._postroom, consumers, passive=self._passive), probe=probe)
+        return (await checker.run()).report()
 
     def _check_probe(self, *, probe: bool) -> None:
         if probe and self._passive:

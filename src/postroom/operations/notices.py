@@ -41,8 +41,13 @@ def first_line(text: str | None) -> str:
 
 
 def with_outbox_option(text: str, outbox: str | None) -> str:
-    """Add `--outbox` to the commands that a sentence suggests."""
+    """Add `--outbox` to the commands in the free text of an error or hint."""
     return text if outbox is None else _COMMAND.sub(lambda _: f"postroom --outbox {outbox} ", text)
+
+
+def of_outbox(name: str, error: str) -> str:
+    """Return an error with the outbox's name, also in the commands that it suggests."""
+    return f"outbox {name}: {with_outbox_option(error, name)}"
 
 
 def broker_title(name: str) -> str:

@@ -35,7 +35,7 @@ from postroom.lab.servers.servicebus import BEARER_TOKEN, ServiceBusServer, inst
 from postroom.lab.servers.servicebus.access import POLICIES
 from postroom.message import Limits
 from postroom.operations import Operations, Selection
-from postroom.operations.status.snapshot import monitored_broker
+from postroom.operations.status.reader import StatusReader
 from postroom.settings import Retention
 from tests.support.servers import missing
 from tests.support.servicebus import bus_on, publish
@@ -285,7 +285,7 @@ async def test_status_and_doctor_only_note_that_they_cannot_list(bus, server, se
         consumer = billing(postroom, bus.topic)
         operations = Operations(postroom)
         status, report = await operations.status(consumer), await operations.checks(consumer)
-        monitored = await monitored_broker(postroom, "default", [consumer])
+        (monitored,) = (await StatusReader(postroom, [consumer], monitoring=True).read()).brokers
         letters = await operations.dead_letters(Selection(consumer="billing"))
 
     assert (status.health, status.brokers[0].reachable) == ("healthy", True)

@@ -6,8 +6,10 @@ from dataclasses import replace
 import typer
 
 from postroom._internal.redact import redacted
-from postroom.cli.commands.doctor_all import check_all
+from postroom.app import Postroom
+from postroom.checks.finding import Finding
 from postroom.cli.loader import Consumers, load_consumers
+from postroom.cli.outboxes import about, on_each, outboxes_by_item
 from postroom.cli.output import echo, print_json, reworded
 from postroom.cli.runtime import (
     Json,
@@ -17,16 +19,22 @@ from postroom.cli.runtime import (
     fail_if,
     global_options,
     opened,
+    opened_all,
     run,
 )
 from postroom.consumer import Consumer
+from postroom.drivers import MEMORY
 from postroom.errors import StoreUnavailable
-from postroom.operations import CheckReport, Operations
-from postroom.operations.members import AnyConsumer, for_outbox
+from postroom.operations import CheckReport
+from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.notices import with_outbox_option
-from postroom.operations.status.checks import run_checks_without_store
+from postroom.operations.sources import Sources
+from postroom.operations.status.checks import Checker
 
 app = typer.Typer()
+
+_FIX_OUTBOX = "fix that, or correct the outbox's URL"
+_PREFIXES = {"findings": "!", "warnings": "warning:", "notes": "note:"}
 
 
 @app.command(
@@ -47,52 +55,77 @@ def doctor(
     Prints a fix for each problem, and exits with 1 if there is one. Changes no data; each named
     consumer begins one transaction, to verify its database.
     """
-    consumers = load_consumers(paths)
-    if covers_all(context):
-        run(check_all(context, consumers, as_json=as_json))
-        return
-    report = run(_check(context, consumers))
+    many, chosen = covers_all(context), global_options(context).outbox
+    reports = run((_check_all if many else _check_one)(context, load_consumers(paths)))
+    outboxes = sorted(filter(None, reports))
+    checked = list(dict.fromkeys(name for report in reports.values() for name in report.checked))
+    document: dict[str, object] = {**({"outboxes": outboxes} if many else {}), "asked": checked}
+    count = f"{len(outboxes)} outbox{'' if len(outboxes) == 1 else 'es'}"
+    lines = [f"checked {name}" for name in ([count] if many else checked)]
+    for kind, prefix in _PREFIXES.items():
+        entries: list[dict[str, object]] = []
+        shared = outboxes_by_item({name: getattr(reports[name], kind) for name in sorted(reports)})
+        for finding, keys in shared.items():
+            names, problem = list(filter(None, keys)), redacted(finding.problem)
+            # The fixes of drivers are free text.
+            fix = with_outbox_option(redacted(finding.fix), names[0] if len(names) == 1 else chosen)
+            entry = {"about": finding.about, "problem": problem, "cure": fix}
+            entries.append({**({"outboxes": names} if many else {}), **entry})
+            text = f"{finding.about}: {problem}"
+            lines.append(f"{prefix} {about(names, text) if names else text}")
+            lines += [f"  -> {fix}"] if fix else []
+        document[kind] = entries
     if as_json:
-        findings, warnings, notes = (
-            [{"about": one.about, "problem": one.problem, "cure": one.fix} for one in some]
-            for some in (report.findings, report.warnings, report.notes)
-        )
-        print_json(
-            {"asked": report.checked, "findings": findings, "warnings": warnings, "notes": notes}
-        )
+        print_json(document)
     else:
-        for name in report.checked:
-            echo(f"checked {name}")
-        for one in report.findings:
-            echo(f"! {one.about}: {reworded(redacted(one.problem))}", "yellow")
-            if one.fix:
-                echo(f"  -> {reworded(redacted(one.fix))}")
-        for one in report.warnings:
-            echo(f"warning: {one.about}: {one.problem}")
-            echo(f"  -> {one.fix}")
-        for one in report.notes:
-            echo(f"note: {one.about}: {one.problem}")
-            echo(f"  -> {one.fix}")
-        if not report.findings:
+        for line in lines:
+            echo(reworded(line), "yellow" if line.startswith("!") else "")
+        if not document["findings"]:
             echo("no problems found", "green")
-    fail_if(report.findings)
+    fail_if(document["findings"])
 
 
-async def _check(context: typer.Context, consumers: Sequence[AnyConsumer]) -> CheckReport:
+async def _check_one(
+    context: typer.Context, consumers: Sequence[AnyConsumer]
+) -> dict[str, CheckReport]:
     try:
         async with opened(context) as postroom:
-            report = await Operations(postroom).checks(*for_outbox(postroom, consumers), probe=True)
+            checker = await _checker(postroom, consumers).run()
     except StoreUnavailable as error:  # only opening the store raises this
         settings = await chosen_settings(context)
-        plain = [one for one in consumers if isinstance(one, Consumer)]
-        report = await run_checks_without_store(settings, error, plain, probe=True)
-    name = global_options(context).outbox
-    findings = [
-        replace(
-            one,
-            problem=with_outbox_option(one.problem, name),
-            fix=with_outbox_option(one.fix, name),
-        )
-        for one in report.findings
+        async with Postroom(replace(settings, store=f"{MEMORY}:"), observers=()) as postroom:
+            checker = _checker(postroom, [each for each in consumers if isinstance(each, Consumer)])
+            checker.store_failed(settings.store, error)
+            await checker.run()
+    return {"": checker.report(global_options(context).outbox)}
+
+
+async def _check_all(
+    context: typer.Context, consumers: Sequence[AnyConsumer]
+) -> dict[str, CheckReport]:
+    """Return each outbox's report, and that of the discovery under an empty name."""
+    async with opened_all(context) as outboxes:
+        unassigned = belonging_to(outboxes, None, consumers)
+
+        async def check(postroom: Postroom) -> CheckReport:
+            # The first outbox that opens also checks the consumers that belong to none.
+            own = [*belonging_to(outboxes, postroom.name, consumers), *unassigned]
+            unassigned.clear()
+            return (await _checker(postroom, own).run()).report()
+
+        results = await on_each(outboxes, check)
+    failures = {
+        name: [Finding(about="store", problem=error.reason, fix=_FIX_OUTBOX)]
+        for name, error in results.failed.items()
+    }
+    failures[""] = [
+        Finding(about="discovery", problem=error.reason, fix="fix the callback")
+        for error in results.others
     ]
-    return replace(report, findings=findings)
+    return results.done | {
+        name: CheckReport(checked=(), findings=failures[name]) for name in failures
+    }
+
+
+def _checker(postroom: Postroom, consumers: Sequence[AnyConsumer]) -> Checker:
+    return Checker(Sources(postroom, for_outbox(postroom, consumers)), probe=True)

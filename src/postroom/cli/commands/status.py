@@ -1,10 +1,11 @@
 """The read-only command `status`."""
 
-from collections.abc import Sequence
-from datetime import timedelta
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager
 from typing import Annotated
 
 import typer
+from rich.console import RenderableType
 
 from postroom.cli.commands.status_watch import WatchCommand, watch_status
 from postroom.cli.exit_codes import CommandFailed, Exit
@@ -23,14 +24,13 @@ from postroom.cli.runtime import (
 )
 from postroom.cli.views.overview import overview_document, overview_screen
 from postroom.cli.views.status import status_document, status_screen
-from postroom.operations import Operations
-from postroom.operations.members import AnyConsumer, for_outbox
-from postroom.operations.status.overview import Overview, Overviews
+from postroom.operations.status.model import Overview
+from postroom.operations.status.reader import StatusReader
 
 app = typer.Typer()
 
-_TIMEOUT = 30.0
-"""Seconds to wait for the databases of many outboxes."""
+_TIMEOUT, _WATCH_TIMEOUT = 30.0, 10.0
+"""Seconds to wait for the databases of consumers and of many outboxes."""
 
 
 @app.command(
@@ -72,58 +72,44 @@ def status(
     limit = None if max_age is None else parse_duration(max_age, "--max-age")
     consumers = load_consumers(paths)
 
-    async def work() -> None:
-        if watch:
-            await watch_status(context, consumers, max_age=limit, seconds=watch)
-            return
-        if covers_all(context):
-            _report_all(await _overview(context, consumers, limit), check=check, as_json=as_json)
-            return
-        async with opened(context) as postroom:
-            own = for_outbox(postroom, consumers)
-            found = await Operations(postroom).status(*own, max_age=limit, probe=True)
-        outbox = global_options(context).outbox
-        if as_json:
-            print_json(status_document(found, outbox))
-        else:
-            out().print(status_screen(found, outbox))
-        if any(found.consumer_databases.values()):
-            raise typer.Exit(int(Exit.UNREACHABLE))
-        fail_if(check and found.problems)
-        if any(broker.error for broker in found.brokers):
-            raise typer.Exit(int(Exit.UNREACHABLE))
+    many, outbox = covers_all(context), global_options(context).outbox
 
-    run(work())
+    @asynccontextmanager
+    async def opening() -> AsyncIterator[StatusReader]:
+        async with opened_all(context) if many else opened(context) as host:
+            timeout = _WATCH_TIMEOUT if watch else _TIMEOUT
+            reader = StatusReader(
+                host, consumers, probe=True, max_age=limit, timeout=timeout, close_stores=not watch
+            )
+            async with aclosing(reader):
+                yield reader
 
+    async def read() -> Overview:
+        async with opening() as reader:
+            return await reader.overview()
 
-async def _overview(
-    context: typer.Context, consumers: Sequence[AnyConsumer], max_age: timedelta | None
-) -> Overview:
-    async with opened_all(context) as outboxes:
-        overviews = Overviews(
-            outboxes,
-            consumers,
-            timeout=_TIMEOUT,
-            monitoring=False,
-            max_age=max_age,
-            close_stores=True,
-        )
-        try:
-            return await overviews.take()
-        finally:
-            await overviews.close()
+    def screen(overview: Overview) -> RenderableType:
+        return overview_screen(overview) if many else status_screen(overview.shared, outbox)
 
-
-def _report_all(found: Overview, *, check: bool, as_json: bool) -> None:
+    if watch:
+        run(watch_status(opening, screen, seconds=watch))
+        return
+    overview = run(read())
     if as_json:
-        print_json(overview_document(found))
+        print_json(
+            overview_document(overview) if many else status_document(overview.shared, outbox)
+        )
     else:
-        out().print(overview_screen(found))
-    down = any(isinstance(one, str) for one in found.outboxes.values())
-    if down or any(found.shared.consumer_databases.values()):
+        out().print(screen(overview))
+    _exit(overview, check=check)
+
+
+def _exit(overview: Overview, *, check: bool) -> None:
+    down = any(isinstance(status, str) for status in overview.outboxes.values())
+    if down or any(overview.shared.consumer_databases.values()):
         raise typer.Exit(int(Exit.UNREACHABLE))
-    fail_if(check and found.problems)
-    if any(broker.error for broker in found.shared.brokers):
+    fail_if(check and overview.problems)
+    if any(broker.error for broker in overview.shared.brokers):
         raise typer.Exit(int(Exit.UNREACHABLE))
-    if found.discovery:
+    if overview.discovery:
         raise typer.Exit(int(Exit.USAGE))

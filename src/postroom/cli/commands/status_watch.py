@@ -1,13 +1,11 @@
 """`status --watch`: refresh the status until the command is stopped."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
-from datetime import UTC, datetime, timedelta
-from functools import partial
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+from datetime import UTC, datetime
 from typing import Any
 
-import typer
 from rich.console import Group, RenderableType
 from rich.live import Live
 from rich.text import Text
@@ -15,18 +13,15 @@ from typer.core import TyperCommand
 
 from postroom._internal.redact import redacted
 from postroom.cli.output import format_time, out, printable
-from postroom.cli.runtime import covers_all, global_options, opened, opened_all, stopped_by_signals
-from postroom.cli.views.overview import overview_screen, overview_totals
-from postroom.cli.views.status import status_screen
+from postroom.cli.runtime import stopped_by_signals
+from postroom.cli.views.overview import overview_totals
 from postroom.errors import StoreUnavailable
-from postroom.operations import Operations, Status
-from postroom.operations.members import AnyConsumer, for_outbox
-from postroom.operations.status.overview import Overview, Overviews
+from postroom.operations import Status
+from postroom.operations.status.model import Overview
+from postroom.operations.status.reader import StatusReader
 from postroom.operations.status.totals import totals
 
 _DEFAULT_SECONDS = "2"
-_TIMEOUT = 10.0
-"""Seconds that a refresh waits for the databases of many outboxes."""
 
 
 class WatchCommand(TyperCommand):
@@ -43,33 +38,27 @@ class WatchCommand(TyperCommand):
 
 
 async def watch_status(
-    context: typer.Context,
-    consumers: Sequence[AnyConsumer],
+    opening: Callable[[], AbstractAsyncContextManager[StatusReader]],
+    render: Callable[[Overview], RenderableType],
     *,
-    max_age: timedelta | None,
     seconds: float,
 ) -> None:
     """Refresh the status until SIGTERM or Ctrl-C, also while a database is unavailable."""
     stop, console = asyncio.Event(), out()
-    read, previous, outbox = None, None, global_options(context).outbox
+    reader, previous = None, None
     async with AsyncExitStack() as stack:
         stack.enter_context(stopped_by_signals(stop))
         live = stack.enter_context(Live(console=console, auto_refresh=False))
         while not stop.is_set():
             screen: RenderableType
             try:
-                read = read or await _reader(context, stack, consumers, max_age)
-                status = await read()
+                reader = reader or await stack.enter_async_context(opening())
+                status = await reader.overview()
             except StoreUnavailable as error:
                 problem = f"! the database is unavailable, retrying: {redacted(error.reason)}"
                 screen = Text(printable(f"{format_time(datetime.now(UTC))}\n{problem}"), "red")
             else:
-                body = (
-                    overview_screen(status)
-                    if isinstance(status, Overview)
-                    else status_screen(status, outbox)
-                )
-                screen = Group(Text(trend(status, previous)), body)
+                screen = Group(Text(trend(status, previous)), render(status))
                 previous = status
             if console.is_terminal:
                 live.update(screen, refresh=True)
@@ -96,22 +85,3 @@ def _totals(status: Status | Overview) -> tuple[datetime, Mapping[str, int]]:
     if isinstance(status, Overview):
         return status.shared.at, overview_totals(status)
     return status.at, totals(status)
-
-
-async def _reader(
-    context: typer.Context,
-    stack: AsyncExitStack,
-    consumers: Sequence[AnyConsumer],
-    max_age: timedelta | None,
-) -> Callable[[], Awaitable[Status | Overview]]:
-    """Open what the command covers, and return the function that reads its status."""
-    if covers_all(context):
-        outboxes = await stack.enter_async_context(opened_all(context))
-        overviews = Overviews(
-            outboxes, consumers, timeout=_TIMEOUT, monitoring=False, max_age=max_age
-        )
-        stack.push_async_callback(overviews.close)
-        return overviews.take
-    postroom = await stack.enter_async_context(opened(context))
-    own = for_outbox(postroom, consumers)
-    return partial(Operations(postroom).status, *own, max_age=max_age, probe=True)

@@ -39,7 +39,7 @@ from postroom.operations.status.draining import (
     queues_empty,
     remaining,
 )
-from postroom.operations.status.model import unserved_problems
+from postroom.operations.status.problems import unserved_problems
 from postroom.outboxes import Outboxes
 from postroom.outboxes.member import unnamed_member
 from postroom.outboxes.outboxes import sample_of
@@ -216,7 +216,7 @@ def _relay_counts(counter: EventCounter) -> Summary:
 
 
 def _unserved(done: Summary) -> CommandFailed | None:
-    left = unserved_problems(done.get("unserved", {}))
+    left = [finding.sentence() for finding in unserved_problems(done.get("unserved", {}))]
     return CommandFailed(Exit.PROBLEM, f"not empty: {'; '.join(left)}") if left else None
 
 

@@ -11,7 +11,7 @@ from postroom.cli.output import age, build_table
 from postroom.cli.views.status import broker_line, problem_lines, status_document, tables
 from postroom.operations import Status
 from postroom.operations.notices import with_outbox_option
-from postroom.operations.status.overview import Overview
+from postroom.operations.status.model import Overview
 from postroom.operations.status.totals import totals
 
 _COLUMNS = ("outbox", "health", "unsent", "oldest", "queued", "stored", "dead", "relays")
@@ -33,11 +33,14 @@ def overview_document(overview: Overview) -> dict[str, Any]:
 def overview_screen(overview: Overview) -> RenderableType:
     """Render one row for each outbox, then what they share, then the problems."""
     rows = [_row(name, one) for name, one in overview.outboxes.items()]
-    own = outboxes_by_item({name: overview.problems_of(name) for name in overview.outboxes})
+    own = outboxes_by_item({name: overview.findings_of(name) for name in overview.outboxes})
     problems = [
         *overview.discovery,
         *overview.shared.problems,
-        *(about(names, text) for text, names in own.items()),
+        *(
+            about(names, "") + finding.sentence(None if names[1:] else names[0])
+            for finding, names in own.items()
+        ),
     ]
     return Group(
         *map(broker_line, overview.shared.brokers),

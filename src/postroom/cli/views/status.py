@@ -13,7 +13,6 @@ from postroom.cli.output import age, build_table, printable, reworded
 from postroom.lane import LANES
 from postroom.message import State
 from postroom.operations import BrokerStatus, Status
-from postroom.operations.notices import with_outbox_option
 from postroom.route import DEFAULT_BROKER
 
 
@@ -59,7 +58,7 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
         },
         "broker": _broker_document(status.brokers[0]),
         "brokers": {broker.name: _broker_document(broker) for broker in status.brokers[1:]},
-        "problems": [with_outbox_option(one, outbox) for one in status.problems],
+        "problems": [finding.sentence(outbox) for finding in status.findings],
         "warnings": _notices(status, "warning"),
         "notes": _notices(status, "note"),
     }
@@ -75,7 +74,7 @@ def status_screen(status: Status, outbox: str | None = None) -> RenderableType:
         _outbox_table(status) if status.routes else Text("the outbox is empty"),
         Text(),
         *tables(status),
-        *problem_lines(status, [with_outbox_option(one, outbox) for one in status.problems]),
+        *problem_lines(status, [finding.sentence(outbox) for finding in status.findings]),
     )
 
 

@@ -1,8 +1,9 @@
 """Run the checks of `postroom.checks` on all stores, brokers and named consumers."""
 
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, replace
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from typing import Self
 
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
@@ -12,7 +13,6 @@ from postroom.checks import consumer as consumer_checks
 from postroom.checks import store as store_checks
 from postroom.checks.finding import Finding, diagnosed
 from postroom.consumer import Consumer
-from postroom.drivers import MEMORY
 from postroom.errors import (
     BrokerUnavailable,
     ListingUnavailable,
@@ -24,11 +24,11 @@ from postroom.errors import (
 )
 from postroom.operations.groups import introduce, introduce_topics, is_own_group, published_topic
 from postroom.operations.passive import can_browse, ping
-from postroom.operations.status.model import collect_status
-from postroom.outboxes.member import location_of
+from postroom.operations.sources import Database, Sources
+from postroom.operations.status.reader import StatusReader
 from postroom.route import DEFAULT_BROKER
-from postroom.settings import PREFIX, Settings
-from postroom.store import Query, Store
+from postroom.settings import PREFIX
+from postroom.store import Query
 
 _SAMPLED = 1000
 """How many outbox rows are read for their topics."""
@@ -48,27 +48,6 @@ class CheckReport:
     """Worth fixing, but delivery does not depend on them."""
     notes: Sequence[Finding] = ()
     """Advice that may have been followed already."""
-
-
-async def run_checks(
-    postroom: Postroom, consumers: Sequence[Consumer], *, probe: bool, passive: bool = False
-) -> CheckReport:
-    """Run all checks, and add the problems that the status reports."""
-    checker = _Checker(postroom, probe=probe, passive=passive)
-    available = await checker.check({_store_title(postroom.settings): postroom.store}, consumers)
-    await checker.check_status(available)
-    return checker.report()
-
-
-async def run_checks_without_store(
-    settings: Settings, error: StoreUnavailable, consumers: Sequence[Consumer], *, probe: bool
-) -> CheckReport:
-    """Report a store that cannot be opened, and check everything else."""
-    async with Postroom(replace(settings, store=f"{MEMORY}:"), observers=()) as postroom:
-        checker = _Checker(postroom, probe=probe)
-        checker.unavailable(_store_title(settings), error)
-        await checker.check({}, consumers)
-    return checker.report()
 
 
 def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
@@ -95,10 +74,6 @@ def fix_for(error: PostroomError, *, broker: str = "POSTROOM_BROKER") -> str:
             return ""
 
 
-def _store_title(settings: Settings) -> str:
-    return f"store {redacted(settings.store)}"
-
-
 def _skipped(postroom: Postroom, consumers: Sequence[Consumer]) -> Iterator[Finding]:
     """Yield the checks that a passive run leaves out."""
     checks = []
@@ -114,132 +89,123 @@ def _skipped(postroom: Postroom, consumers: Sequence[Consumer]) -> Iterator[Find
             about="passive checks",
             problem=f"these were skipped, because they may write: {'; '.join(checks)}",
             fix="`postroom doctor` runs them",
+            severity="note",
         )
 
 
-class _Checker:
+class Checker:
     """Collects findings; an unreachable server does not stop the other checks."""
 
-    def __init__(self, postroom: Postroom, *, probe: bool, passive: bool = False) -> None:
-        self._postroom = postroom
-        self._probe = probe
-        self._passive = passive
+    def __init__(self, sources: Sources, *, probe: bool) -> None:
+        """Check these sources; `probe` is as in `Operations.status`."""
+        self._sources, self._postroom = sources, sources.postroom
+        self._probe, self._passive = probe, sources.passive
         self._checked: list[str] = []
         self._findings: list[Finding] = []
-        self._warnings: list[Finding] = []
-        self._notes: list[Finding] = []
+        self._health: Sequence[Finding] = ()
 
-    def report(self) -> CheckReport:
-        # A consumer's store may be the configured one opened again, so drop duplicate findings.
-        findings = tuple(dict.fromkeys(self._findings))
+    def report(self, outbox: str | None = None) -> CheckReport:
+        """Return the findings, and the problems of the status that none of them covers."""
+        findings = [finding.rendered(outbox) for finding in dict.fromkeys(self._findings)]
+        covered = [finding.problem for finding in findings if finding.severity == "problem"]
+        findings += [
+            Finding(about="status", problem=health.sentence(outbox), fix=_SEE_STATUS)
+            for health in self._health
+            if not any(problem and problem in health.problem for problem in covered)
+        ]
+        problems, warnings, notes = (
+            tuple(finding for finding in findings if finding.severity == severity)
+            for severity in ("problem", "warning", "note")
+        )
         return CheckReport(
-            checked=tuple(self._checked),
-            findings=findings,
-            warnings=tuple(dict.fromkeys(self._warnings)),
-            notes=tuple(self._notes),
+            checked=tuple(self._checked), findings=problems, warnings=warnings, notes=notes
         )
 
-    def unavailable(self, name: str, error: StoreUnavailable) -> None:
-        self._checked.append(name)
+    def store_failed(self, url: str, error: StoreUnavailable) -> None:
+        """Report that the configured store could not be opened, so that `run` checks the rest."""
+        self._sources.main.down = True
+        self._checked.append(name := f"store {redacted(url)}")
         self._add(Finding(about=name, problem=error.reason, fix=_FIX_STORE))
 
-    async def check(
-        self, stores: dict[str, Store], consumers: Sequence[Consumer]
-    ) -> Sequence[Consumer]:
-        """Check the stores, consumers and brokers; return the consumers whose store is up."""
-        postroom = self._postroom
-        prepared, available = [], []
-        for consumer in consumers:
-            name = f"store of {consumer.name}"
-            try:
-                available.append(await postroom.prepare(consumer))
-            except StoreUnavailable as error:
-                self.unavailable(name, error)
-                prepared.append(consumer.within(postroom.routes, postroom.observers))
-            else:
-                prepared.append(available[-1])
-                if isinstance(consumer.store, Store) and consumer.store is not postroom.store:
-                    stores[name] = consumer.store
-        postroom.know(consumer.group for consumer in prepared)
-        for name, store in stores.items():
-            location = location_of(store)
-            named = [one.name for one in available if location_of(one.store) == location]
-            await self._collect(name, self._store_findings(name, store, named))
-        for consumer in available if self._probe else ():
-            mismatch = await consumer_checks.database_mismatch(consumer)
-            self._add(mismatch or await consumer_checks.missing_commit(consumer))
+    async def run(self) -> Self:
+        """Check the stores, consumers and brokers, and read the status."""
+        postroom, sources = self._postroom, self._sources
+        postroom.know(consumer.group for consumer in sources.consumers)
+        for database in sources.databases:
+            name = f"of {database.owner}" if database.owner else redacted(postroom.settings.store)
+            if not database.down:
+                await self._collect(
+                    f"store {name}", self._store_findings(f"store {name}", database)
+                )
+        self._checked += [
+            f"store of {consumer.name}"
+            for consumer in sources.consumers
+            if consumer.store is not postroom.store
+            and consumer.name in sources.homes
+            and sources.homes[consumer.name].owner != consumer.name
+        ]
+        await self._read_status()
         self._add(postroom.implicit_broker())
         self._add(broker_checks.external_broker(postroom.settings, postroom.brokers))
         for name, broker in postroom.brokers.items():
             suffix = "" if name == DEFAULT_BROKER else f"S__{name.upper()}"
-            own = [one for one in prepared if one.broker == name]
+            own = [consumer for consumer in sources.consumers if consumer.broker == name]
             findings = self._broker_findings(name, broker, own)
             await self._collect(f"broker {name}", findings, variable=f"{PREFIX}BROKER{suffix}")
         if self._passive:
-            self._notes += _skipped(postroom, consumers)
-        return available
+            self._findings += _skipped(postroom, sources.consumers)
+        return self
 
-    async def check_status(self, consumers: Sequence[Consumer]) -> None:
-        """Add the problems of the status that no finding covers yet."""
+    async def _read_status(self) -> None:
+        reader = StatusReader(self._postroom, self._sources.consumers, passive=self._passive)
         try:
-            status = await collect_status(
-                self._postroom, consumers, probe=self._probe, passive=self._passive
-            )
-            problems = status.problems
+            async with aclosing(reader):
+                self._health = (await reader.overview()).shared.findings
         except PostroomError as error:
-            if consumers:
-                # A consumer's database may be down while the configured one is up.
-                await self.check_status(())
-                return
-            problems = [error.reason]
-        self._findings += [
-            Finding(about="status", problem=problem, fix=_SEE_STATUS)
-            for problem in problems
-            if not any(one.problem and one.problem in problem for one in self._findings)
-        ]
+            self._health = [Finding(about="", problem=error.reason)]
 
     def _add(self, finding: Finding | None) -> None:
-        if finding and finding.severity == "warning":
-            self._warnings.append(finding)
-        elif finding is not None:
-            self._findings.append(finding.rendered())
+        if finding is not None:
+            self._findings.append(finding)
 
     async def _collect(
         self, name: str, findings: AsyncIterator[Finding | None], *, variable: str = ""
     ) -> None:
         self._checked.append(name)
         try:
-            async for one in findings:
-                self._add(one)
+            async for finding in findings:
+                self._add(finding)
         except PostroomError as error:
             down = isinstance(error, StoreUnavailable)
             fix = _FIX_STORE if down else fix_for(error, broker=variable)
             self._add(Finding(about=name, problem=error.reason, fix=fix))
 
-    async def _store_findings(
-        self, name: str, store: Store, consumers: Sequence[str]
-    ) -> AsyncIterator[Finding | None]:
+    async def _store_findings(self, name: str, database: Database) -> AsyncIterator[Finding | None]:
+        postroom, store = self._postroom, database.store
+        consumers = [
+            await postroom.prepare(consumer)
+            for consumer in self._sources.consumers
+            if self._sources.inbox(consumer.name) is database
+        ]
         yield store_checks.hard_link("store", store)
         yield store_checks.low_disk("store", store)
-        async for one in diagnosed("store", store):
-            yield one
-        if store is self._postroom.store:
-            yield store_checks.replication(
-                await store_checks.replication_status(store, self._postroom.routes)
-            )
-        if found := await store_checks.unmigrated(name, store):
-            self._warnings.append(found)
-        if found := await store_checks.alembic(name, store):
-            self._notes.append(found)
+        async for finding in diagnosed("store", store):
+            yield finding
+        if store is postroom.store:
+            connector = await store_checks.replication_status(store, postroom.routes)
+            yield store_checks.replication(connector)
+        yield await store_checks.unmigrated(name, store)
+        yield await store_checks.alembic(name, store)
         now, inboxes = await store.now(), await store.inboxes(window=consumer_checks.SETTLED)
-        introduce(self._postroom, (each.consumer for each in inboxes))
-        for one in (
-            *consumer_checks.successors(inboxes, now),
-            *consumer_checks.possible_renames(inboxes, consumers, now),
-        ):
-            yield one
-        yield await store_checks.old_dead(store, self._postroom.settings.retention)
-        yield await store_checks.unpruned(store, self._postroom.settings.retention)
+        introduce(postroom, (inbox.consumer for inbox in inboxes))
+        named = [consumer.name for consumer in consumers if consumer.name in self._sources.homes]
+        self._findings += consumer_checks.successors(inboxes, now)
+        self._findings += consumer_checks.possible_renames(inboxes, named, now)
+        yield await store_checks.old_dead(store, postroom.settings.retention)
+        yield await store_checks.unpruned(store, postroom.settings.retention)
+        for consumer in consumers if self._probe else ():
+            mismatch = await consumer_checks.database_mismatch(consumer)
+            yield mismatch or await consumer_checks.missing_commit(consumer)
 
     async def _broker_findings(
         self, name: str, broker: Broker, consumers: Sequence[Consumer]
@@ -270,8 +236,7 @@ class _Checker:
                         yield one
             except ListingUnavailable as error:
                 note = broker_checks.unlisted(name, error)
-        if note is not None:
-            self._notes.append(note)
+        yield note
 
     async def _published_topics(self, broker: str) -> set[str]:
         """Return the topics that need subscribers, from the routes and a sample of the outbox."""

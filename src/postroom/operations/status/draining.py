@@ -11,8 +11,8 @@ from postroom.consumer.backlog import STILL_RUNNING
 from postroom.errors import BrokerUnavailable, InvalidOperation, ListingUnavailable
 from postroom.message import State
 from postroom.operations.selection import ALL
-from postroom.operations.status.model import PENDING, unserved
-from postroom.store import Query, Store, inbox_route
+from postroom.operations.status.model import PENDING
+from postroom.store import Query, Store, consumer_of, inbox_route
 
 POLL_INTERVAL = 0.1
 """Seconds between two checks."""
@@ -68,9 +68,13 @@ async def remaining(postroom: Postroom) -> tuple[int, Mapping[str, int]]:
     stats = await postroom.store.stats()
     served = {route.name for route in postroom.routes}
     served.update(*(relay.routes for relay in stats.relays if relay.alive))
-    orphaned = unserved(stats, served)
-    waiting = sum(unserved(stats, ()).values()) - sum(orphaned.values())
-    return waiting, orphaned
+    unsent = {
+        route: sum(counts.get(state, 0) for state in PENDING)
+        for route, counts in sorted(stats.counts.items())
+        if consumer_of(route) is None
+    }
+    unserved = {route: count for route, count in unsent.items() if count and route not in served}
+    return sum(unsent.values()) - sum(unserved.values()), unserved
 
 
 def queues_empty(postroom: Postroom, consumers: Sequence[Consumer]) -> Empty:

@@ -13,10 +13,10 @@ from postroom.operations.status.model import (
     PENDING,
     BrokerStatus,
     ConsumerStatus,
+    Overview,
     RouteStatus,
     Status,
 )
-from postroom.operations.status.overview import Overview
 
 MAX_NAMES = 100
 """How many routes, and how many consumers, get series of their own without being configured."""
@@ -31,37 +31,28 @@ def database_down(outbox: str | None) -> Gauges:
 
 
 def gauges_of(
-    status: Status,
+    status: Status | Overview,
     *,
     routes: Collection[str],
     consumers: Collection[str],
     outbox: str | None = None,
 ) -> Gauges:
     """Return the gauges; the named routes and consumers are never merged into `OTHER`."""
-    values = _Values(status, routes, consumers, outbox)
-    _add_outbox(values, status, routes)
-    _add_consumers(values, status)
-    _add_brokers(values, status)
-    return dict(values.gauges)
-
-
-def gauges_of_all(
-    overview: Overview, *, routes: Collection[str], consumers: Collection[str]
-) -> Gauges:
-    """Return the gauges of many outboxes; what they share, such as a broker, has no `outbox`."""
-    shared = _Values(overview.shared, routes, consumers, None)
-    _add_consumers(shared, overview.shared)
-    _add_brokers(shared, overview.shared)
-    for name, status in overview.outboxes.items():
+    root = status if isinstance(status, Status) else status.shared
+    values = _Values(root, routes, consumers, outbox)
+    _add_consumers(values, root)
+    for broker in root.brokers:
+        values.add(metrics.BROKER_UP, (broker.name,), broker.error is None)
+    if isinstance(status, Status):
+        _add_outbox(values, status, routes)
+        return dict(values.gauges)
+    for name, tenant in status.outboxes.items():
         own = database_down(name)
-        if isinstance(status, Status):
-            values = _Values(status, routes, consumers, name)
-            _add_outbox(values, status, routes)
-            _add_consumers(values, status)
-            own = values.gauges
-        for metric, series in own.items():
-            shared.gauges[metric].update(series)
-    return dict(shared.gauges)
+        if isinstance(tenant, Status):
+            own = gauges_of(tenant, routes=routes, consumers=consumers, outbox=name)
+        for metric in own.keys() - {metrics.BROKER_UP}:  # the brokers are shared
+            values.gauges[metric].update(own[metric])
+    return dict(values.gauges)
 
 
 def _add_outbox(values: "_Values", status: Status, routes: Collection[str]) -> None:
@@ -84,11 +75,6 @@ def _add_consumers(values: "_Values", status: Status) -> None:
         values.add(metrics.DATABASE_UP, (name,), error is None)
     for broker in status.brokers:
         values.add_queues(broker)
-
-
-def _add_brokers(values: "_Values", status: Status) -> None:
-    for broker in status.brokers:
-        values.add(metrics.BROKER_UP, (broker.name,), broker.error is None)
 
 
 class _Names:

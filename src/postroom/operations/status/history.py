@@ -8,9 +8,8 @@ from datetime import UTC, datetime, timedelta
 
 from postroom.app import Postroom
 from postroom.operations.members import AnyConsumer
-from postroom.operations.status.model import Status
-from postroom.operations.status.monitor import snapshots_of
-from postroom.operations.status.overview import Overview
+from postroom.operations.status.model import Overview, Status
+from postroom.operations.status.reader import StatusReader
 from postroom.operations.status.readings import SharedReading
 from postroom.operations.status.throughput import Throughput
 from postroom.operations.status.totals import ages, blocked_keys, totals
@@ -46,9 +45,11 @@ class History:
 
     def __init__(self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer]) -> None:
         """Also cover the databases and queues of these consumers."""
-        self._snapshots = snapshots_of(postroom, consumers, passive=True, stale=_STALE)
+        self._reader = StatusReader(
+            postroom, consumers, monitoring=True, passive=True, stale=_STALE
+        )
         self._reading = SharedReading(self._take, _STALE)
-        self.throughput = Throughput(postroom, consumers, WINDOW)
+        self.throughput = Throughput(self._reader, WINDOW)
         self._counting = SharedReading(self.throughput.update)
         self.samples: deque[Sample] = deque()
         """Oldest first."""
@@ -69,11 +70,11 @@ class History:
         """Cancel the readings that are still running."""
         await self._reading.close()
         await self._counting.close()
-        await self._snapshots.close()
+        await self._reader.aclose()
 
     async def _take(self) -> Status | Overview | str:
         try:
-            status = await self._snapshots.take()
+            status = await self._reader.read()
         except Exception as error:  # noqa: BLE001 - a driver may raise anything
             return f"cannot read the database: {reason_of(error)}"
         self.samples.append(sample := sample_of(status))

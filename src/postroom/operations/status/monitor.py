@@ -16,12 +16,11 @@ from postroom.consumer import Consumer
 from postroom.errors import InvalidOperation, SettingsError
 from postroom.observe.metrics import EventMetrics, Gauges
 from postroom.observe.probe_server import Response, json_response, served
-from postroom.operations.members import AnyConsumer, for_reading, members_of
-from postroom.operations.status.gauges import database_down, gauges_of, gauges_of_all
-from postroom.operations.status.model import HealthStatus, Status
-from postroom.operations.status.overview import Overview, Overviews, of_outbox
+from postroom.operations.members import AnyConsumer, members_of
+from postroom.operations.status.gauges import database_down, gauges_of
+from postroom.operations.status.model import HealthStatus, Overview, Status
+from postroom.operations.status.reader import StatusReader
 from postroom.operations.status.readings import STALE, SharedReading
-from postroom.operations.status.snapshot import Snapshots
 from postroom.outboxes import Outboxes, TenantConsumer
 from postroom.outboxes.discovery import reason_of
 
@@ -103,7 +102,7 @@ class Monitor:
         self._running = False
         self._last: _Reading | None = None
         self._outbox = postroom.name if isinstance(postroom, Postroom) else None
-        self._snapshots = snapshots_of(postroom, consumers)
+        self._reader = StatusReader(postroom, consumers, monitoring=True)
         self._reading = SharedReading(self._take_reading)
 
     @asynccontextmanager
@@ -151,7 +150,9 @@ class Monitor:
             reasons = (*others, *_process_problems(self._postroom), *problems)
             health = "degraded" if health == "healthy" and reasons else health
         elif self._outbox is not None:
-            reasons = tuple(of_outbox(self._outbox, one) for one in reasons)
+            if isinstance(status, Status):
+                problems = [finding.sentence(self._outbox) for finding in status.findings]
+            reasons = tuple(f"outbox {self._outbox}: {reason}" for reason in (*own, *problems))
         return HealthReport(status=health, reasons=tuple(map(redacted, reasons)))
 
     async def metrics(self) -> bytes:
@@ -210,15 +211,13 @@ class Monitor:
 
     async def _take_reading(self) -> _Reading:
         try:
-            status = await self._snapshots.take()
+            status = await self._reader.read()
         except Exception as error:  # noqa: BLE001 - a driver may raise anything
             return _Reading(
                 f"cannot read the database: {reason_of(error)}", database_down(self._outbox)
             )
         routes = [route.name for route in self._postroom.routes if route.uses_broker]
         consumers = [one.name for one in self._consumers]
-        if isinstance(status, Overview):
-            return _Reading(status, gauges_of_all(status, routes=routes, consumers=consumers))
         gauges = gauges_of(status, routes=routes, consumers=consumers, outbox=self._outbox)
         return _Reading(status, gauges)
 
@@ -230,7 +229,7 @@ class Monitor:
     async def _stop(self) -> None:
         self._running, self._last = False, None
         await self._reading.close()
-        await self._snapshots.close()
+        await self._reader.aclose()
 
 
 def configured_meter_provider() -> "MeterProvider | None":
@@ -241,32 +240,11 @@ def configured_meter_provider() -> "MeterProvider | None":
     return None if type(provider).__module__.startswith(api.__name__) else provider
 
 
-def snapshots_of(
-    postroom: Postroom | Outboxes,
-    consumers: Sequence[AnyConsumer],
-    *,
-    passive: bool = False,
-    stale: float | None = None,
-) -> Snapshots | Overviews:
-    """Return what reads the status of one outbox or of many; `passive` sends no probes."""
-    if isinstance(postroom, Outboxes):
-        return Overviews(
-            postroom,
-            consumers,
-            timeout=_OUTBOX_TIMEOUT,
-            monitoring=True,
-            passive=passive,
-            stale=stale,
-        )
-    own = [one if isinstance(one, Consumer) else for_reading(postroom, one) for one in consumers]
-    return Snapshots(postroom, own, passive=passive, stale=stale)
-
-
 def _process_problems(outboxes: Outboxes) -> list[str]:
     """Return why relays and consumers of outboxes are not ready, which `/ready` may tolerate."""
     reports = {name: member.report() for name, member in members_of(outboxes).items()}
     return [
-        of_outbox(name, why) for name, one in reports.items() if one.parts for why in one.reasons
+        f"outbox {name}: {why}" for name, one in reports.items() if one.parts for why in one.reasons
     ]
 
 

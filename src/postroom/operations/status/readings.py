@@ -26,7 +26,7 @@ class SharedReading(Generic[T]):
         """Whether a reading has begun and not ended."""
         return self._task is not None and not self._task.done()
 
-    async def get(self, timeout: float, *, reuse: float = 0) -> T | None:
+    async def get(self, timeout: float | None, *, reuse: float = 0) -> T | None:
         """Return the newest result after at most `timeout` seconds; None if none is recent.
 
         A result younger than `reuse` seconds is returned at once.

@@ -1,13 +1,11 @@
 """Count sent, handled and failed messages over time, from the rows of all databases."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import UTC, datetime, timedelta
 
-from postroom.app import Postroom
-from postroom.consumer import Consumer
-from postroom.operations.members import CONCURRENCY, AnyConsumer, members_of
-from postroom.outboxes import Outboxes
+from postroom.operations.members import CONCURRENCY
+from postroom.operations.status.reader import StatusReader
 from postroom.store import Activity, ActivityReader, Store
 
 STEP = timedelta(seconds=5)
@@ -21,12 +19,9 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 class Throughput:
     """Each update reads only the intervals since the previous one."""
 
-    def __init__(
-        self, postroom: Postroom | Outboxes, consumers: Sequence[AnyConsumer], window: timedelta
-    ) -> None:
-        """Keep the counts for `window`."""
-        self._postroom = postroom
-        self._consumers = consumers
+    def __init__(self, reader: StatusReader, window: timedelta) -> None:
+        """Keep the counts of the reader's databases for `window`."""
+        self._reader = reader
         self._window = window
         self._counts: dict[object, dict[datetime, Activity]] = {}
         """By database."""
@@ -44,7 +39,12 @@ class Throughput:
 
     async def update(self) -> bool:
         """Read the new intervals; return whether every database answered."""
-        stores, slots = self._stores(), asyncio.Semaphore(CONCURRENCY)
+        stores = {
+            (outbox, database.owner): database.store
+            for outbox, sources in self._reader.sources().items()
+            for database in sources.databases
+        }
+        slots = asyncio.Semaphore(CONCURRENCY)
         self._counts = {name: self._counts.get(name, {}) for name in stores}
 
         async def update_one(name: object, store: Store) -> None:
@@ -54,16 +54,6 @@ class Throughput:
         # The status reports the errors, and opens the stores.
         updates = (update_one(name, store) for name, store in stores.items())
         return not any(await asyncio.gather(*updates, return_exceptions=True))
-
-    def _stores(self) -> Mapping[object, Store]:
-        postroom = self._postroom
-        members = members_of(postroom).values() if isinstance(postroom, Outboxes) else [postroom]
-        own = [one.store for one in self._consumers if isinstance(one, Consumer)]
-        stores: dict[object, Store] = {}
-        for store in (*(one.store for one in members), *own):
-            if isinstance(store, Store):
-                stores.setdefault(getattr(store, "url", None) or id(store), store)
-        return stores
 
     async def _update(self, store: Store, counts: dict[datetime, Activity]) -> None:
         if not isinstance(store, ActivityReader):

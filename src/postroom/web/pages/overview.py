@@ -14,7 +14,7 @@ from postroom.operations import ConsumerStatus, RouteStatus, Status
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.notices import broker_title
 from postroom.operations.status.history import History, sample_of
-from postroom.operations.status.overview import Overview
+from postroom.operations.status.model import Overview
 from postroom.operations.status.totals import totals
 from postroom.store import consumer_of, inbox_route
 from postroom.web.charts import Chart, chart, round_count, round_seconds

@@ -1,0 +1,174 @@
+"""The health rules. Every interface shows what `find_problems` yields, and has no rule itself."""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
+
+from postroom._internal.clock import span
+from postroom._internal.external import ReplicationStatus
+from postroom.app import Postroom
+from postroom.broker import Introduced, Keeper, TopicsIntroduced
+from postroom.checks.broker import missing_queues
+from postroom.checks.finding import CONSUMER_PATH, Finding
+from postroom.checks.store import replication
+from postroom.message import State
+from postroom.operations.groups import (
+    consumer_of_group,
+)
+from postroom.operations.notices import Notice, broker_title, counted
+from postroom.operations.passive import can_ping
+from postroom.operations.sources import Sources
+from postroom.operations.status.model import (
+    PENDING,
+    BrokerStatus,
+    ConsumerStatus,
+    Status,
+)
+from postroom.settings import HealthOptions
+
+
+def find_problems(status: Status, sources: Sources, limits: HealthOptions) -> Iterator[Finding]:
+    """Yield what keeps an outbox, its consumers and their queues from being healthy."""
+    for name, error in status.consumer_databases.items():
+        if error:
+            yield _problem(f"consumer {name}", f"cannot read its database: {error}")
+    yield from _outbox_problems(status, {route.name for route in sources.postroom.routes}, limits)
+    yield from status.findings
+    if (connector := replication(status.replication)) and connector.severity == "problem":
+        yield connector
+    local = [inbox for inbox in status.consumers if sources.inbox(inbox.name) is sources.main]
+    for inbox in status.consumers:
+        yield from _consumer_problems(inbox, status.at, limits, is_local=inbox in local)
+    if status.blocked_keys and (status.dead or any(inbox.counts[State.DEAD] for inbox in local)):
+        yield _problem("", counted(status.blocked_keys, "blocked key"), "held", "list")
+    for broker in status.brokers:
+        yield from _queue_problems(status, broker, sources, limits)
+
+
+def broker_problems(brokers: Iterable[BrokerStatus]) -> list[Finding]:
+    """Return the brokers' outages, which are reported once for all outboxes."""
+    return [_problem(broker_title(broker.name), broker.error) for broker in brokers if broker.error]
+
+
+def unserved_problems(unsent: Mapping[str, int]) -> Iterator[Finding]:
+    """Yield a problem for each of these routes without a relay that has unsent rows."""
+    for route, count in unsent.items():
+        if count:
+            problem = f"no relay serves route {route}: {counted(count, 'unsent row')}"
+            yield Finding(about="", problem=problem, fix="is it in the settings of the relays?")
+
+
+def _problem(about: str, problem: str, *command: str) -> Finding:
+    return Finding(about=about, problem=problem, command=command)
+
+
+def _outbox_problems(
+    status: Status, configured: Collection[str], limits: HealthOptions
+) -> Iterator[Finding]:
+    for route in status.routes:
+        about = f"route {route.name}"
+        if dead := route.counts[State.DEAD]:
+            yield _problem(about, f"{dead} dead", "dead", "list", "--route", route.name)
+        for error in route.errors:
+            yield _problem(about, f"messages wait, because {error}")
+        if route.oldest_at and (age := status.at - route.oldest_at) > limits.max_age:
+            yield _problem(about, f"the oldest unsent message has waited for {span(age)}")
+    alive = [relay for relay in status.relays if relay.alive]
+    unsent = {route.name: sum(route.counts[state] for state in PENDING) for route in status.routes}
+    if any(unsent.values()) and not alive:
+        yield _problem("", f"{sum(unsent.values())} unsent and no relay alive", "relay")
+    elif status.relays and not alive:
+        # A clean stop removes the heartbeat, so this relay was killed or lost the database.
+        last = max(status.relays, key=lambda relay: relay.seen_at)
+        silence = f"no heartbeat for {span(status.at - last.seen_at)} and no clean stop"
+        yield _problem(f"relay {last.name}", f"{silence}, and no other relay is alive", "relay")
+    served = {name for relay in alive for name in relay.routes} if alive else configured
+    yield from unserved_problems({name: unsent[name] for name in unsent if name not in served})
+    for name in sorted({name for relay in alive for name in relay.paused_routes}):
+        yield _problem(f"route {name}", "paused, its broker cannot be reached or used")
+
+
+def _consumer_problems(
+    inbox: ConsumerStatus, now: datetime, limits: HealthOptions, *, is_local: bool
+) -> Iterator[Finding]:
+    about = f"consumer {inbox.name}"
+    if dead := inbox.counts[State.DEAD]:
+        option = () if is_local else ("--consumer", CONSUMER_PATH)
+        yield _problem(about, f"{dead} dead", "dead", "list", "--from", inbox.name, *option)
+        if inbox.blocked_keys and not is_local:
+            yield _problem(about, f"{counted(inbox.blocked_keys, 'blocked key')} in its database")
+    if (stored := sum(inbox.counts[state] for state in PENDING)) and not inbox.running:
+        are = f"{counted(stored, 'message')} {'are' if stored > 1 else 'is'}"
+        yield _problem("", f"{are} stored for {about}, which is not running")
+    for error in inbox.errors:
+        yield _problem(about, f"messages wait, because {error}")
+    if inbox.oldest_at and (age := now - inbox.oldest_at) > limits.max_queue_age:
+        yield _problem(about, f"the oldest stored message has waited for {span(age)}")
+    if inbox.paused:
+        yield _problem(about, "paused, because a dependency is unavailable (see its log)")
+
+
+def _queue_problems(
+    status: Status, broker: BrokerStatus, sources: Sources, limits: HealthOptions
+) -> Iterator[Finding]:
+    if broker.queues is None:
+        return
+    outbox, driver = sources.postroom.name, sources.postroom.brokers[broker.name]
+    for group in sorted({queue.group for queue in broker.queues if queue.dead}):
+        dead = sum(queue.dead for queue in broker.queues if queue.group == group)
+        command = "dead", "list", "--from", consumer_of_group(outbox, group)
+        yield _problem(f"group {group}", counted(dead, "dead letter"), *command)
+    groups = [consumer.group for consumer in sources.consumers if consumer.broker == broker.name]
+    yield from missing_queues(driver, broker.queues, groups)
+    for queue in broker.queues:
+        about, ready = f"group {queue.group}", counted(queue.ready, "message")
+        unconsumed = " and no consumer is alive" if queue.consumers == 0 else ""
+        if not queue.group:
+            yield _problem(f"topic {queue.topic}", f"{ready} and no subscriber")
+        elif queue.ready and unconsumed and queue.oldest_at is None:
+            # The broker reports no age, so the messages may be old.
+            yield _problem(about, f"{ready}{unconsumed}")
+        elif queue.oldest_at and (age := status.at - queue.oldest_at) > limits.max_queue_age:
+            oldest = f"the oldest message of {queue.topic}"
+            yield _problem(about, f"{oldest} has waited for {span(age)}{unconsumed}")
+
+
+def replication_notices(postroom: Postroom, status: ReplicationStatus | None) -> Iterator[Notice]:
+    """Say what `sent` means for the external routes, and warn of a slot that is far behind."""
+    if status is None:
+        return
+    names = ", ".join(route.name for route in postroom.routes.external)
+    text = f"messages of external routes ({names}) count as sent from their put"
+    if not names:
+        text = "no route is external, but the publication of `postroom debezium` exists"
+    if status.lag_bytes is not None:
+        text += f"; the connector is {status.lag_bytes:,} bytes of write-ahead log behind"
+    yield Notice(code="external_routes", message=text, level="note")
+    if (finding := replication(status)) and finding.severity == "warning":
+        yield Notice(code="replication_lag", message=finding.sentence())
+
+
+def broker_notices(
+    postroom: Postroom, brokers: Sequence[BrokerStatus], *, passive: bool
+) -> Iterator[Notice]:
+    """Say why a usable broker shows no queues."""
+    for broker in brokers:
+        driver = postroom.brokers[broker.name]
+        if passive and not can_ping(driver) and not isinstance(driver, Keeper):
+            text = f"{broker_title(broker.name)} was not tested, because its ping may write"
+            yield Notice(code="broker_not_tested", message=text)
+        if broker.error or broker.queues:
+            continue
+        if broker.unlisted:
+            why = f"its backlog and dead letters are not listed: {broker.unlisted}"
+        elif not isinstance(driver, Keeper):
+            why = f"the backlog in {driver.name} is not listed; use its own tools"
+        elif isinstance(driver, Introduced) and not isinstance(driver, TopicsIntroduced):
+            why = (
+                f"{driver.name} cannot list its groups, and no known consumer has a queue: name "
+                "the consumers, as in `postroom status MODULE:CONSUMER`, or add ?groups=NAME,... "
+                "to its URL"
+            )
+        else:
+            continue
+        message = f"{broker_title(broker.name)}: {why}"
+        yield Notice(code="broker_not_listed", message=message, level="note")

@@ -1,0 +1,371 @@
+"""`StatusReader`: read the databases and brokers of one outbox or of many."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import nullcontext
+from dataclasses import asdict, dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+
+from postroom._internal.clock import LONGEST
+from postroom._internal.redact import redacted
+from postroom.app import Postroom
+from postroom.broker import Keeper, LagReader, QueueStatus
+from postroom.checks.broker import implicit_broker
+from postroom.checks.consumer import database_mismatch
+from postroom.checks.finding import Finding
+from postroom.checks.store import replication_status
+from postroom.consumer import Consumer
+from postroom.errors import BrokerError, ListingUnavailable, TopologyMissing
+from postroom.message import State
+from postroom.operations.groups import (
+    introduce,
+    introduce_topics,
+    own_queues,
+    tenant_of_group,
+    tenant_of_queue,
+)
+from postroom.operations.members import (
+    AnyConsumer,
+    Slots,
+    belonging_to,
+    for_outbox,
+    for_reading,
+    members_of,
+)
+from postroom.operations.notices import Notice, first_line
+from postroom.operations.passive import can_browse, ping
+from postroom.operations.selection import known_consumers, live_relays, quick_stats
+from postroom.operations.sources import Database, Sources
+from postroom.operations.status import problems
+from postroom.operations.status.model import (
+    BrokerStatus,
+    ConsumerStatus,
+    Overview,
+    RouteStatus,
+    Status,
+)
+from postroom.operations.status.readings import SharedReading
+from postroom.outboxes import Outboxes
+from postroom.outboxes.discovery import reason_of
+from postroom.outboxes.member import Member, unnamed_member
+from postroom.settings import HealthOptions
+from postroom.store import Query, Stats, Store, consumer_of, inbox_route
+
+_BROKER_TIMEOUT = 3.0
+"""Seconds for a broker to answer a monitor."""
+_DATABASE_TIMEOUT = 3.0
+"""Seconds after which a monitor uses the previous reading of a database."""
+_SLOT = 0.25
+"""Seconds after which a database that has not answered lets a monitor read the next one."""
+_SAMPLED = 100
+"""How many waiting messages of a route are read for their errors."""
+_MAX_ERRORS = 3
+
+
+@dataclass(eq=False)
+class StatusReader:
+    """Reads each database and broker once; a database that hangs keeps its previous reading."""
+
+    host: Postroom | Outboxes
+    consumers: Sequence[AnyConsumer]
+    monitoring: bool = False
+    """Answer within seconds, without counts of sent rows and inbox ids."""
+    passive: bool = False
+    probe: bool = False
+    max_age: timedelta | None = None
+    """These three are as in `Operations`."""
+    timeout: float | None = None
+    """Seconds to wait for the databases other than the configured one, unless `monitoring`."""
+    stale: float | None = None
+    """See `SharedReading`."""
+    close_stores: bool = False
+    """Save connections, if nothing else uses the outboxes."""
+    probed: list[tuple[Postroom, AnyConsumer]] = field(default_factory=list)
+    """The consumers whose `begin` is known to use the database of their store."""
+
+    def __post_init__(self) -> None:
+        """Choose the root: the only outbox, or an empty one for what belongs to none of many."""
+        host = self.host
+        self._root = (
+            host if isinstance(host, Postroom) else unnamed_member(host.settings, host.brokers)
+        )
+        self._slots = Slots(_SLOT)
+        self._readings: dict[tuple[Postroom, str | None], SharedReading[Status | str]] = {}
+        """By outbox, and by the owner of the database."""
+
+    def sources(self) -> dict[str | None, Sources]:
+        """Return the sources of the root under None, and those of many outboxes by name."""
+        root, given = self._root, self._given(self._root)
+        own = [each if isinstance(each, Consumer) else for_reading(root, each) for each in given]
+        sources: dict[str | None, Sources] = {None: Sources(root, own)}
+        for name, member in (
+            members_of(self.host).items() if isinstance(self.host, Outboxes) else ()
+        ):
+            own = [for_reading(member, consumer) for consumer in self._given(member)]
+            sources[name] = Sources(member, own)
+        return sources
+
+    async def read(self) -> Status | Overview:
+        """Return the overview of many outboxes, or the status of the only one."""
+        overview = await self.overview()
+        return overview if isinstance(self.host, Outboxes) else overview.shared
+
+    async def overview(self) -> Overview:
+        """Read everything; raises only if the database of a single outbox fails."""
+        sources = self.sources()
+        root, tenants = sources[None], {name: own for name, own in sources.items() if name}
+        await self._forget(keep={own.postroom for own in sources.values()})
+        status = await self._read_database(root, root.main)
+        others = root.databases[1:]
+        (outboxes, brokers), readings = await asyncio.gather(
+            self._read_outboxes_and_brokers(root, tenants),
+            asyncio.gather(*(self._latest(root, database) for database in others)),
+        )
+        parts = _divide(brokers, sources, outboxes)
+        shared = tuple(brokers) if self._root is self.host else parts(None)
+        for name, outbox in outboxes.items():
+            if isinstance(outbox, Status):
+                outboxes[name] = self._judge(replace(outbox, brokers=parts(name)), tenants[name])
+        status = _with_databases(status, root, dict(zip(others, readings, strict=True)))
+        warnings = (
+            *self._default_broker_warning(tenants.values()),
+            *problems.broker_notices(self._root, brokers, passive=self.passive),
+            *status.warnings,
+        )
+        status = replace(status, brokers=shared, warnings=warnings)
+        return Overview(
+            outboxes=outboxes,
+            shared=self._judge(status, root, *problems.broker_problems(brokers)),
+            discovery=(*self.host.problems.values(),) if isinstance(self.host, Outboxes) else (),
+        )
+
+    async def aclose(self) -> None:
+        """Cancel the readings that are still running, and close the stores opened here."""
+        await asyncio.gather(*(reading.close() for reading in self._readings.values()))
+        if isinstance(self.host, Outboxes):
+            reopened = () if self.host.is_open else (outbox for outbox, _ in self._readings)
+            members = [outbox for outbox in {self._root, *reopened} if isinstance(outbox, Member)]
+            await asyncio.gather(*(member.close() for member in members))
+
+    @property
+    def _limits(self) -> HealthOptions:
+        if self.max_age is None:
+            return self.host.settings.health
+        age = max(timedelta(0), min(self.max_age, LONGEST))
+        return HealthOptions(max_age=age, max_queue_age=age)
+
+    def _given(self, postroom: Postroom) -> Sequence[AnyConsumer]:
+        if isinstance(self.host, Outboxes):
+            return belonging_to(self.host, postroom.name, self.consumers)
+        return self.consumers
+
+    def _judge(self, status: Status, sources: Sources, *shared: Finding) -> Status:
+        findings = (*problems.find_problems(status, sources, self._limits), *shared)
+        return replace(status, findings=findings, problems=tuple(map(Finding.sentence, findings)))
+
+    def _default_broker_warning(self, tenants: Iterable[Sources]) -> Sequence[Notice]:
+        root, finding = self._root, self._root.implicit_broker()
+        for tenant in tenants:
+            finding = finding or implicit_broker(self.host.settings, tenant.main.store, root.broker)
+        return [Notice(code="default_broker", message=finding.sentence())] if finding else []
+
+    async def _forget(self, keep: Collection[Postroom]) -> None:
+        self.probed[:] = [probed for probed in self.probed if probed[0] in keep]
+        for outbox, owner in list(self._readings):
+            if outbox not in keep and isinstance(outbox, Member):
+                await self._readings.pop((outbox, owner)).close()
+                await outbox.retire()  # a reading may have opened it again
+
+    async def _read_outboxes_and_brokers(
+        self, root: Sources, tenants: Mapping[str, Sources]
+    ) -> tuple[dict[str, Status | str], Sequence[BrokerStatus]]:
+        """Read in this order, because some brokers must be told the groups in the databases."""
+        self._slots = Slots(self.timeout / 10 if self.timeout else _SLOT)
+        outboxes = await asyncio.gather(*(self._latest(own, own.main) for own in tenants.values()))
+        consumers = [consumer for own in (root, *tenants.values()) for consumer in own.consumers]
+        introduce(self._root, (consumer.group for consumer in consumers))
+        brokers = (self._read_broker(name, consumers) for name in self.host.brokers)
+        return dict(zip(tenants, outboxes, strict=True)), await asyncio.gather(*brokers)
+
+    async def _latest(self, sources: Sources, database: Database) -> Status | str:
+        """Return the reading of a database that may fail or hang, or why there is none."""
+        outbox, is_tenant = sources.postroom, database is sources.main
+
+        async def read() -> Status | str:
+            async with self._slots.taken() if is_tenant else nullcontext():
+                try:
+                    return await self._read_database(sources, database)
+                except Exception as error:  # noqa: BLE001 - a driver may raise anything
+                    return ("cannot read the database: " if is_tenant else "") + reason_of(error)
+                finally:
+                    if self.close_stores and is_tenant and isinstance(outbox, Member):
+                        await outbox.close()
+
+        reading = self._readings.setdefault(
+            (outbox, database.owner), SharedReading(read, self.stale)
+        )
+        timeout = _DATABASE_TIMEOUT if self.monitoring else self.timeout
+        # A database that hung in the previous round must not delay every later one.
+        status = await reading.get(0 if reading.running else timeout)
+        return status or f"{'the database' if is_tenant else 'it'} did not answer in {timeout:g} s"
+
+    async def _read_database(self, sources: Sources, database: Database) -> Status:
+        """Return what one database knows, without the health rules."""
+        postroom, store, is_main = sources.postroom, database.store, database is sources.main
+        if postroom is not self.host:
+            await postroom.__aenter__()
+        await postroom.open_store(store, wait=False)
+        stats = await (quick_stats(store) if self.monitoring else store.stats())
+        names = sorted({*known_consumers(stats), *sources.homes})
+        names = [name for name in names if sources.inbox(name) is database]
+        introduce(postroom, names)
+        probes = [
+            await self._probe(postroom, consumer)
+            for consumer in (self._given(postroom) if self.probe else ())
+            if sources.inbox(consumer.name) is database
+        ]
+        routes = [route for route in sorted(stats.counts) if consumer_of(route) is None]
+        connector = await replication_status(store, postroom.routes) if is_main else None
+        return Status(
+            at=datetime.now(UTC),
+            store=redacted(postroom.settings.store) if is_main else database.url or "URL",
+            schema_version=stats.schema_version,
+            routes=tuple([await _route_status(store, stats, route) for route in routes]),
+            blocked_keys=stats.blocked_keys,
+            # Leave out the relays that only serve a consumer's inbox.
+            relays=tuple(
+                relay
+                for relay in stats.relays
+                if not relay.routes or None in map(consumer_of, relay.routes)
+            ),
+            consumers=tuple([await _consumer_status(store, stats, name) for name in names]),
+            brokers=(),
+            warnings=tuple(problems.replication_notices(postroom, connector)),
+            replication=connector,
+            findings=tuple(filter(None, probes)),
+        )
+
+    async def _probe(self, postroom: Postroom, given: AnyConsumer) -> Finding | None:
+        """Test, until it succeeds once, that the consumer's `begin` uses its store's database."""
+        if any(outbox is postroom and consumer is given for outbox, consumer in self.probed):
+            return None
+        try:
+            (consumer,) = for_outbox(postroom, [given])
+        except Exception as error:  # noqa: BLE001 - `begin_for` is the application's code
+            problem, about = f"begin_for failed: {reason_of(error)}", f"consumer {given.name}"
+            return Finding(about=about, problem=problem, fix="let it know this tenant")
+        if (mismatch := await database_mismatch(await postroom.prepare(consumer))) is None:
+            self.probed.append((postroom, given))
+        return mismatch
+
+    async def _read_broker(self, name: str, consumers: Sequence[Consumer]) -> BrokerStatus:
+        broker, url = self.host.brokers[name], redacted(self.host.settings.by_broker.get(name, ""))
+        consumers = [consumer for consumer in consumers if consumer.broker == name]
+        introduce_topics(broker, consumers)
+        status = BrokerStatus(name=name, url=url, reachable=True, error=None, queues=None)
+        try:
+            async with asyncio.timeout(_BROKER_TIMEOUT if self.monitoring else None):
+                await ping(broker, probe=self.probe, passive=self.passive)
+                return await self._with_queues(status, consumers)
+        except ListingUnavailable as error:
+            return replace(status, unlisted=error.reason)
+        except BrokerError as error:
+            return replace(status, reachable=isinstance(error, TopologyMissing), error=error.reason)
+        except TimeoutError:
+            reason = f"it did not answer in {_BROKER_TIMEOUT:g} s"
+            return replace(status, reachable=False, error=reason)
+
+    async def _with_queues(
+        self, status: BrokerStatus, consumers: Sequence[Consumer]
+    ) -> BrokerStatus:
+        broker = self.host.brokers[status.name]
+        if isinstance(broker, Keeper):
+            queues = own_queues(self._root, await broker.queues())
+            ages = self.monitoring and can_browse(broker) and not broker.features.connects_per_queue
+            dead_since = {
+                group: letter.died_at
+                for group in {queue.group for queue in queues if queue.dead and ages}
+                for letter in await broker.dead_letters(group, limit=1)
+            }
+            return replace(status, queues=queues, dead_since=dead_since)
+        topics = {consumer.group: consumer.topics for consumer in consumers}
+        if isinstance(broker, LagReader):
+            return replace(status, lag=await broker.lag(topics))
+        return status
+
+
+def _with_databases(
+    status: Status, sources: Sources, readings: Mapping[Database, Status | str]
+) -> Status:
+    """Add the readings of the consumers' own databases."""
+    errors = {database: error for database, error in readings.items() if isinstance(error, str)}
+    parts = [status, *(reading for reading in readings.values() if isinstance(reading, Status))]
+    inboxes = {inbox.name: inbox for part in parts for inbox in part.consumers}
+    return replace(
+        status,
+        at=datetime.now(UTC),
+        consumers=tuple(inboxes[name] for name in sorted(inboxes)),
+        findings=[finding for part in parts for finding in part.findings],
+        consumer_databases={
+            consumer.name: errors.get(sources.homes[consumer.name])
+            for consumer in sources.consumers
+            if consumer.name in sources.homes and consumer.store is not sources.main.store
+        },
+    )
+
+
+def _divide(
+    brokers: Sequence[BrokerStatus],
+    sources: Mapping[str | None, Sources],
+    outboxes: Mapping[str, Status | str],
+) -> Callable[[str | None], Sequence[BrokerStatus]]:
+    """Return a function that gives an outbox's part of the brokers; for None, the shared part."""
+    # A group belongs to the only outbox that has its consumer's inbox.
+    owners: dict[str, str | None] = {}
+    for name, status in outboxes.items():
+        for inbox in () if isinstance(status, str) else status.consumers:
+            owners[inbox.name] = None if inbox.name in owners else name
+    owners |= {consumer.group: name for name in sources for consumer in sources[name].consumers}
+    queues: dict[tuple[str, str | None], list[QueueStatus]] = defaultdict(list)
+    lags: dict[tuple[str, str | None], dict[str, int]] = defaultdict(dict)
+    for broker in brokers:
+        for queue in broker.queues or ():
+            tenant = tenant_of_queue(sources[None].postroom.routes, queue)
+            queues[broker.name, owners.get(queue.group, tenant)].append(queue)
+        for group, lag in broker.lag.items():
+            lags[broker.name, owners.get(group, tenant_of_group(group))][group] = lag
+    return lambda name: tuple(
+        replace(each, queues=each.queues and queues[each.name, name], lag=lags[each.name, name])
+        for each in brokers
+    )
+
+
+async def _route_status(store: Store, stats: Stats, route: str) -> RouteStatus:
+    counts = {state: stats.counts.get(route, {}).get(state, 0) for state in State}
+    waiting = Query(states=(State.WAITING,), route=route)
+    rows = await store.find(waiting, limit=_SAMPLED) if counts[State.WAITING] else ()
+    if consumer_of(route) is not None:
+        # Waiting for an earlier version blocks nothing and resolves itself, so it is not a problem
+        # yet. Nor is a first failure, which is what retries are for.
+        rows = [row for row in rows if row.blocks and row.attempts != 1]
+    due_since = stats.oldest_unsent_at if stats.due_since is None else stats.due_since
+    return RouteStatus(
+        name=route,
+        counts=counts,
+        oldest_at=due_since.get(route),
+        dead_since=stats.dead_since.get(route),
+        blocked_keys=stats.blocked_by_route.get(route, 0),
+        errors=tuple(sorted({first_line(row.error) for row in rows if row.error})[:_MAX_ERRORS]),
+    )
+
+
+async def _consumer_status(store: Store, stats: Stats, name: str) -> ConsumerStatus:
+    route = await _route_status(store, stats, inbox_route(name))
+    processes = live_relays(stats.relays, route.name)
+    return ConsumerStatus(
+        **asdict(replace(route, name=name)),
+        running=len(processes),
+        paused=any(route.name in process.paused_routes for process in processes),
+        handled_ids=stats.inbox.get(name, 0),
+    )
