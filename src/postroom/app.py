@@ -16,7 +16,7 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.external import unsupported
 from postroom._internal.observers import Observers, Subscribers, naming
 from postroom._internal.signals import stopped_by_signals
-from postroom._internal.tasks import task_group
+from postroom._internal.tasks import task_group, unless_stopped
 from postroom.broker import Broker, Introduced, TopicsIntroduced
 from postroom.checks.broker import implicit_broker
 from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit, partly_patched
@@ -279,7 +279,9 @@ class Postroom:
 
         The consumer is first configured by `prepare`.
         """
-        effect = _FirstCommit()
+        effect, stop = _FirstCommit(), stop or asyncio.Event()
+        if self._patient and not await unless_stopped(self.prepare(consumer), stop):
+            return  # it was still waiting for its database
         consumer = (await self.prepare(consumer)).within(observers=[effect])
         broker = self.broker_of(consumer)
         if consumer.broker == DEFAULT_BROKER:
@@ -290,7 +292,7 @@ class Postroom:
         )
         async with task_group() as group:
             warnings = [group.create_task(self._warn(check)) for check in checks]
-            await self._consume(consumer, broker, stop or asyncio.Event())
+            await self._consume(consumer, broker, stop)
             for warning in warnings:
                 warning.cancel()
 

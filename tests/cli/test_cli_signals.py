@@ -115,3 +115,31 @@ def test_the_handlers_are_removed_afterwards():
     run(seven())
 
     assert (signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGHUP)) == before
+
+
+WAITING = """
+import sqlite3, types
+from postroom import Consumer
+from postroom.connections import sqlite3_transactions
+from postroom.stores.sqlite import SqliteStore
+
+late = sys.modules["late"] = types.ModuleType("late")
+late.consumer = Consumer("late", begin=sqlite3_transactions("own.db"), store=SqliteStore("own.db"))
+late.consumer.on("order")(lambda message, context: None)
+opening = SqliteStore.open
+SqliteStore.open = lambda store: hang(signal.SIGTERM) if store.path.name == {!r} else opening(store)
+"""
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize(
+    ("line", "database"),
+    [
+        ("relay", "shop.db"),
+        ("monitor --health 127.0.0.1:0", "shop.db"),
+        ("consume late:consumer", "shop.db"),
+        ("consume late:consumer", "own.db"),
+    ],
+)
+def test_a_service_that_waits_for_a_database_stops_with_0(shop, line, database):
+    assert command(shop, WAITING.format(database), *line.split()) == (0, "cleaned up")

@@ -9,7 +9,15 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import AsyncIterator, Container, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Container,
+    Coroutine,
+    Iterable,
+    Iterator,
+    Sequence,
+)
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +27,7 @@ from typing import Annotated, TypeVar
 import typer
 
 from postroom._internal import signals
+from postroom._internal.tasks import unless_stopped
 from postroom.app import Postroom
 from postroom.checks.store import file_of
 from postroom.cli.confirmation import confirm
@@ -120,13 +129,13 @@ async def opened(
     """
     if service := context.command.name in _SERVICES:
         _Interruption.uninstall()
-    settings = await chosen_settings(context)
+    settings = await _starting(chosen_settings(context), service=service)
     _warn_of_memory(settings)
     try:
         application = Postroom(settings, observers=observers, patient=patient)
         monitoring = _monitoring(application, health, consumers) if service else nullcontext()
-        async with monitoring, application as postroom:
-            yield postroom
+        async with monitoring, AsyncExitStack() as stack:
+            yield await _starting(stack.enter_async_context(application), service=service)
     except SchemaMismatch as error:
         if "store" in settings.origins:
             raise
@@ -149,8 +158,22 @@ async def opened_all(
     _warn_of_memory(settings)
     add_working_directory()
     outboxes = Outboxes(settings, observers=observers, patient=True)
-    async with outboxes, _monitoring(outboxes, health, consumers) if service else nullcontext():
-        yield outboxes
+    async with AsyncExitStack() as stack:
+        await _starting(stack.enter_async_context(outboxes), service=service)
+        async with _monitoring(outboxes, health, consumers) if service else nullcontext():
+            yield outboxes
+
+
+async def _starting(step: Awaitable[T], *, service: bool) -> T:
+    """Await a step of the start; a service that is told to stop meanwhile exits with 0."""
+    if not service:
+        return await step
+    with stopped_by_signals(stop := asyncio.Event()):
+        result = await unless_stopped(step, stop)
+    await asyncio.sleep(0)  # a signal at the last moment sets `stop` on the next turn of the loop
+    if result is None or stop.is_set():
+        raise typer.Exit
+    return result
 
 
 def _warn_of_memory(settings: Settings) -> None:

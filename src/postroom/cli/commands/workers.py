@@ -224,7 +224,9 @@ async def _consume(
     postroom: Postroom, consumers: Sequence[AnyConsumer], until: RunUntil, *, until_empty: bool
 ) -> Summary:
     counter = EventCounter()
-    prepared = [await postroom.prepare(one) for one in for_outbox(postroom, consumers)]
+    prepared = for_outbox(postroom, consumers)
+    if until_empty:  # otherwise `run_consumer` does it, where a stop ends the wait for a database
+        prepared = [await postroom.prepare(consumer) for consumer in prepared]
     empty = queues_empty(postroom, prepared) if until_empty else None
     with postroom.observing(counter):
         await until.run(_consumers_runner(postroom, prepared), empty, counter)
