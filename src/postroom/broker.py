@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Protocol, runtime_checkable
 
@@ -190,6 +190,8 @@ class QueueStatus:
     """The publish time of the oldest message that is ready, out or delayed."""
     consumers: int | None = None
     """The group's live consumers; None if the broker does not report them."""
+    owners: Mapping[str, Sequence[int]] | None = field(default=None, hash=False)
+    """The partitions of each live consumer; None without partitions, or if it is not reported."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -314,6 +316,18 @@ class LagReader(Protocol):
 
     async def lag(self, groups: Mapping[str, Sequence[str]]) -> Mapping[str, int]:
         """Return the unacknowledged messages of these groups, each mapped to its topics.
+
+        A group that cannot be inspected is left out. Raises BrokerUnavailable.
+        """
+        ...
+
+
+@runtime_checkable
+class BacklogReader(Protocol):
+    """For a broker that is no `Keeper`, but can describe the queues of given groups (optional)."""
+
+    async def backlog(self, groups: Mapping[str, Sequence[str]]) -> Sequence[QueueStatus]:
+        """Return the queues of these groups, each mapped to its topics, or to none if unknown.
 
         A group that cannot be inspected is left out. Raises BrokerUnavailable.
         """

@@ -5,9 +5,10 @@ The record is one JSON document in the broker, which every member changes by com
 
 import json
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Protocol
 
+from postroom.broker import QueueStatus
 from postroom.brokers.partitions import fair_share, interleaved
 
 
@@ -43,6 +44,11 @@ class Snapshot:
         except (ValueError, TypeError, KeyError, OverflowError):
             return []
         return [one for one in found if one.until > self.now]
+
+    def describe(self, queue: QueueStatus) -> QueueStatus:
+        """Return the group's queue with its live members and their partitions."""
+        owners = {member.name: sorted(member.owns) for member in self.members()}
+        return replace(queue, consumers=len(owners), owners=owners)
 
 
 class MemberStore(Protocol):

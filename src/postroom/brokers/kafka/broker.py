@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from postroom._internal.clock import check_span
-from postroom.broker import APPLY, BrokerFeatures, Delivery, TopologyPart
+from postroom.broker import APPLY, BrokerFeatures, Delivery, QueueStatus, TopologyPart
 from postroom.brokers.client import (
     CLOSED,
     NOT_OPEN,
@@ -22,7 +22,7 @@ from postroom.brokers.client import (
 from postroom.brokers.kafka import topology
 from postroom.brokers.kafka.config import Security, checked, client_config, merged
 from postroom.brokers.kafka.dead_letters import DeadLetterWriter
-from postroom.brokers.kafka.lag import read_lag
+from postroom.brokers.kafka.lag import read_backlog, read_lag
 from postroom.brokers.kafka.mapping import Record, dead_letter
 from postroom.brokers.kafka.partition import Partition, Received
 from postroom.brokers.kafka.publisher import Deadline, Publisher
@@ -253,15 +253,28 @@ class KafkaBroker:
         lags = await asyncio.gather(*(self._lag(*one) for one in groups.items()))
         return {group: lag for group, lag in zip(groups, lags, strict=True) if lag is not None}
 
+    async def backlog(self, groups: Mapping[str, Sequence[str]]) -> Sequence[QueueStatus]:
+        """Return each group's lag and its age by topic, and the size of its dead-letter topic."""
+        backlogs = await asyncio.gather(*(self._backlog(*group) for group in groups.items()))
+        return [queue for queues in backlogs for queue in queues]
+
     async def _lag(self, group: str, topics: Sequence[str]) -> int | None:
-        if not topics:
-            return None
-        found = await self._admin().describe_topics(topics, self._timeout, to_read=True)
-        partitions = {name: one.partitions for name, one in found.items() if isinstance(one, Topic)}
-        if not partitions:
+        if not (partitions := await self._readable(topics)):
             return None
         config = self._consumer_config(group, prefetch=1)
         return await asyncio.to_thread(read_lag, config, partitions, self._timeout)
+
+    async def _backlog(self, group: str, topics: Sequence[str]) -> Sequence[QueueStatus]:
+        config, dead = self._consumer_config(group, prefetch=1), self._names.dead(group)
+        partitions = await self._readable([*topics, dead]) if topics else None
+        return await asyncio.to_thread(read_backlog, config, group, partitions, dead, self._timeout)
+
+    async def _readable(self, names: Sequence[str]) -> dict[str, int]:
+        """Return the number of partitions of each topic that exists and may be read."""
+        topics = await self._admin().describe_topics(names, self._timeout, to_read=True)
+        return {
+            name: topic.partitions for name, topic in topics.items() if isinstance(topic, Topic)
+        }
 
     async def _declare_topics(self, topics: set[str]) -> None:
         if missing := topics - self._declared:

@@ -5,13 +5,26 @@ The admin client is not used: `list_consumer_group_offsets` can crash the proces
 """
 
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from datetime import datetime
 from typing import Any
 
 from confluent_kafka import OFFSET_BEGINNING, OFFSET_END, Consumer, KafkaException, TopicPartition
 
+from postroom._internal.clock import nearest_moment
+from postroom.broker import ALL_TOPICS, QueueStatus
 from postroom.brokers.kafka.errors import describe, error_of
 from postroom.errors import BrokerUnavailable
+
+_Partition = tuple[str, int]
+_PEEK_TIMEOUT = 1.5
+"""Seconds to wait for the first unread records; half of what a monitor allows a broker."""
+_PEEKING = {
+    "enable.partition.eof": True,
+    "max.partition.fetch.bytes": 16_384,
+    "fetch.wait.max.ms": 10,
+}
 
 
 def read_lag(
@@ -21,32 +34,109 @@ def read_lag(
 
     `partitions` maps topics to their number of partitions. It blocks, so run it in a thread.
     """
-    until = time.monotonic() + timeout
+    lag = None
+    with _reading(config, timeout) as reader:
+        lag = sum(map(len, reader.unread(reader.committed(partitions)).values()))
+    return lag
 
-    def each(offset: int) -> list[TopicPartition]:
-        return [
-            TopicPartition(topic, number, offset)
-            for topic, count in partitions.items()
-            for number in range(count)
-        ]
 
-    def left() -> float:
-        return max(until - time.monotonic(), 0.1)
+def read_backlog(
+    config: Mapping[str, Any],
+    group: str,
+    partitions: Mapping[str, int] | None,
+    dead_topic: str,
+    timeout: float,
+) -> list[QueueStatus]:
+    """Like `read_lag`, by topic; without `partitions`, for the topics with a committed offset."""
+    queues = []
+    with _reading({**config, **_PEEKING}, timeout) as reader:
+        committed = reader.committed(reader.all_topics() if partitions is None else partitions)
+        topics = {topic for (topic, _), offset in committed.items() if partitions or offset >= 0}
+        wanted = {*topics, dead_topic} if topics else set()
+        unread = reader.unread({key: committed[key] for key in committed if key[0] in wanted})
+        times = reader.first_times({key: unread[key] for key in unread if key[0] != dead_topic})
+        for topic in sorted(wanted):
+            is_dead = topic == dead_topic
+            keys = [key for key in (unread if is_dead else times) if key[0] == topic]
+            count = sum(len(unread[key]) for key in keys)
+            queue = QueueStatus(
+                group=group,
+                topic=ALL_TOPICS if is_dead else topic,
+                ready=0 if is_dead else count,
+                out=0,
+                delayed=0,
+                dead=count if is_dead else 0,
+                oldest_at=min(filter(None, map(times.get, keys)), default=None),
+            )
+            queues += [queue] if count or not is_dead else []
+    return queues
 
+
+class _Reader:
+    """Reads offsets and records within one deadline, and commits nothing."""
+
+    def __init__(self, consumer: Consumer, timeout: float) -> None:
+        self._consumer = consumer
+        self._until = time.monotonic() + timeout
+
+    @property
+    def _left(self) -> float:
+        return max(self._until - time.monotonic(), 0.1)
+
+    def all_topics(self) -> dict[str, int]:
+        topics = self._consumer.list_topics(timeout=self._left).topics
+        return {name: len(topics[name].partitions) for name in topics if not name.startswith("__")}
+
+    def committed(self, partitions: Mapping[str, int]) -> dict[_Partition, int]:
+        asked = [TopicPartition(name, n) for name in partitions for n in range(partitions[name])]
+        return _offsets(self._consumer.committed(asked, self._left)) if asked else {}
+
+    def unread(self, committed: Mapping[_Partition, int]) -> dict[_Partition, range]:
+        """Return the offsets after the committed ones."""
+        # As timestamps, these two constants ask for the first and the next offset.
+        first, end = self._at(committed, OFFSET_BEGINNING), self._at(committed, OFFSET_END)
+        return {key: range(max(committed[key], first[key]), end[key]) for key in end}
+
+    def _at(self, partitions: Iterable[_Partition], timestamp: int) -> dict[_Partition, int]:
+        asked = [TopicPartition(*key, timestamp) for key in partitions]
+        return _offsets(self._consumer.offsets_for_times(asked, self._left)) if asked else {}
+
+    def first_times(self, unread: Mapping[_Partition, range]) -> dict[_Partition, datetime | None]:
+        """Return the time of each partition's first unread record, or None if it is unknown.
+
+        A partition with nothing unread but transaction markers is left out.
+        """
+        waiting = {key for key, offsets in unread.items() if offsets}
+        times: dict[_Partition, datetime | None] = dict.fromkeys(waiting)
+        self._consumer.assign([TopicPartition(*key, unread[key].start) for key in waiting])
+        until = min(self._until, time.monotonic() + _PEEK_TIMEOUT)
+        while waiting and time.monotonic() < until:
+            if (record := self._consumer.poll(0.05)) is None:
+                continue
+            if (key := (record.topic() or "", record.partition() or 0)) not in waiting:
+                continue
+            waiting.remove(key)
+            self._consumer.pause([TopicPartition(*key)])
+            error, milliseconds = record.error(), record.timestamp()[1]
+            if error is None and milliseconds > 0:
+                times[key] = nearest_moment(milliseconds * 1000)
+            elif error is not None and error.name() == "_PARTITION_EOF":
+                del times[key]
+        return times
+
+
+@contextmanager
+def _reading(config: Mapping[str, Any], timeout: float) -> Iterator[_Reader]:
+    """Yield a reader; a missing permission ends the block without an error."""
     try:
         consumer = Consumer(dict(config))
         try:
-            committed = _offsets(consumer.committed(each(OFFSET_BEGINNING), left()))
-            # As timestamps, these two constants ask for the first and the next offset.
-            first = _offsets(consumer.offsets_for_times(each(OFFSET_BEGINNING), left()))
-            end = _offsets(consumer.offsets_for_times(each(OFFSET_END), left()))
+            yield _Reader(consumer, timeout)
         finally:
             consumer.close()
     except KafkaException as error:
-        if "AUTHORIZATION" in error_of(error).name():
-            return None
-        raise BrokerUnavailable(f"cannot read the lag: {describe(error_of(error))}") from error
-    return sum(max(end[one] - max(committed[one], first[one]), 0) for one in end)
+        if "AUTHORIZATION" not in error_of(error).name():
+            raise BrokerUnavailable(f"cannot read the lag: {describe(error_of(error))}") from error
 
 
 def _offsets(found: list[TopicPartition]) -> dict[tuple[str, int], int]:

@@ -2,7 +2,6 @@
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from dataclasses import replace
 from datetime import datetime
 from typing import Any, NamedTuple
 
@@ -76,17 +75,16 @@ class Admin:
             )
             found.setdefault(group, []).append(status)
         stream = await api.stream(self._names.stream)
-        return [
-            replace(total(parts), consumers=await self._members(stream, group))
-            for group, parts in found.items()
-        ]
+        return [await self._with_members(stream, total(parts)) for parts in found.values()]
 
-    async def _members(self, stream: Mapping[str, Any] | None, group: str) -> int | None:
-        partitions = self._names.partitions_in(stream, group)
+    async def _with_members(
+        self, stream: Mapping[str, Any] | None, queue: QueueStatus
+    ) -> QueueStatus:
+        partitions = self._names.partitions_in(stream, queue.group)
         if partitions is None:
-            return None
-        snapshot = await Members(self._connect, self._names, group, partitions).read()
-        return len(snapshot.members())
+            return queue
+        snapshot = await Members(self._connect, self._names, queue.group, partitions).read()
+        return snapshot.describe(queue)
 
     async def _oldest(self, api: JetStream, info: Mapping[str, Any]) -> datetime | None:
         """Return when the consumer's oldest unacknowledged message was stored."""

@@ -1,7 +1,6 @@
 """Inspect the queues, manage dead letters and drop groups."""
 
 from collections.abc import AsyncIterator, Collection, Sequence
-from dataclasses import replace
 from datetime import datetime
 from typing import Any
 
@@ -29,8 +28,9 @@ _MAX_LUA_ARGUMENTS = 7000
 class Admin:
     """Runs administrative commands. Every method can raise BrokerUnavailable."""
 
-    def __init__(self, client: Client, names: Names, layouts: Layouts) -> None:
-        """Operate on the keys given by `names`."""
+    def __init__(self, client: Client, names: Names, layouts: Layouts, lease: float) -> None:
+        """Operate on the keys given by `names`; a consumer is dead after `lease` idle seconds."""
+        self._lease = lease
         self._client = client
         self._names = names
         self._layouts = layouts
@@ -143,7 +143,7 @@ class Admin:
         if partitions is None:
             return parts[0]
         members = Members(self._client, self._names.members(parts[0].group, partitions))
-        return replace(total(parts), consumers=len((await members.read()).members()))
+        return (await members.read()).describe(total(parts))
 
     async def _republish(
         self, dead: bytes, stream: bytes, entry: bytes, fields: list[bytes]
@@ -165,7 +165,8 @@ class Admin:
     ) -> QueueStatus:
         stream, delayed = names.stream(topic), names.delayed(group, topic)
         last = one[b"last-delivered-id"]
-        replies = await self._client.run(
+        active, *replies = await self._client.run(
+            command("GET", names.active(group)),
             command("XINFO", "CONSUMERS", stream, group),
             command("ZCARD", delayed),
             command("XRANGE", stream, b"(" + last, "+", "COUNT", 1),
@@ -176,6 +177,10 @@ class Admin:
         holders = {row[b"name"]: row[b"pending"] for row in map(mapping.named, consumers)}
         requeued = int(holders.pop(REQUEUED, 0))
         later = int(holders.pop(DELAYED, 0))
+        # Redis lists a killed consumer until it is deleted, and may not list one that has not read.
+        idle = {row[b"name"]: row[b"idle"] / 1000 for row in map(mapping.named, consumers)}
+        alive = {name for name in holders if idle[name] < self._lease}
+        alive |= {active} if isinstance(active, bytes) else set()
         unread_count = one.get(b"lag")
         if unread_count is None:  # Redis cannot report the lag after entries were deleted
             unread_count = length if unread else 0
@@ -188,7 +193,7 @@ class Admin:
             delayed=min(waiting, later),
             dead=0,
             oldest_at=min(map(_moment, firsts), default=None),
-            consumers=len(holders),
+            consumers=len(alive),
         )
 
     async def _read_dead(self, group: str) -> AsyncIterator[tuple[bytes, Fields]]:

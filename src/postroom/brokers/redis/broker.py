@@ -451,7 +451,7 @@ class RedisBroker:
         return Layouts(self._consuming(), self._names, self._partitions)
 
     def _admin(self) -> Admin:
-        return Admin(self._consuming(), self._names, self._layouts())
+        return Admin(self._consuming(), self._names, self._layouts(), self._lease)
 
     def _consuming(self) -> Client:
         return opened(self._consuming_client)

@@ -87,6 +87,13 @@ def tables(status: Status) -> list[RenderableType]:
         parts += [_consumer_table(status), Text()]
     if queues := [queue for broker in status.brokers for queue in broker.queues or ()]:
         parts += [_queue_table(queues), Text()]
+    owners = {
+        (queue.group, owner, ", ".join(map(str, partitions)))
+        for queue in queues
+        for owner, partitions in (queue.owners or {}).items()
+    }
+    if owners:
+        parts += [build_table(("group", "owner", "partitions"), sorted(owners)), Text()]
     return parts
 
 
