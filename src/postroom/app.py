@@ -31,6 +31,7 @@ from postroom.events import Committed, ConsumerPaused, Event, Observer, Stopping
 from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
+from postroom.observe.stalls import report_stalls
 from postroom.outbox import Outbox, SyncOutbox, put_count
 from postroom.relay import Relay
 from postroom.retry import Backoff
@@ -292,6 +293,8 @@ class Postroom:
         )
         async with task_group() as group:
             warnings = [group.create_task(self._warn(check)) for check in checks]
+            stall = partial(self.health.stall, consumer.name)
+            warnings.append(group.create_task(report_stalls(consumer.store, consumer.name, stall)))
             await self._consume(consumer, broker, stop)
             for warning in warnings:
                 warning.cancel()

@@ -237,3 +237,20 @@ def test_each_outbox_has_its_own_log_burst(caplog):
 
     logged = [(one.msg.fields["outbox"], one.msg.fields.get("more")) for one in caplog.records]
     assert logged == [("acme", None), ("bolt", None), ("acme", 2)]
+
+
+@pytest.mark.parametrize("ending", ["delete from postroom_outbox", "drop table postroom_outbox"])
+async def test_a_removed_tenant_is_reported_while_it_has_unsent_messages(outboxes, urls, ending):
+    put(outboxes["bolt"])
+    del urls["bolt"]
+    async with monitored(outboxes) as endpoint:
+        for _ in range(2):
+            await outboxes.refresh()
+            _, health, (reason,) = await endpoint.health()
+            assert health == "degraded"
+            assert reason.startswith("outbox bolt: the outbox was removed")
+        with closing(sqlite3.connect("bolt.db")) as connection, connection:
+            connection.execute(ending)
+        await outboxes.refresh()
+
+        assert await endpoint.health() == (200, "healthy", [])

@@ -49,5 +49,5 @@ async def test_lag_and_dead_letters(broker, tmp_path, monkeypatch):
             found = await until(caught_up)
 
     assert found["broker_up{broker=default}"] == 1
-    assert found.get(f"dead_letters{labels}") == (None if kind == "kafka" else 1)
+    assert found.get(f"dead_letters{labels}") == 1
     assert (f"dead_letters_oldest_age_seconds{labels}" in found) == (kind in {"nats", "redis"})

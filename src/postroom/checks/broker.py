@@ -68,29 +68,11 @@ async def compacted(name: str, broker: Broker, topics: Collection[str]) -> Findi
     )
 
 
-async def idle_queues(broker: Broker, consumers: Collection[str]) -> AsyncIterator[Finding]:
-    """Yield groups with a backlog but no live consumer, and consumers that have no queue."""
-    if not isinstance(broker, Keeper):
-        return
-    queues = await broker.queues()
-    for queue in queues:
-        if queue.group and queue.ready and queue.consumers == 0:
-            yield Finding(
-                about=f"group {queue.group}",
-                problem=f"{queue.ready} message{'s' if queue.ready > 1 else ''} and no consumer is "
-                "alive",
-                fix="run it",
-                command=("consume", CONSUMER_PATH),
-            )
-    for one in missing_queues(broker, queues, consumers):
-        yield one
-
-
 def missing_queues(
     broker: Broker, queues: Collection[QueueStatus], consumers: Collection[str]
 ) -> Iterator[Finding]:
     """Yield the consumers that have no queue in a broker where it must be created beforehand."""
-    if not isinstance(broker, Builder):
+    if not (isinstance(broker, Builder) and isinstance(broker, Keeper)):
         return
     for group in sorted({*consumers} - {queue.group for queue in queues}):
         yield Finding(
@@ -98,6 +80,7 @@ def missing_queues(
             problem="it has no queue in the broker, so it receives no messages",
             fix="create it",
             command=("topology", CONSUMER_PATH, "--apply"),
+            consumer=group.partition("@")[0],
         )
 
 

@@ -4,6 +4,7 @@ import asyncio
 import sys
 from collections.abc import AsyncIterator, Collection, Iterator, Sequence
 from contextlib import closing, suppress
+from dataclasses import replace
 from datetime import datetime, timedelta
 
 from postroom._internal.clock import span
@@ -151,7 +152,7 @@ async def subscription(consumer: Consumer, broker: Broker) -> AsyncIterator[Find
     if isinstance(broker, SubscriptionChecker) and consumer.topics:
         found += await broker.check_subscription(consumer.group, consumer.topics, repair=False)
     for one in found:
-        yield from_driver(f"consumer {consumer.name}", one)
+        yield replace(from_driver(f"consumer {consumer.name}", one), consumer=consumer.name)
 
 
 async def database_mismatch(consumer: Consumer) -> Finding | None:

@@ -1,6 +1,7 @@
 """`Finding`: the result of every check and health rule."""
 
-from collections.abc import AsyncIterator
+import shlex
+from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Literal, Self
 
@@ -27,12 +28,24 @@ class Finding:
     """Only a `problem` fails a check."""
     command: tuple[str, ...] = ()
     """The arguments of a suggested command; in a `CheckReport` it is part of `fix` instead."""
+    consumer: str | None = None
+    """The name of the consumer that `MODULE:CONSUMER` stands for."""
+    store: str | None = None
+    """The URL of the database that the command must run on, if it is not the configured one."""
+
+    def with_path(self, paths: Mapping[str, str]) -> Self:
+        """Return it with its consumer's import path, if that is among these by name."""
+        path = paths.get(self.consumer or "", CONSUMER_PATH)
+        command = tuple(path if word == CONSUMER_PATH else word for word in self.command)
+        return replace(self, command=command, fix=self.fix.replace(CONSUMER_PATH, path))
 
     def rendered(self, outbox: str | None = None) -> Self:
         """Return it with the command as text in `fix`, for this outbox."""
         if not self.command:
             return self
         words = ["postroom", *(("--outbox", outbox) if outbox else ()), *self.command]
+        if self.store is not None:
+            words = [f"POSTROOM_STORE={shlex.quote(self.store)}", "postroom", *self.command]
         return replace(self, fix=": ".join(filter(None, (self.fix, " ".join(words)))), command=())
 
     def sentence(self, outbox: str | None = None) -> str:

@@ -33,7 +33,7 @@ from postroom.checks.store import file_of
 from postroom.cli.confirmation import confirm
 from postroom.cli.event_loop import LoopFactory
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
-from postroom.cli.loader import add_working_directory
+from postroom.cli.loader import add_working_directory, load_consumer
 from postroom.cli.outbox_choice import settings_of_one
 from postroom.cli.output import eprint
 from postroom.drivers import MEMORY, scheme_of
@@ -101,6 +101,11 @@ def global_options(context: typer.Context) -> GlobalOptions:
     return found or GlobalOptions()
 
 
+def import_paths(context: typer.Context) -> dict[str, str]:
+    """Return the command's `MODULE:CONSUMER` arguments by the names of their consumers."""
+    return {load_consumer(path).name: path for path in context.params.get("paths") or ()}
+
+
 def covers_all(context: typer.Context) -> bool:
     """Return whether the settings have many outboxes, and `--outbox` chooses none of them."""
     options = global_options(context)
@@ -133,7 +138,9 @@ async def opened(
     _warn_of_memory(settings)
     try:
         application = Postroom(settings, observers=observers, patient=patient)
-        monitoring = _monitoring(application, health, consumers) if service else nullcontext()
+        monitoring = (
+            _monitoring(context, application, health, consumers) if service else nullcontext()
+        )
         async with monitoring, AsyncExitStack() as stack:
             yield await _starting(stack.enter_async_context(application), service=service)
     except SchemaMismatch as error:
@@ -160,7 +167,7 @@ async def opened_all(
     outboxes = Outboxes(settings, observers=observers, patient=True)
     async with AsyncExitStack() as stack:
         await _starting(stack.enter_async_context(outboxes), service=service)
-        async with _monitoring(outboxes, health, consumers) if service else nullcontext():
+        async with _monitoring(context, outboxes, health, consumers) if service else nullcontext():
             yield outboxes
 
 
@@ -277,7 +284,10 @@ def stopped_by_signals(
 
 @asynccontextmanager
 async def _monitoring(
-    postroom: Postroom | Outboxes, address: str | None, consumers: Sequence[AnyConsumer]
+    context: typer.Context,
+    postroom: Postroom | Outboxes,
+    address: str | None,
+    consumers: Sequence[AnyConsumer],
 ) -> AsyncIterator[None]:
     """Run a monitor if there is an address to serve at, or a meter provider to export to."""
     if address is None and configured_meter_provider() is None:
@@ -285,7 +295,8 @@ async def _monitoring(
         return
     async with AsyncExitStack() as stack:
         try:
-            url = await stack.enter_async_context(Monitor(postroom, *consumers).running(address))
+            monitor = Monitor(postroom, *consumers, paths=import_paths(context))
+            url = await stack.enter_async_context(monitor.running(address))
         except SettingsError as error:
             fix = "give --health a free port, as in 127.0.0.1:8081, or 127.0.0.1:0 for any"
             raise CommandFailed(Exit.USAGE, error.reason, fix=fix) from error

@@ -12,6 +12,7 @@ from typing import Any
 from postroom import events
 from postroom._internal.redact import redacted
 from postroom.observe.probe_server import Response, Routes, json_response, served
+from postroom.observe.stalls import Stall
 
 _HUNG_FACTOR = 3
 """A loop that takes this many times its expected interval counts as permanently hung."""
@@ -87,6 +88,9 @@ class _Component:
     failed: bool = False
     warnings: tuple[str, ...] = ()
     resumed_at: float = -math.inf
+    pauses: dict[bool, tuple[float, str]] = field(default_factory=dict)
+    """By `ConsumerPaused.stored`: until when the last pause counts, and its reason."""
+    repeats_pause: bool = False
     last_problem: tuple[float, str] = (-math.inf, "")
     last_warning: tuple[float, str] = (-math.inf, "")
     """Each with its expiry: these are reported again while they last, and have no end event."""
@@ -209,6 +213,15 @@ class Health:
                 ),
             )
 
+    def stall(self, consumer: str) -> Stall:
+        """Return what holds up a consumer of this process."""
+        with self._lock:
+            now, part = self._elapsed(), self._part(f"consumer {consumer}")
+            began = min((began for began, _ in part.handlers.values()), default=now)
+            # The attempt after a pause may take long to fail again.
+            reason = next((reason for until, reason in part.pauses.values() if began < until), "")
+        return Stall(redacted(reason.partition("\n")[0]), now - began if now - began > _SLOW else 0)
+
     def served(self, address: str) -> AbstractAsyncContextManager[str]:
         """Serve HTTP probes at `HOST:PORT` during the block; yields the URL.
 
@@ -289,7 +302,13 @@ class Health:
         now, part = self._elapsed(), self._part(f"consumer {event.consumer}")
         if isinstance(event, events.ConsumerResumed):
             part.resumed_at = now
-        elif now - part.resumed_at < _RECENT:
+            _, reason = part.pauses.pop(event.stored, (0, ""))
+            if part.repeats_pause:  # it resumes to try again, which is no recovery yet
+                part.pauses[event.stored] = now + _SLOW, reason
+            return
+        part.pauses[event.stored] = math.inf, event.error
+        part.repeats_pause = now - part.resumed_at < _RECENT
+        if part.repeats_pause:
             part.last_warning = now + _RECENT, f"has paused repeatedly: {event.error}"
 
     def _note_consumer(self, event: events.Event) -> None:

@@ -12,8 +12,10 @@ from postroom._internal.observers import Observers
 from postroom.app import Postroom
 from postroom.broker import Broker
 from postroom.checks.finding import Finding
-from postroom.drivers import MEMORY, open_store
-from postroom.errors import StoreError
+from postroom.checks.store import file_of
+from postroom.connections.sqlstates import is_transient
+from postroom.drivers import MEMORY, open_store, store_of
+from postroom.errors import StoreError, StoreUnavailable
 from postroom.message import State
 from postroom.observe.health import Report
 from postroom.outboxes.discovery import reason_of
@@ -24,7 +26,7 @@ from postroom.store import Query, Store, Writer
 
 _UNSENT_CHECK_TIMEOUT = 2.0
 _UNFINISHED = tuple(state for state in State if state is not State.SENT)
-_UNSENT_WARNING = Finding(
+ABANDONED = Finding(
     about="discovery",
     problem="the outbox was removed from the list, and unsent or dead messages stay in its tables",
     fix="list it again if they must be delivered",
@@ -65,6 +67,8 @@ class Member(Postroom):
         self.location = location_of(store)
         self.failures: dict[str, str] = {}
         """Why the relay or a consumer is waiting to be restarted."""
+        self.is_abandoned = False
+        """Whether it was removed with unsent or dead messages."""
         self._is_open = False
         self._opening_store: asyncio.Task[None] | None = None
         self._running = 0
@@ -129,7 +133,26 @@ class Member(Postroom):
         with suppress(StoreError, TimeoutError):  # its database may be gone already
             async with asyncio.timeout(_UNSENT_CHECK_TIMEOUT):
                 if await self.store.find(Query(states=_UNFINISHED), limit=1):
-                    self._report(_UNSENT_WARNING)
+                    self.is_abandoned = True
+                    self._report(ABANDONED)
+
+    async def needs_watching(self) -> bool:
+        """Return whether a removed outbox is still stopping, or still has unfinished messages."""
+        if not self.is_abandoned:
+            return self._is_open
+        if (path := file_of(self.store)) and not path.exists():  # opening would create it
+            return False
+        store = store_of(self.settings)
+        try:
+            async with asyncio.timeout(_UNSENT_CHECK_TIMEOUT):
+                await store.open()
+                return bool(await store.find(Query(states=_UNFINISHED), limit=1))
+        except TimeoutError:
+            return True
+        except StoreError as error:  # an outage, or its tables were dropped
+            return isinstance(error, StoreUnavailable) and is_transient(error.__cause__)
+        finally:
+            await store.close()
 
     async def run_relay(
         self, stop: asyncio.Event | None = None, *, relay: Relay | None = None

@@ -93,6 +93,7 @@ class Outboxes:
         self.problems: Mapping[str, str] = {}
         """Why discovered outboxes are left out, or why the last discovery failed."""
         self._members: dict[str, Member] = {}
+        self._removed: dict[str, Member] = {}
         self._unnamed: dict[int, Member] = {}
         """For consumers whose database is none of the outboxes, by the identity of the store."""
         self.health = CombinedHealth(
@@ -205,6 +206,16 @@ class Outboxes:
                 self._changed.set()
                 self._changed = asyncio.Event()
             await asyncio.gather(*(one.retire(replaced=one.name in members) for one in removed))
+            self._removed = {
+                name: member
+                for name, member in (self._removed | before).items()
+                if name not in members and (name in before or await member.needs_watching())
+            }
+
+    @property
+    def abandoned(self) -> Sequence[str]:
+        """The outboxes that left the list with unsent or dead messages, and still have some."""
+        return sorted(name for name, member in self._removed.items() if member.is_abandoned)
 
     def _listed(self, urls: Mapping[str, str]) -> tuple[dict[str, Member], dict[str, str]]:
         """Return the members for these URLs, reusing current ones, and the problems of the rest."""

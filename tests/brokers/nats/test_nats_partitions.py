@@ -250,3 +250,4 @@ async def test_the_permissions_on_the_page_are_enough(client):
             await (await receive(box)).reject("poison")
 
             assert [(one.dead, one.consumers) for one in await reader.queues()] == [(1, 1)]
+            assert len((await reader.queues())[0].owners) == 1

@@ -310,5 +310,6 @@ async def test_the_permissions_on_the_page_are_enough(connect, serve, prefix):
         await (await receive(box)).reject("poison")
 
         assert [one.consumers for one in await operator.queues()] == [None, 1]
+        assert len((await operator.queues())[1].owners) == 1
     assert await operator.replay_dead("billing") == 1
     assert await operator.drop_group("billing") == 1

@@ -34,10 +34,9 @@ def read_lag(
 
     `partitions` maps topics to their number of partitions. It blocks, so run it in a thread.
     """
-    lag = None
     with _reading(config, timeout) as reader:
-        lag = sum(map(len, reader.unread(reader.committed(partitions)).values()))
-    return lag
+        return sum(map(len, reader.unread(reader.committed(partitions)).values()))
+    return None  # type: ignore[unreachable, unused-ignore]
 
 
 def read_backlog(

@@ -178,7 +178,7 @@ class Admin:
         requeued = int(holders.pop(REQUEUED, 0))
         later = int(holders.pop(DELAYED, 0))
         # Redis lists a killed consumer until it is deleted, and may not list one that has not read.
-        idle = {row[b"name"]: row[b"idle"] / 1000 for row in map(mapping.named, consumers)}
+        idle = {row[b"name"]: int(row[b"idle"]) / 1000 for row in map(mapping.named, consumers)}
         alive = {name for name in holders if idle[name] < self._lease}
         alive |= {active} if isinstance(active, bytes) else set()
         unread_count = one.get(b"lag")

@@ -18,6 +18,7 @@ from postroom.cli.runtime import (
     examples,
     fail_if,
     global_options,
+    import_paths,
     opened,
     opened_all,
     run,
@@ -97,7 +98,7 @@ async def _check_one(
             checker = _checker(postroom, [each for each in consumers if isinstance(each, Consumer)])
             checker.store_failed(settings.store, error)
             await checker.run()
-    return {"": checker.report(global_options(context).outbox)}
+    return {"": checker.report(global_options(context).outbox, import_paths(context))}
 
 
 async def _check_all(
@@ -111,7 +112,7 @@ async def _check_all(
             # The first outbox that opens also checks the consumers that belong to none.
             own = [*belonging_to(outboxes, postroom.name, consumers), *unassigned]
             unassigned.clear()
-            return (await _checker(postroom, own).run()).report()
+            return (await _checker(postroom, own).run()).report(paths=import_paths(context))
 
         results = await on_each(outboxes, check)
     failures = {

@@ -18,6 +18,7 @@ from postroom.cli.runtime import (
     examples,
     fail_if,
     global_options,
+    import_paths,
     opened,
     opened_all,
     run,
@@ -79,7 +80,14 @@ def status(
         async with opened_all(context) if many else opened(context) as host:
             timeout = _WATCH_TIMEOUT if watch else _TIMEOUT
             reader = StatusReader(
-                host, consumers, probe=True, max_age=limit, timeout=timeout, close_stores=not watch
+                host,
+                consumers,
+                probe=True,
+                probe_brokers=False,
+                paths=import_paths(context),
+                max_age=limit,
+                timeout=timeout,
+                close_stores=not watch,
             )
             async with aclosing(reader):
                 yield reader

@@ -45,14 +45,16 @@ async def watch_status(
 ) -> None:
     """Refresh the status until SIGTERM or Ctrl-C, also while a database is unavailable."""
     stop, console = asyncio.Event(), out()
-    reader, previous = None, None
+    reader: StatusReader | None = None
+    previous = None
     async with AsyncExitStack() as stack:
         stack.enter_context(stopped_by_signals(stop))
         live = stack.enter_context(Live(console=console, auto_refresh=False))
         while not stop.is_set():
             screen: RenderableType
             try:
-                reader = reader or await stack.enter_async_context(opening())
+                if reader is None:
+                    reader = await stack.enter_async_context(opening())
                 status = await reader.overview()
             except StoreUnavailable as error:
                 problem = f"! the database is unavailable, retrying: {redacted(error.reason)}"

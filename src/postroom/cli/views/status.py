@@ -52,6 +52,8 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
                 "oldest_at": consumer.oldest_at,
                 "oldest_seconds": _seconds(consumer.oldest_at, status.at),
                 "running": consumer.running,
+                "paused": consumer.paused,
+                "pause_reason": consumer.pause_reason,
                 "handled_ids": consumer.handled_ids,
             }
             for consumer in status.consumers

@@ -1,6 +1,6 @@
 """Run the checks of `postroom.checks` on all stores, brokers and named consumers."""
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from typing import Self
@@ -25,6 +25,7 @@ from postroom.errors import (
 from postroom.operations.groups import introduce, introduce_topics, is_own_group, published_topic
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.sources import Database, Sources
+from postroom.operations.status.problems import unconsumed_queues
 from postroom.operations.status.reader import StatusReader
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX
@@ -93,6 +94,12 @@ def _skipped(postroom: Postroom, consumers: Sequence[Consumer]) -> Iterator[Find
         )
 
 
+async def _missing_queues(broker: Broker, consumers: Sequence[Consumer]) -> AsyncIterator[Finding]:
+    queues = await broker.queues() if isinstance(broker, Keeper) else ()
+    for finding in broker_checks.missing_queues(broker, queues, [each.group for each in consumers]):
+        yield finding
+
+
 class Checker:
     """Collects findings; an unreachable server does not stop the other checks."""
 
@@ -104,12 +111,19 @@ class Checker:
         self._findings: list[Finding] = []
         self._health: Sequence[Finding] = ()
 
-    def report(self, outbox: str | None = None) -> CheckReport:
+    def report(
+        self, outbox: str | None = None, paths: Mapping[str, str] | None = None
+    ) -> CheckReport:
         """Return the findings, and the problems of the status that none of them covers."""
-        findings = [finding.rendered(outbox) for finding in dict.fromkeys(self._findings)]
+        paths = paths or {}
+        findings = [
+            finding.with_path(paths).rendered(outbox) for finding in dict.fromkeys(self._findings)
+        ]
         covered = [finding.problem for finding in findings if finding.severity == "problem"]
         findings += [
-            Finding(about="status", problem=health.sentence(outbox), fix=_SEE_STATUS)
+            Finding(
+                about="status", problem=health.with_path(paths).sentence(outbox), fix=_SEE_STATUS
+            )
             for health in self._health
             if not any(problem and problem in health.problem for problem in covered)
         ]
@@ -160,7 +174,10 @@ class Checker:
         reader = StatusReader(self._postroom, self._sources.consumers, passive=self._passive)
         try:
             async with aclosing(reader):
-                self._health = (await reader.overview()).shared.findings
+                status = (await reader.overview()).shared
+            self._health = status.findings
+            if not self._sources.main.down:  # its consumers would be paused
+                self._findings += unconsumed_queues(status, self._postroom.name)
         except PostroomError as error:
             self._health = [Finding(about="", problem=error.reason)]
 
@@ -224,7 +241,7 @@ class Checker:
         yield await broker_checks.compacted(name, broker, topics)
         note, readable = None, not self._passive or can_browse(broker)
         for check in (
-            broker_checks.idle_queues(broker, [consumer.group for consumer in consumers]),
+            _missing_queues(broker, consumers),
             *(consumer_checks.subscription(consumer, broker) for consumer in consumers),
             diagnosed(about, broker),
             *([broker_checks.old_letters(broker, settings.retention)] if readable else ()),

@@ -1,7 +1,7 @@
 """Convert a status to the values of the gauges."""
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 
 from postroom.message import State
@@ -17,6 +17,7 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
+from postroom.store import RelayStatus
 
 MAX_NAMES = 100
 """How many routes, and how many consumers, get series of their own without being configured."""
@@ -61,7 +62,7 @@ def _add_outbox(values: "_Values", status: Status, routes: Collection[str]) -> N
     served = (route for relay in status.relays if relay.alive for route in relay.routes)
     for name in sorted({*routes, *with_rows, *served}):
         empty = RouteStatus(name=name, counts=_NO_ROWS, oldest_at=None, errors=())
-        values.add_route(with_rows.get(name, empty))
+        values.add_route(with_rows.get(name, empty), status.relays)
     if (connector := status.replication) is not None:
         values.add(metrics.CONNECTOR_UP, (), connector.problem is None)
         if connector.lag_bytes is not None:
@@ -71,6 +72,9 @@ def _add_outbox(values: "_Values", status: Status, routes: Collection[str]) -> N
 def _add_consumers(values: "_Values", status: Status) -> None:
     for consumer in status.consumers:
         values.add_consumer(consumer)
+    for name, outbox in status.consumer_outboxes.items():
+        for route in outbox.routes:
+            values.add_route(route, outbox.relays, f"{name}/")
     for name, error in status.consumer_databases.items():
         values.add(metrics.DATABASE_UP, (name,), error is None)
     for broker in status.brokers:
@@ -109,9 +113,11 @@ class _Values:
         labels = of_outbox(labels, self._outbox)
         self.gauges[metric][labels] = self.gauges[metric].get(labels, 0) + value
 
-    def add_route(self, route: RouteStatus) -> None:
-        name = self._route(route.name)
-        relays = live_relays(self._status.relays, route.name)
+    def add_route(
+        self, route: RouteStatus, relays: Sequence[RelayStatus], prefix: str = ""
+    ) -> None:
+        name = self._route(prefix + route.name)
+        relays = live_relays(relays, route.name)
         paused = any(route.name in one.paused_routes for one in relays)
         for state in PENDING:
             self.add(metrics.OUTBOX_MESSAGES, (name, state.value), route.counts[state])
@@ -126,13 +132,13 @@ class _Values:
         for state in PENDING:
             self.add(metrics.INBOX_MESSAGES, (name, state.value), consumer.counts[state])
         self._age(metrics.INBOX_AGE, (name,), consumer.oldest_at)
+        self._age(metrics.INBOX_AGE, (name,), consumer.handling_since)
         self._dead(("", name, ""), consumer.counts[State.DEAD], consumer.dead_since)
         self.add(metrics.HELD_KEYS, ("", name), consumer.blocked_keys)
         self.add(metrics.CONSUMER_PAUSED, (name,), consumer.paused)
 
     def add_queues(self, broker: BrokerStatus) -> None:
-        for group, lag in broker.lag.items():
-            self.add(metrics.CONSUMER_LAG, (self._group(group), broker.name), lag)
+        with_dead = {queue.group for queue in broker.queues or () if queue.dead}
         for queue in broker.queues or ():
             if not queue.group:
                 continue
@@ -141,7 +147,8 @@ class _Values:
             self.add(metrics.CONSUMER_LAG, labels, lag)
             if queue.oldest_at is not None or not lag:
                 self._age(metrics.CONSUMER_LAG_AGE, labels, queue.oldest_at)
-            self._dead(("", *labels), queue.dead, broker.dead_since.get(queue.group))
+            if queue.dead or queue.group not in with_dead:  # or an unknown age would read as 0
+                self._dead(("", *labels), queue.dead, broker.dead_since.get(queue.group))
 
     def _group(self, group: str) -> str:
         return self._consumer(consumer_of_group(self._outbox, group))

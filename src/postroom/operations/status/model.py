@@ -53,6 +53,12 @@ class ConsumerStatus:
     dead_since: datetime | None = None
     """When the oldest dead message became dead."""
     blocked_keys: int = 0
+    pause_reason: str | None = None
+    """Why it is `paused`, if it has reported that."""
+    handling_since: datetime | None = None
+    """When its slowest running handler began, if it has reported a slow one."""
+    silent_since: datetime | None = None
+    """Its last heartbeat, if no process is alive and one did not stop cleanly."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -70,7 +76,7 @@ class BrokerStatus:
     queues: Sequence[QueueStatus] | None
     """None if the broker cannot list its queues or cannot be used."""
     lag: Mapping[str, int] = field(default_factory=dict)
-    """The backlog by group, in a broker that lists no queues."""
+    """Always empty: every broker's backlog is in `queues`."""
     dead_since: Mapping[str, datetime] = field(default_factory=dict)
     """Only for `Monitor`: by group, when the oldest dead letter became dead."""
     unlisted: str | None = None
@@ -108,6 +114,8 @@ class Status:
     """The state of the connector that publishes the external routes; None without such a route."""
     findings: Sequence[Finding] = ()
     """The `problems`, with their parts and commands separate."""
+    consumer_outboxes: Mapping[str, "Status"] = field(default_factory=dict)
+    """By consumer, the routes and relays of its own database, where its handlers put messages."""
 
     @property
     def health(self) -> HealthStatus:

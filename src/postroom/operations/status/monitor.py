@@ -3,7 +3,7 @@
 import asyncio
 import sys
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from importlib.util import find_spec
@@ -87,11 +87,13 @@ class Monitor:
         *consumers: Consumer | TenantConsumer,
         registry: "CollectorRegistry | None" = None,
         meter_provider: "MeterProvider | None" = None,
+        paths: Mapping[str, str] | None = None,
     ) -> None:
         """Watch the stores and brokers of `postroom`, and the databases and queues of `consumers`.
 
         Metrics go to the `meter_provider`, by default the global one if one is configured, and to
         the Prometheus `registry`. Without either, they go to the default Prometheus registry.
+        `paths` has the `MODULE:CONSUMER` of each consumer by name, for suggested commands.
         """
         check_arguments(_arguments, InvalidOperation, postroom=postroom, consumers=consumers)
         self._postroom = postroom
@@ -102,7 +104,7 @@ class Monitor:
         self._running = False
         self._last: _Reading | None = None
         self._outbox = postroom.name if isinstance(postroom, Postroom) else None
-        self._reader = StatusReader(postroom, consumers, monitoring=True)
+        self._reader = StatusReader(postroom, consumers, monitoring=True, paths=paths or {})
         self._reading = SharedReading(self._take_reading)
 
     @asynccontextmanager

@@ -1,12 +1,20 @@
 """The health rules. Every interface shows what `find_problems` yields, and has no rule itself."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 
 from postroom._internal.clock import span
 from postroom._internal.external import ReplicationStatus
 from postroom.app import Postroom
-from postroom.broker import Introduced, Keeper, TopicsIntroduced
+from postroom.broker import (
+    ALL_TOPICS,
+    BacklogReader,
+    Introduced,
+    Keeper,
+    QueueStatus,
+    TopicsIntroduced,
+)
 from postroom.checks.broker import missing_queues
 from postroom.checks.finding import CONSUMER_PATH, Finding
 from postroom.checks.store import replication
@@ -23,6 +31,8 @@ from postroom.operations.status.model import (
     ConsumerStatus,
     Status,
 )
+from postroom.outboxes import Outboxes
+from postroom.outboxes.member import ABANDONED
 from postroom.settings import HealthOptions
 
 
@@ -32,21 +42,52 @@ def find_problems(status: Status, sources: Sources, limits: HealthOptions) -> It
         if error:
             yield _problem(f"consumer {name}", f"cannot read its database: {error}")
     yield from _outbox_problems(status, {route.name for route in sources.postroom.routes}, limits)
+    for name, outbox in status.consumer_outboxes.items():
+        for finding in _outbox_problems(outbox, [route.name for route in outbox.routes], limits):
+            about = ": ".join(filter(None, (f"the database of {name}", finding.about)))
+            yield replace(finding, about=about, store=outbox.store)
     yield from status.findings
     if (connector := replication(status.replication)) and connector.severity == "problem":
         yield connector
     local = [inbox for inbox in status.consumers if sources.inbox(inbox.name) is sources.main]
     for inbox in status.consumers:
-        yield from _consumer_problems(inbox, status.at, limits, is_local=inbox in local)
+        findings = _consumer_problems(inbox, status.at, limits, is_local=inbox in local)
+        yield from (replace(finding, consumer=inbox.name) for finding in findings)
     if status.blocked_keys and (status.dead or any(inbox.counts[State.DEAD] for inbox in local)):
         yield _problem("", counted(status.blocked_keys, "blocked key"), "held", "list")
     for broker in status.brokers:
         yield from _queue_problems(status, broker, sources, limits)
 
 
-def broker_problems(brokers: Iterable[BrokerStatus]) -> list[Finding]:
-    """Return the brokers' outages, which are reported once for all outboxes."""
-    return [_problem(broker_title(broker.name), broker.error) for broker in brokers if broker.error]
+def shared_problems(
+    host: Postroom | Outboxes, brokers: Iterable[BrokerStatus]
+) -> Iterator[Finding]:
+    """Yield what is reported once for all outboxes."""
+    for broker in brokers:
+        if broker.error:
+            yield _problem(broker_title(broker.name), broker.error)
+    for name in host.abandoned if isinstance(host, Outboxes) else ():
+        yield replace(ABANDONED, about=f"outbox {name}")
+
+
+def unconsumed_queues(status: Status, outbox: str | None) -> Iterator[Finding]:
+    """Yield the backlogs without a consumer, which `doctor` reports before they are overdue."""
+    for queue in (queue for broker in status.brokers for queue in broker.queues or ()):
+        if queue.group and queue.ready and _has_no_consumer(queue, status, outbox):
+            yield Finding(
+                about=f"group {queue.group}",
+                problem=f"{counted(queue.ready, 'message')} and no consumer is alive",
+                fix="run it",
+                command=("consume", CONSUMER_PATH),
+                consumer=consumer_of_group(outbox, queue.group),
+            )
+
+
+def _has_no_consumer(queue: QueueStatus, status: Status, outbox: str | None) -> bool:
+    """A consumer also unsubscribes while it is paused, as it is while its database is down."""
+    name = consumer_of_group(outbox, queue.group)
+    is_paused = any(inbox.name == name and inbox.paused for inbox in status.consumers)
+    return queue.consumers == 0 and not is_paused and not status.consumer_databases.get(name)
 
 
 def unserved_problems(unsent: Mapping[str, int]) -> Iterator[Finding]:
@@ -95,7 +136,13 @@ def _consumer_problems(
         option = () if is_local else ("--consumer", CONSUMER_PATH)
         yield _problem(about, f"{dead} dead", "dead", "list", "--from", inbox.name, *option)
         if inbox.blocked_keys and not is_local:
-            yield _problem(about, f"{counted(inbox.blocked_keys, 'blocked key')} in its database")
+            yield _problem(
+                about,
+                f"{counted(inbox.blocked_keys, 'blocked key')} in its database",
+                "held",
+                "list",
+                *option,
+            )
     if (stored := sum(inbox.counts[state] for state in PENDING)) and not inbox.running:
         are = f"{counted(stored, 'message')} {'are' if stored > 1 else 'is'}"
         yield _problem("", f"{are} stored for {about}, which is not running")
@@ -104,7 +151,11 @@ def _consumer_problems(
     if inbox.oldest_at and (age := now - inbox.oldest_at) > limits.max_queue_age:
         yield _problem(about, f"the oldest stored message has waited for {span(age)}")
     if inbox.paused:
-        yield _problem(about, "paused, because a dependency is unavailable (see its log)")
+        reason = inbox.pause_reason or "a dependency is unavailable (see its log)"
+        yield _problem(about, f"paused, because {reason}")
+    if inbox.handling_since and (age := now - inbox.handling_since) > limits.max_queue_age:
+        problem = f"a handler has been running for {span(age)}"
+        yield Finding(about=about, problem=problem, fix="set `timeout` on it if it can hang")
 
 
 def _queue_problems(
@@ -116,19 +167,23 @@ def _queue_problems(
     for group in sorted({queue.group for queue in broker.queues if queue.dead}):
         dead = sum(queue.dead for queue in broker.queues if queue.group == group)
         command = "dead", "list", "--from", consumer_of_group(outbox, group)
-        yield _problem(f"group {group}", counted(dead, "dead letter"), *command)
+        finding = _problem(f"group {group}", counted(dead, "dead letter"), *command)
+        fix = f"read and then delete them with the tools of {driver.name}"
+        yield finding if isinstance(driver, Keeper) else replace(finding, command=(), fix=fix)
     groups = [consumer.group for consumer in sources.consumers if consumer.broker == broker.name]
     yield from missing_queues(driver, broker.queues, groups)
     for queue in broker.queues:
         about, ready = f"group {queue.group}", counted(queue.ready, "message")
-        unconsumed = " and no consumer is alive" if queue.consumers == 0 else ""
+        unconsumed = " and no consumer is alive" if _has_no_consumer(queue, status, outbox) else ""
         if not queue.group:
             yield _problem(f"topic {queue.topic}", f"{ready} and no subscriber")
         elif queue.ready and unconsumed and queue.oldest_at is None:
             # The broker reports no age, so the messages may be old.
             yield _problem(about, f"{ready}{unconsumed}")
         elif queue.oldest_at and (age := status.at - queue.oldest_at) > limits.max_queue_age:
-            oldest = f"the oldest message of {queue.topic}"
+            oldest = "the oldest message" + (
+                f" of {queue.topic}" if queue.topic != ALL_TOPICS else ""
+            )
             yield _problem(about, f"{oldest} has waited for {span(age)}{unconsumed}")
 
 
@@ -156,10 +211,15 @@ def broker_notices(
         if passive and not can_ping(driver) and not isinstance(driver, Keeper):
             text = f"{broker_title(broker.name)} was not tested, because its ping may write"
             yield Notice(code="broker_not_tested", message=text)
-        if broker.error or broker.queues:
+        if broker.error or (broker.queues and not broker.unlisted):
             continue
         if broker.unlisted:
             why = f"its backlog and dead letters are not listed: {broker.unlisted}"
+        elif isinstance(driver, BacklogReader):
+            why = (
+                f"the backlog in {driver.name} is not listed; name the consumers, as in "
+                "`postroom status MODULE:CONSUMER`"
+            )
         elif not isinstance(driver, Keeper):
             why = f"the backlog in {driver.name} is not listed; use its own tools"
         elif isinstance(driver, Introduced) and not isinstance(driver, TopicsIntroduced):

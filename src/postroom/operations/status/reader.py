@@ -6,11 +6,12 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
 from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
-from postroom.broker import Keeper, LagReader, QueueStatus
+from postroom.broker import ALL_TOPICS, BacklogReader, Keeper, LagReader, QueueStatus
 from postroom.checks.broker import implicit_broker
 from postroom.checks.consumer import database_mismatch
 from postroom.checks.finding import Finding
@@ -18,11 +19,11 @@ from postroom.checks.store import replication_status
 from postroom.consumer import Consumer
 from postroom.errors import BrokerError, ListingUnavailable, TopologyMissing
 from postroom.message import State
+from postroom.observe.stalls import read_stall
 from postroom.operations.groups import (
     introduce,
     introduce_topics,
     own_queues,
-    tenant_of_group,
     tenant_of_queue,
 )
 from postroom.operations.members import (
@@ -45,6 +46,7 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
+from postroom.operations.status.queue_ages import QueueAges
 from postroom.operations.status.readings import SharedReading
 from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
@@ -75,6 +77,10 @@ class StatusReader:
     probe: bool = False
     max_age: timedelta | None = None
     """These three are as in `Operations`."""
+    probe_brokers: bool = True
+    """Whether `probe` also writes to a broker in a file."""
+    paths: Mapping[str, str] = field(default_factory=dict)
+    """The `MODULE:CONSUMER` of each consumer by name, for suggested commands."""
     timeout: float | None = None
     """Seconds to wait for the databases other than the configured one, unless `monitoring`."""
     stale: float | None = None
@@ -91,6 +97,7 @@ class StatusReader:
             host if isinstance(host, Postroom) else unnamed_member(host.settings, host.brokers)
         )
         self._slots = Slots(_SLOT)
+        self._ages = QueueAges(_DATABASE_TIMEOUT / 3 if self.monitoring else self.timeout)
         self._readings: dict[tuple[Postroom, str | None], SharedReading[Status | str]] = {}
         """By outbox, and by the owner of the database."""
 
@@ -122,11 +129,14 @@ class StatusReader:
             self._read_outboxes_and_brokers(root, tenants),
             asyncio.gather(*(self._latest(root, database) for database in others)),
         )
+        brokers = [await self._with_unnamed(broker, root, status) for broker in brokers]
         parts = _divide(brokers, sources, outboxes)
         shared = tuple(brokers) if self._root is self.host else parts(None)
         for name, outbox in outboxes.items():
             if isinstance(outbox, Status):
-                outboxes[name] = self._judge(replace(outbox, brokers=parts(name)), tenants[name])
+                outboxes[name] = await self._judge(
+                    replace(outbox, brokers=parts(name)), tenants[name]
+                )
         status = _with_databases(status, root, dict(zip(others, readings, strict=True)))
         warnings = (
             *self._default_broker_warning(tenants.values()),
@@ -136,7 +146,7 @@ class StatusReader:
         status = replace(status, brokers=shared, warnings=warnings)
         return Overview(
             outboxes=outboxes,
-            shared=self._judge(status, root, *problems.broker_problems(brokers)),
+            shared=await self._judge(status, root, *problems.shared_problems(self.host, brokers)),
             discovery=(*self.host.problems.values(),) if isinstance(self.host, Outboxes) else (),
         )
 
@@ -160,8 +170,10 @@ class StatusReader:
             return belonging_to(self.host, postroom.name, self.consumers)
         return self.consumers
 
-    def _judge(self, status: Status, sources: Sources, *shared: Finding) -> Status:
-        findings = (*problems.find_problems(status, sources, self._limits), *shared)
+    async def _judge(self, status: Status, sources: Sources, *shared: Finding) -> Status:
+        status = await self._ages.complete(status, sources, self._limits.max_queue_age)
+        own = problems.find_problems(status, sources, self._limits)
+        findings = tuple(finding.with_path(self.paths) for finding in (*own, *shared))
         return replace(status, findings=findings, problems=tuple(map(Finding.sentence, findings)))
 
     def _default_broker_warning(self, tenants: Iterable[Sources]) -> Sequence[Notice]:
@@ -266,7 +278,7 @@ class StatusReader:
         status = BrokerStatus(name=name, url=url, reachable=True, error=None, queues=None)
         try:
             async with asyncio.timeout(_BROKER_TIMEOUT if self.monitoring else None):
-                await ping(broker, probe=self.probe, passive=self.passive)
+                await ping(broker, probe=self.probe and self.probe_brokers, passive=self.passive)
                 return await self._with_queues(status, consumers)
         except ListingUnavailable as error:
             return replace(status, unlisted=error.reason)
@@ -290,9 +302,32 @@ class StatusReader:
             }
             return replace(status, queues=queues, dead_since=dead_since)
         topics = {consumer.group: consumer.topics for consumer in consumers}
+        if isinstance(broker, BacklogReader):
+            return replace(status, queues=await broker.backlog(topics) or None)
         if isinstance(broker, LagReader):
-            return replace(status, lag=await broker.lag(topics))
+            queue = partial(QueueStatus, topic=ALL_TOPICS, out=0, delayed=0, dead=0, oldest_at=None)
+            lags = await broker.lag(topics)
+            return replace(
+                status, queues=[queue(group=name, ready=lags[name]) for name in lags] or None
+            )
         return status
+
+    async def _with_unnamed(
+        self, status: BrokerStatus, root: Sources, outbox: Status
+    ) -> BrokerStatus:
+        """Add the consumers that only the database knows; a slow search for them is no outage."""
+        broker, tenant = self.host.brokers[status.name], self._root.name
+        names = {inbox.name for inbox in outbox.consumers} - {each.name for each in root.consumers}
+        if status.error or not names or not isinstance(broker, BacklogReader):
+            return status
+        groups = sorted(names | {f"{name}@{tenant}" for name in names if tenant})
+        try:
+            async with asyncio.timeout(_BROKER_TIMEOUT if self.monitoring else None):
+                queues = await broker.backlog(dict.fromkeys(groups, ()))
+        except (BrokerError, TimeoutError):
+            reason = f"the topics of {', '.join(sorted(names))} were not found in time; name them"
+            return replace(status, unlisted=f"{reason} as MODULE:CONSUMER")
+        return replace(status, queues=[*(status.queues or ()), *queues] or None)
 
 
 def _with_databases(
@@ -307,6 +342,12 @@ def _with_databases(
         at=datetime.now(UTC),
         consumers=tuple(inboxes[name] for name in sorted(inboxes)),
         findings=[finding for part in parts for finding in part.findings],
+        consumer_outboxes={
+            database.owner: reading
+            for database, reading in readings.items()
+            # Another URL may lead to the configured database.
+            if database.owner and isinstance(reading, Status) and reading.routes != status.routes
+        },
         consumer_databases={
             consumer.name: errors.get(sources.homes[consumer.name])
             for consumer in sources.consumers
@@ -328,16 +369,12 @@ def _divide(
             owners[inbox.name] = None if inbox.name in owners else name
     owners |= {consumer.group: name for name in sources for consumer in sources[name].consumers}
     queues: dict[tuple[str, str | None], list[QueueStatus]] = defaultdict(list)
-    lags: dict[tuple[str, str | None], dict[str, int]] = defaultdict(dict)
     for broker in brokers:
         for queue in broker.queues or ():
             tenant = tenant_of_queue(sources[None].postroom.routes, queue)
             queues[broker.name, owners.get(queue.group, tenant)].append(queue)
-        for group, lag in broker.lag.items():
-            lags[broker.name, owners.get(group, tenant_of_group(group))][group] = lag
     return lambda name: tuple(
-        replace(each, queues=each.queues and queues[each.name, name], lag=lags[each.name, name])
-        for each in brokers
+        replace(each, queues=each.queues and queues[each.name, name]) for each in brokers
     )
 
 
@@ -363,9 +400,14 @@ async def _route_status(store: Store, stats: Stats, route: str) -> RouteStatus:
 async def _consumer_status(store: Store, stats: Stats, name: str) -> ConsumerStatus:
     route = await _route_status(store, stats, inbox_route(name))
     processes = live_relays(stats.relays, route.name)
+    heartbeats = [relay.seen_at for relay in stats.relays if route.name in relay.routes]
+    reason, seconds = await read_stall(store, name)
     return ConsumerStatus(
         **asdict(replace(route, name=name)),
         running=len(processes),
-        paused=any(route.name in process.paused_routes for process in processes),
+        pause_reason=reason or None,
+        handling_since=datetime.now(UTC) - timedelta(seconds=seconds) if seconds else None,
+        silent_since=None if processes else max(heartbeats, default=None),
+        paused=bool(reason) or any(route.name in process.paused_routes for process in processes),
         handled_ids=stats.inbox.get(name, 0),
     )

@@ -11,8 +11,7 @@ def totals(status: Status) -> Mapping[str, int]:
     queues = [queue for broker in status.brokers for queue in broker.queues or ()]
     return {
         "unsent": status.unsent,
-        "queued": sum(one.ready + one.out + (one.delayed or 0) for one in queues)
-        + sum(lag for broker in status.brokers for lag in broker.lag.values()),
+        "queued": sum(one.ready + one.out + (one.delayed or 0) for one in queues),
         "stored": sum(one.counts[state] for one in status.consumers for state in UNSENT),
         "dead": status.dead
         + sum(one.counts[State.DEAD] for one in status.consumers)
@@ -31,9 +30,7 @@ def ages(status: Status) -> Mapping[str, float]:
         "stored": [one.oldest_at for one in status.consumers],
     }
     for broker in status.brokers:
-        if any(broker.lag.values()) or any(
-            q.ready and not q.oldest_at for q in broker.queues or ()
-        ):
+        if any(q.ready and not q.oldest_at for q in broker.queues or ()):
             times.pop("queued", None)
     return {
         name: max([0, *((status.at - one).total_seconds() for one in found if one)])

@@ -1,0 +1,99 @@
+"""Estimate how long messages have waited in a broker that reports no age, such as RabbitMQ."""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+from postroom.app import Postroom
+from postroom.broker import ALL_TOPICS, QueueStatus
+from postroom.errors import StoreError
+from postroom.message import State
+from postroom.operations.groups import (
+    consumer_of_group,
+)
+from postroom.operations.sources import Sources
+from postroom.operations.status.model import (
+    Status,
+)
+from postroom.store import Query
+
+_NEVER = datetime(1970, 1, 1, tzinfo=UTC)
+_PRECISION = timedelta(seconds=2)
+"""An inbox may record whole seconds, and a relay may settle a message after it was handled."""
+_LEASE = timedelta(minutes=1)
+"""A commit this long after the last heartbeat shows that the consumer runs without heartbeats."""
+_BURST = timedelta(hours=1)
+"""How long before a consumer's last commit the messages of its backlog may have been sent."""
+
+
+class QueueAges:
+    """Dates a backlog only if its consumer makes no progress, so a busy consumer stays healthy."""
+
+    def __init__(self, timeout: float | None) -> None:
+        """Wait this many seconds for the databases."""
+        self._timeout = timeout
+        self._stalls: dict[tuple[str | None, str, str, str], tuple[datetime, datetime]] = {}
+        """By outbox, broker, group and topic: the last commit, and since when messages wait."""
+
+    async def complete(self, status: Status, sources: Sources, limit: timedelta) -> Status:
+        """Return the status with what the databases know about its queues."""
+        brokers = []
+        for broker in status.brokers:
+            queues = [
+                await self._complete(queue, broker.name, status, sources, limit)
+                for queue in broker.queues or ()
+            ]
+            brokers.append(replace(broker, queues=queues) if queues else broker)
+        return replace(status, brokers=tuple(brokers))
+
+    async def _complete(
+        self, queue: QueueStatus, broker: str, status: Status, sources: Sources, limit: timedelta
+    ) -> QueueStatus:
+        name = consumer_of_group(sources.postroom.name, queue.group)
+        key = sources.postroom.name, broker, queue.group, queue.topic
+        earlier = self._stalls.pop(key, None)
+        inbox = next((inbox for inbox in status.consumers if inbox.name == name), None)
+        if inbox is None or queue.oldest_at or queue.consumers == 0:
+            return queue
+        given = next((consumer for consumer in sources.consumers if consumer.name == name), None)
+        has_heartbeat = given is not None and given.mode != "broker"
+        if queue.ready and queue.consumers is None and has_heartbeat and not inbox.running:
+            return replace(queue, consumers=0)
+        # On SQLite, a hung handler stops the heartbeat; its prefetched messages are not `ready`.
+        silent_since = inbox.silent_since if queue.consumers and not inbox.paused else None
+        if not (queue.ready or silent_since):
+            return queue
+        since = None
+        with suppress(StoreError, TimeoutError):
+            async with asyncio.timeout(self._timeout):
+                inboxes = await sources.inbox(name).store.inboxes(window=_BURST)
+                handled_at = next((row.last_at for row in inboxes if row.consumer == name), _NEVER)
+                if status.at - handled_at <= limit:
+                    return queue
+                if not queue.ready and silent_since:
+                    since = silent_since if handled_at < silent_since + _LEASE else None
+                elif earlier and earlier[0] == handled_at:
+                    since, self._stalls[key] = earlier[1], earlier
+                else:
+                    self._stalls[key] = handled_at, status.at  # even if the search times out
+                    topics = given.topics if given and queue.topic == ALL_TOPICS else [queue.topic]
+                    since = await _first_unhandled(sources.postroom, topics, handled_at)
+                    self._stalls[key] = handled_at, since or status.at
+        return replace(queue, oldest_at=since)
+
+
+async def _first_unhandled(
+    postroom: Postroom, topics: Sequence[str], handled_at: datetime
+) -> datetime | None:
+    """Return since when the outbox's messages wait: the consumer may just have been idle."""
+    for start in (handled_at + _PRECISION, max(handled_at - _BURST, _NEVER)):
+        sent = []
+        for topic in topics:
+            own = None if topic == ALL_TOPICS else topic.removeprefix(f"{postroom.name}.")
+            query = Query(states=(State.SENT,), topic=own, settled_from=start)
+            sent += [row.settled_at or start for row in await postroom.store.find(query, limit=1)]
+        if sent:
+            return max(min(sent), handled_at)
+    return None
