@@ -150,6 +150,7 @@ RULES = {
     "broker_down": ("unhealthy", "not a SQLite database", "broker_up{broker=default}", False),
 }
 """By cause: the health, a part of a problem, a gauge, and whether that gauge is above zero."""
+QUICK = {"nothing", "queued", "blocked_inbox", "own_outbox", "paused", "database_down"}
 
 
 @pytest.fixture
@@ -174,14 +175,16 @@ async def site(tmp_path, monkeypatch):
 
 
 def timeless(text):
-    return re.sub(r"for (\d[\d.]* ?[a-zµ]+ ?)+", "for a while ", text).strip()
+    return re.sub(r"for (\d[\d.]* ?(ms|min|[smhd])\b ?)+", "for a while ", text).strip()
 
 
 def comparable(problems):
     return [timeless(problem.replace("MODULE:CONSUMER", PATH)) for problem in problems]
 
 
-@pytest.mark.parametrize("cause", RULES)
+@pytest.mark.parametrize(
+    "cause", [pytest.param(name, marks=() if name in QUICK else pytest.mark.soak) for name in RULES]
+)
 async def test_every_interface_applies_the_rule(site, cause):
     health, phrase, gauge, is_positive = RULES[cause]
     await getattr(site, cause)()
