@@ -16,26 +16,22 @@ from postroom._internal.arguments import check_arguments
 from postroom._internal.external import unsupported
 from postroom._internal.observers import Observers, Subscribers, naming
 from postroom._internal.signals import stopped_by_signals
-from postroom._internal.tasks import task_group
+from postroom._internal.tasks import task_group, unless_stopped
 from postroom.broker import Broker, Introduced, TopicsIntroduced
+from postroom.checks.broker import implicit_broker
+from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit, partly_patched
+from postroom.checks.finding import Finding
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox
 from postroom.consumer import Consumer
 from postroom.desk import Desk
-from postroom.doctor import (
-    Finding,
-    at_start,
-    grace_exceeded,
-    implicit_broker,
-    mismatch_after_commit,
-    partly_patched,
-)
 from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.events import Committed, ConsumerPaused, Event, Observer, Stopping, Subscribed, Warned
 from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
+from postroom.observe.stalls import report_stalls
 from postroom.outbox import Outbox, SyncOutbox, put_count
 from postroom.relay import Relay
 from postroom.retry import Backoff
@@ -284,7 +280,9 @@ class Postroom:
 
         The consumer is first configured by `prepare`.
         """
-        effect = _FirstCommit()
+        effect, stop = _FirstCommit(), stop or asyncio.Event()
+        if self._patient and not await unless_stopped(self.prepare(consumer), stop):
+            return  # it was still waiting for its database
         consumer = (await self.prepare(consumer)).within(observers=[effect])
         broker = self.broker_of(consumer)
         if consumer.broker == DEFAULT_BROKER:
@@ -295,7 +293,9 @@ class Postroom:
         )
         async with task_group() as group:
             warnings = [group.create_task(self._warn(check)) for check in checks]
-            await self._consume(consumer, broker, stop or asyncio.Event())
+            stall = partial(self.health.stall, consumer.name)
+            warnings.append(group.create_task(report_stalls(consumer.store, consumer.name, stall)))
+            await self._consume(consumer, broker, stop)
             for warning in warnings:
                 warning.cancel()
 
@@ -324,7 +324,7 @@ class Postroom:
 
     def _report(self, found: Finding | None) -> None:
         if found is not None:
-            warning = Warned(about=found.about, problem=found.problem, cure=found.fix)
+            warning = Warned(about=found.about, problem=found.problem, cure=found.rendered().fix)
             Observers(self.observers).emit(warning)
 
     async def _warn(self, found: AsyncIterator[Finding]) -> None:

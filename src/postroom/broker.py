@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Protocol, runtime_checkable
 
@@ -36,6 +36,16 @@ class BrokerFeatures:
     """Larger messages are refused permanently; None where the broker sets no limit."""
     ordered_across_topics: bool = True
     """A key keeps its order even if its messages go to different topics."""
+    read_only_ping: bool = False
+    """`ping` changes nothing."""
+    browses_dead_letters: bool = False
+    """Listing dead letters changes nothing, and reads only as many as were asked for."""
+    connects_per_queue: bool = False
+    """Listing dead letters connects to each queue, which is too slow for a monitor."""
+    retention_is_ttl: bool = False
+    """`Rewindable.kept_for` is a time to live: handled messages are deleted, duplicates are not."""
+    external_routes: bool = False
+    """It can be the broker of a route that Debezium publishes."""
 
 
 class Publisher(Protocol):
@@ -180,6 +190,8 @@ class QueueStatus:
     """The publish time of the oldest message that is ready, out or delayed."""
     consumers: int | None = None
     """The group's live consumers; None if the broker does not report them."""
+    owners: Mapping[str, Sequence[int]] | None = field(default=None, hash=False)
+    """The partitions of each live consumer; None without partitions, or if it is not reported."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -304,6 +316,18 @@ class LagReader(Protocol):
 
     async def lag(self, groups: Mapping[str, Sequence[str]]) -> Mapping[str, int]:
         """Return the unacknowledged messages of these groups, each mapped to its topics.
+
+        A group that cannot be inspected is left out. Raises BrokerUnavailable.
+        """
+        ...
+
+
+@runtime_checkable
+class BacklogReader(Protocol):
+    """For a broker that is no `Keeper`, but can describe the queues of given groups (optional)."""
+
+    async def backlog(self, groups: Mapping[str, Sequence[str]]) -> Sequence[QueueStatus]:
+        """Return the queues of these groups, each mapped to its topics, or to none if unknown.
 
         A group that cannot be inspected is left out. Raises BrokerUnavailable.
         """

@@ -5,6 +5,7 @@ import json
 import subprocess
 import sys
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import timedelta
 from uuid import uuid4
 
@@ -17,7 +18,7 @@ from postroom.connections import sqlite3_transactions
 from postroom.errors import InvalidOperation, MessageNotFound
 from postroom.operations import Operations, Selection
 from postroom.operations.changes.model import Outcome
-from postroom.operations.status.snapshot import Snapshots
+from postroom.operations.status.reader import StatusReader
 from postroom.stores.sqlite import SqliteStore
 from tests.brokers.rabbitmq import fixtures as rabbit
 from tests.brokers.redis import fixtures as streams
@@ -67,9 +68,9 @@ async def run_all_queries(postroom, consumer, message_id):
     await operations.dead_groups(consumers=[consumer])
     preview = await operations.preview("replay", Selection(consumer=consumer.name))
     await operations.outcome(preview.token, consumers=[consumer])
-    snapshots = Snapshots(postroom, [consumer], passive=True)
-    snapshot = await snapshots.take()
-    await snapshots.close()
+    reader = StatusReader(postroom, [consumer], monitoring=True, passive=True)
+    snapshot = await reader.read()
+    await reader.aclose()
     assert [one.error for one in (*status.brokers, *snapshot.brokers) if one.error] == []
     assert listed.total == preview.total
     return listed.total
@@ -120,6 +121,7 @@ async def fail(*_, **__):
 
 class UnknownBroker(MemoryBroker):
     name = "unknown"
+    features = replace(MemoryBroker().features, read_only_ping=False, browses_dead_letters=False)
 
 
 async def test_an_unknown_driver_is_only_asked_for_its_queues(tmp_path, monkeypatch):

@@ -9,7 +9,15 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import AsyncIterator, Container, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Container,
+    Coroutine,
+    Iterable,
+    Iterator,
+    Sequence,
+)
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,14 +27,15 @@ from typing import Annotated, TypeVar
 import typer
 
 from postroom._internal import signals
+from postroom._internal.tasks import unless_stopped
 from postroom.app import Postroom
+from postroom.checks.store import file_of
 from postroom.cli.confirmation import confirm
 from postroom.cli.event_loop import LoopFactory
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
-from postroom.cli.loader import add_working_directory
+from postroom.cli.loader import add_working_directory, load_consumer
 from postroom.cli.outbox_choice import settings_of_one
 from postroom.cli.output import eprint
-from postroom.doctor import file_of
 from postroom.drivers import MEMORY, scheme_of
 from postroom.errors import SchemaMismatch, SettingsError
 from postroom.events import Event, Observer
@@ -93,6 +102,11 @@ def global_options(context: typer.Context) -> GlobalOptions:
     return found or GlobalOptions()
 
 
+def import_paths(context: typer.Context) -> dict[str, str]:
+    """Return the command's `MODULE:CONSUMER` arguments by the names of their consumers."""
+    return {load_consumer(path).name: path for path in context.params.get("paths") or ()}
+
+
 def covers_all(context: typer.Context) -> bool:
     """Return whether the settings have many outboxes, and `--outbox` chooses none of them."""
     options = global_options(context)
@@ -121,13 +135,15 @@ async def opened(
     """
     if service := context.command.name in _SERVICES:
         _Interruption.uninstall()
-    settings = await chosen_settings(context)
+    settings = await _starting(chosen_settings(context), service=service)
     _warn_of_memory(settings)
     try:
         application = Postroom(settings, observers=observers, patient=patient)
-        monitoring = _monitoring(application, health, consumers) if service else nullcontext()
-        async with monitoring, application as postroom:
-            yield postroom
+        monitoring = (
+            _monitoring(context, application, health, consumers) if service else nullcontext()
+        )
+        async with monitoring, AsyncExitStack() as stack:
+            yield await _starting(stack.enter_async_context(application), service=service)
     except SchemaMismatch as error:
         if "store" in settings.origins:
             raise
@@ -150,8 +166,22 @@ async def opened_all(
     _warn_of_memory(settings)
     add_working_directory()
     outboxes = Outboxes(settings, observers=observers, patient=True)
-    async with outboxes, _monitoring(outboxes, health, consumers) if service else nullcontext():
-        yield outboxes
+    async with AsyncExitStack() as stack:
+        await _starting(stack.enter_async_context(outboxes), service=service)
+        async with _monitoring(context, outboxes, health, consumers) if service else nullcontext():
+            yield outboxes
+
+
+async def _starting(step: Awaitable[T], *, service: bool) -> T:
+    """Await a step of the start; a service that is told to stop meanwhile exits with 0."""
+    if not service:
+        return await step
+    with stopped_by_signals(stop := asyncio.Event()):
+        result = await unless_stopped(step, stop)
+    await asyncio.sleep(0)  # a signal at the last moment sets `stop` on the next turn of the loop
+    if result is None or stop.is_set():
+        raise typer.Exit
+    return result
 
 
 def _warn_of_memory(settings: Settings) -> None:
@@ -255,7 +285,10 @@ def stopped_by_signals(
 
 @asynccontextmanager
 async def _monitoring(
-    postroom: Postroom | Outboxes, address: str | None, consumers: Sequence[AnyConsumer]
+    context: typer.Context,
+    postroom: Postroom | Outboxes,
+    address: str | None,
+    consumers: Sequence[AnyConsumer],
 ) -> AsyncIterator[None]:
     """Run a monitor if there is an address to serve at, or a meter provider to export to."""
     if address is None and configured_meter_provider() is None:
@@ -263,7 +296,8 @@ async def _monitoring(
         return
     async with AsyncExitStack() as stack:
         try:
-            url = await stack.enter_async_context(Monitor(postroom, *consumers).running(address))
+            monitor = Monitor(postroom, *consumers, paths=import_paths(context))
+            url = await stack.enter_async_context(monitor.running(address))
         except SettingsError as error:
             fix = "give --health a free port, as in 127.0.0.1:8081, or 127.0.0.1:0 for any"
             raise CommandFailed(Exit.USAGE, error.reason, fix=fix) from error

@@ -7,7 +7,7 @@ from postroom.message import State
 from postroom.operations import ConsumerStatus, Status
 from postroom.operations.groups import consumer_of_group
 from postroom.operations.status.history import sample_of
-from postroom.operations.status.overview import Overview
+from postroom.operations.status.model import Overview
 from postroom.web.rendering import number
 
 

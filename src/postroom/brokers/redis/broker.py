@@ -153,6 +153,8 @@ class RedisBroker:
             reports_unroutable=not self._publish_options.create,
             max_message_bytes=self._publish_options.limit,
             ordered_across_topics=False,
+            read_only_ping=True,
+            browses_dead_letters=True,
         )
 
     async def open(self) -> None:
@@ -449,7 +451,7 @@ class RedisBroker:
         return Layouts(self._consuming(), self._names, self._partitions)
 
     def _admin(self) -> Admin:
-        return Admin(self._consuming(), self._names, self._layouts())
+        return Admin(self._consuming(), self._names, self._layouts(), self._lease)
 
     def _consuming(self) -> Client:
         return opened(self._consuming_client)

@@ -39,7 +39,7 @@ from postroom.operations.status.draining import (
     queues_empty,
     remaining,
 )
-from postroom.operations.status.model import unserved_problems
+from postroom.operations.status.problems import unserved_problems
 from postroom.outboxes import Outboxes
 from postroom.outboxes.member import unnamed_member
 from postroom.outboxes.outboxes import sample_of
@@ -216,7 +216,7 @@ def _relay_counts(counter: EventCounter) -> Summary:
 
 
 def _unserved(done: Summary) -> CommandFailed | None:
-    left = unserved_problems(done.get("unserved", {}))
+    left = [finding.sentence() for finding in unserved_problems(done.get("unserved", {}))]
     return CommandFailed(Exit.PROBLEM, f"not empty: {'; '.join(left)}") if left else None
 
 
@@ -224,7 +224,9 @@ async def _consume(
     postroom: Postroom, consumers: Sequence[AnyConsumer], until: RunUntil, *, until_empty: bool
 ) -> Summary:
     counter = EventCounter()
-    prepared = [await postroom.prepare(one) for one in for_outbox(postroom, consumers)]
+    prepared = for_outbox(postroom, consumers)
+    if until_empty:  # otherwise `run_consumer` does it, where a stop ends the wait for a database
+        prepared = [await postroom.prepare(consumer) for consumer in prepared]
     empty = queues_empty(postroom, prepared) if until_empty else None
     with postroom.observing(counter):
         await until.run(_consumers_runner(postroom, prepared), empty, counter)

@@ -13,7 +13,6 @@ from postroom.cli.output import age, build_table, printable, reworded
 from postroom.lane import LANES
 from postroom.message import State
 from postroom.operations import BrokerStatus, Status
-from postroom.operations.notices import with_outbox_option
 from postroom.route import DEFAULT_BROKER
 
 
@@ -53,13 +52,15 @@ def status_document(status: Status, outbox: str | None = None) -> dict[str, Any]
                 "oldest_at": consumer.oldest_at,
                 "oldest_seconds": _seconds(consumer.oldest_at, status.at),
                 "running": consumer.running,
+                "paused": consumer.paused,
+                "pause_reason": consumer.pause_reason,
                 "handled_ids": consumer.handled_ids,
             }
             for consumer in status.consumers
         },
         "broker": _broker_document(status.brokers[0]),
         "brokers": {broker.name: _broker_document(broker) for broker in status.brokers[1:]},
-        "problems": [with_outbox_option(one, outbox) for one in status.problems],
+        "problems": [finding.sentence(outbox) for finding in status.findings],
         "warnings": _notices(status, "warning"),
         "notes": _notices(status, "note"),
     }
@@ -75,7 +76,7 @@ def status_screen(status: Status, outbox: str | None = None) -> RenderableType:
         _outbox_table(status) if status.routes else Text("the outbox is empty"),
         Text(),
         *tables(status),
-        *problem_lines(status, [with_outbox_option(one, outbox) for one in status.problems]),
+        *problem_lines(status, [finding.sentence(outbox) for finding in status.findings]),
     )
 
 
@@ -88,6 +89,13 @@ def tables(status: Status) -> list[RenderableType]:
         parts += [_consumer_table(status), Text()]
     if queues := [queue for broker in status.brokers for queue in broker.queues or ()]:
         parts += [_queue_table(queues), Text()]
+    owners = {
+        (queue.group, owner, ", ".join(map(str, partitions)))
+        for queue in queues
+        for owner, partitions in (queue.owners or {}).items()
+    }
+    if owners:
+        parts += [build_table(("group", "owner", "partitions"), sorted(owners)), Text()]
     return parts
 
 

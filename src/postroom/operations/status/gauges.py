@@ -1,7 +1,7 @@
 """Convert a status to the values of the gauges."""
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 
 from postroom.message import State
@@ -13,10 +13,11 @@ from postroom.operations.status.model import (
     PENDING,
     BrokerStatus,
     ConsumerStatus,
+    Overview,
     RouteStatus,
     Status,
 )
-from postroom.operations.status.overview import Overview
+from postroom.store import RelayStatus
 
 MAX_NAMES = 100
 """How many routes, and how many consumers, get series of their own without being configured."""
@@ -31,37 +32,28 @@ def database_down(outbox: str | None) -> Gauges:
 
 
 def gauges_of(
-    status: Status,
+    status: Status | Overview,
     *,
     routes: Collection[str],
     consumers: Collection[str],
     outbox: str | None = None,
 ) -> Gauges:
     """Return the gauges; the named routes and consumers are never merged into `OTHER`."""
-    values = _Values(status, routes, consumers, outbox)
-    _add_outbox(values, status, routes)
-    _add_consumers(values, status)
-    _add_brokers(values, status)
-    return dict(values.gauges)
-
-
-def gauges_of_all(
-    overview: Overview, *, routes: Collection[str], consumers: Collection[str]
-) -> Gauges:
-    """Return the gauges of many outboxes; what they share, such as a broker, has no `outbox`."""
-    shared = _Values(overview.shared, routes, consumers, None)
-    _add_consumers(shared, overview.shared)
-    _add_brokers(shared, overview.shared)
-    for name, status in overview.outboxes.items():
+    root = status if isinstance(status, Status) else status.shared
+    values = _Values(root, routes, consumers, outbox)
+    _add_consumers(values, root)
+    for broker in root.brokers:
+        values.add(metrics.BROKER_UP, (broker.name,), broker.error is None)
+    if isinstance(status, Status):
+        _add_outbox(values, status, routes)
+        return dict(values.gauges)
+    for name, tenant in status.outboxes.items():
         own = database_down(name)
-        if isinstance(status, Status):
-            values = _Values(status, routes, consumers, name)
-            _add_outbox(values, status, routes)
-            _add_consumers(values, status)
-            own = values.gauges
-        for metric, series in own.items():
-            shared.gauges[metric].update(series)
-    return dict(shared.gauges)
+        if isinstance(tenant, Status):
+            own = gauges_of(tenant, routes=routes, consumers=consumers, outbox=name)
+        for metric in own.keys() - {metrics.BROKER_UP}:  # the brokers are shared
+            values.gauges[metric].update(own[metric])
+    return dict(values.gauges)
 
 
 def _add_outbox(values: "_Values", status: Status, routes: Collection[str]) -> None:
@@ -70,7 +62,7 @@ def _add_outbox(values: "_Values", status: Status, routes: Collection[str]) -> N
     served = (route for relay in status.relays if relay.alive for route in relay.routes)
     for name in sorted({*routes, *with_rows, *served}):
         empty = RouteStatus(name=name, counts=_NO_ROWS, oldest_at=None, errors=())
-        values.add_route(with_rows.get(name, empty))
+        values.add_route(with_rows.get(name, empty), status.relays)
     if (connector := status.replication) is not None:
         values.add(metrics.CONNECTOR_UP, (), connector.problem is None)
         if connector.lag_bytes is not None:
@@ -80,15 +72,13 @@ def _add_outbox(values: "_Values", status: Status, routes: Collection[str]) -> N
 def _add_consumers(values: "_Values", status: Status) -> None:
     for consumer in status.consumers:
         values.add_consumer(consumer)
+    for name, outbox in status.consumer_outboxes.items():
+        for route in outbox.routes:
+            values.add_route(route, outbox.relays, f"{name}/")
     for name, error in status.consumer_databases.items():
         values.add(metrics.DATABASE_UP, (name,), error is None)
     for broker in status.brokers:
         values.add_queues(broker)
-
-
-def _add_brokers(values: "_Values", status: Status) -> None:
-    for broker in status.brokers:
-        values.add(metrics.BROKER_UP, (broker.name,), broker.error is None)
 
 
 class _Names:
@@ -123,9 +113,11 @@ class _Values:
         labels = of_outbox(labels, self._outbox)
         self.gauges[metric][labels] = self.gauges[metric].get(labels, 0) + value
 
-    def add_route(self, route: RouteStatus) -> None:
-        name = self._route(route.name)
-        relays = live_relays(self._status.relays, route.name)
+    def add_route(
+        self, route: RouteStatus, relays: Sequence[RelayStatus], prefix: str = ""
+    ) -> None:
+        name = self._route(prefix + route.name)
+        relays = live_relays(relays, route.name)
         paused = any(route.name in one.paused_routes for one in relays)
         for state in PENDING:
             self.add(metrics.OUTBOX_MESSAGES, (name, state.value), route.counts[state])
@@ -140,13 +132,13 @@ class _Values:
         for state in PENDING:
             self.add(metrics.INBOX_MESSAGES, (name, state.value), consumer.counts[state])
         self._age(metrics.INBOX_AGE, (name,), consumer.oldest_at)
+        self._age(metrics.INBOX_AGE, (name,), consumer.handling_since)
         self._dead(("", name, ""), consumer.counts[State.DEAD], consumer.dead_since)
         self.add(metrics.HELD_KEYS, ("", name), consumer.blocked_keys)
         self.add(metrics.CONSUMER_PAUSED, (name,), consumer.paused)
 
     def add_queues(self, broker: BrokerStatus) -> None:
-        for group, lag in broker.lag.items():
-            self.add(metrics.CONSUMER_LAG, (self._group(group), broker.name), lag)
+        with_dead = {queue.group for queue in broker.queues or () if queue.dead}
         for queue in broker.queues or ():
             if not queue.group:
                 continue
@@ -155,7 +147,8 @@ class _Values:
             self.add(metrics.CONSUMER_LAG, labels, lag)
             if queue.oldest_at is not None or not lag:
                 self._age(metrics.CONSUMER_LAG_AGE, labels, queue.oldest_at)
-            self._dead(("", *labels), queue.dead, broker.dead_since.get(queue.group))
+            if queue.dead or queue.group not in with_dead:  # or an unknown age would read as 0
+                self._dead(("", *labels), queue.dead, broker.dead_since.get(queue.group))
 
     def _group(self, group: str) -> str:
         return self._consumer(consumer_of_group(self._outbox, group))

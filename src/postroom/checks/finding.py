@@ -1,0 +1,67 @@
+"""`Finding`: the result of every check and health rule."""
+
+import shlex
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Literal, Self
+
+from postroom.broker import (
+    Broker,
+)
+from postroom.diagnostics import Diagnosable, Problem
+from postroom.store import Store
+
+Severity = Literal["problem", "warning", "note"]
+CONSUMER_PATH = "MODULE:CONSUMER"
+"""Stands for the import path of a consumer in a suggested command."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """A detected problem and its fix."""
+
+    about: str
+    """What was checked, such as `store` or `consumer billing`."""
+    problem: str
+    fix: str = ""
+    severity: Severity = "problem"
+    """Only a `problem` fails a check."""
+    command: tuple[str, ...] = ()
+    """The arguments of a suggested command; in a `CheckReport` it is part of `fix` instead."""
+    consumer: str | None = None
+    """The name of the consumer that `MODULE:CONSUMER` stands for."""
+    store: str | None = None
+    """The URL of the database that the command must run on, if it is not the configured one."""
+
+    def with_path(self, paths: Mapping[str, str]) -> Self:
+        """Return it with its consumer's import path, if that is among these by name."""
+        path = paths.get(self.consumer or "", CONSUMER_PATH)
+        command = tuple(path if word == CONSUMER_PATH else word for word in self.command)
+        return replace(self, command=command, fix=self.fix.replace(CONSUMER_PATH, path))
+
+    def rendered(self, outbox: str | None = None) -> Self:
+        """Return it with the command as text in `fix`, for this outbox."""
+        if not self.command:
+            return self
+        words = ["postroom", *(("--outbox", outbox) if outbox else ()), *self.command]
+        if self.store is not None:
+            words = [f"POSTROOM_STORE={shlex.quote(self.store)}", "postroom", *self.command]
+        return replace(self, fix=": ".join(filter(None, (self.fix, " ".join(words)))), command=())
+
+    def sentence(self, outbox: str | None = None) -> str:
+        """Return it as one line."""
+        text = f"{self.about}: {self.problem}" if self.about else self.problem
+        return f"{text} ({fix})" if (fix := self.rendered(outbox).fix) else text
+
+
+async def diagnosed(about: str, driver: Store | Broker) -> AsyncIterator[Finding]:
+    """Yield the problems that a driver finds on its own server."""
+    if isinstance(driver, Diagnosable):
+        for one in await driver.diagnose():
+            yield from_driver(about, one)
+
+
+def from_driver(about: str, problem: Problem) -> Finding:
+    """Return a driver's problem as a finding."""
+    severity: Severity = "warning" if problem.advisory else "problem"
+    return Finding(about=about, problem=problem.problem, fix=problem.fix, severity=severity)
