@@ -150,8 +150,7 @@ async def test_a_timeline_reads_no_dead_letters_that_cannot_have_the_message(sys
     await system.dead_letter()
     (unsent,), (sent,), (handled,) = await system.dead(), await system.sent(), await system.sent()
     write(system, system.postroom.store.mark("billing", handled))
-    broker = system.postroom.broker
-    monkeypatch.setattr(broker, "name", "unknown")
+    monkeypatch.setattr("postroom.operations.timeline.evidence.can_browse", lambda _: False)
     monkeypatch.setattr("postroom.operations.timeline.evidence.DeadLetterLookup", UnknownBroker)
     operations = Operations(system.postroom, passive=True)
 

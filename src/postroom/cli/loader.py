@@ -28,7 +28,7 @@ def load_consumer(path: str) -> AnyConsumer:
     """Import the module, also searching the working directory, and return its consumer."""
     module_name, colon, names = path.partition(":")
     named = all(part.isidentifier() for part in module_name.split("."))
-    if not named or (colon and not names):
+    if not named or (colon and not all(name.isidentifier() for name in names.split("."))):
         raise _usage_error(f"{path!r} is not MODULE:CONSUMER, such as shop.shipping:consumer")
     module = _import(module_name)
     if not colon:

@@ -182,7 +182,7 @@ def test_from_the_topology_to_the_effect(shop: Shop, jetstream: Sandbox) -> None
     assert done.code == 0, done.err
     well = shop.cli("status", "--check", "--max-age", "0s", "--json", **environ)
     assert (slow.code, well.json["problems"]) == (1, [])
-    assert "group billing: the oldest message of * has waited for" in slow.json["problems"][0]
+    assert "group billing: the oldest message has waited for" in slow.json["problems"][0]
     connection = sqlite3.connect(shop.path / "shop.db")
     assert {one for (one,) in connection.execute("select id from bills")} == set(ids)
     connection.close()

@@ -229,7 +229,7 @@ def test_the_database_names_the_consumers_that_worked_here(
 
     still = shop.cli("status", "--check", "--json", **environ)
 
-    assert _APPLY in missing["cure"]
+    assert "postroom topology billing:consumer --apply" in missing["cure"]
     assert _APPLY in nobody.err
     assert (refused.code, [_APPLY in each for each in refused.json["problems"]]) == (
         1,

@@ -209,6 +209,7 @@ def test_the_relays_queries_use_their_indexes(connection: sqlite3.Connection, na
 def test_no_query_of_the_relay_is_left_out() -> None:
     """What is not in the table of plans reads small tables, or is a person's."""
     others = {
+        *("last-sent-before", "seq-before", "seq-at", "unsent-routes"),
         *("insert", "mark", "tables", "versions", "migrated", "renew", "relays", "suspect"),
         *(
             "delete-relay",
