@@ -1,38 +1,23 @@
 """Measure: `python -m bench [--store STORE] [--broker BROKER | --workers] [--only NAME]`."""
 
 import argparse
-import sqlite3
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
-from functools import partial
 from pathlib import Path
 
-from bench import backlog, console, held, latency, memory, put, rate, report, search, telemetry
+from bench import (
+    report,
+    suite,
+)
 from bench.brokers import servicebus
 from bench.brokers import suite as brokers
-from bench.mysql import suite as mysql
-from bench.postgresql import suite
-from bench.report import Result
-from bench.scale import FULL, QUICK
+from bench.report import Measure, Result
 from bench.workers import suite as workers
 
-SQLITE = {
-    "put": put.measure,
-    "rate": rate.measure,
-    "latency": latency.measure,
-    "backlog": backlog.measure,
-    "held": held.measure,
-    "memory": memory.measure,
-    "telemetry": telemetry.measure,
-    "search": search.measure_sqlite,
-    "console": console.measure_sqlite,
-}
-SUITES = {"postgresql": suite, "postgres": suite, "mysql": mysql, "mariadb": mysql}
-
-Measurements = Mapping[str, Callable[[Path], Iterator[Result]]]
+Measurements = Mapping[str, Measure]
 
 
 def main() -> None:
@@ -57,7 +42,7 @@ def main() -> None:
 
 @contextmanager
 def _opened(arguments: argparse.Namespace) -> Iterator[tuple[str, Measurements]]:
-    """Give what the database is, and the measurements on it."""
+    """Yield what the database is, and the measurements on it."""
     quick = arguments.quick
     if arguments.broker == servicebus.NAME:
         with servicebus.opened(quick=quick) as opened:
@@ -75,14 +60,8 @@ def _opened(arguments: argparse.Namespace) -> Iterator[tuple[str, Measurements]]
         with brokers.opened(arguments.broker, store, arguments.directory, quick=quick) as opened:
             yield opened
         return
-    if arguments.store != "sqlite":
-        chosen = SUITES[arguments.store.partition(":")[0]]
-        with chosen.opened(arguments.store, arguments.directory, quick=quick) as opened:
-            yield opened
-        return
-    scale = QUICK if quick else FULL
-    measurements = {name: partial(measure, scale=scale) for name, measure in SQLITE.items()}
-    yield f"SQLite {sqlite3.sqlite_version}", measurements
+    with suite.opened(arguments.store, arguments.directory, quick=quick) as opened:
+        yield opened
 
 
 def _measured(name: str, directory: Path, measurements: Measurements) -> list[Result]:
@@ -113,7 +92,7 @@ def _arguments() -> argparse.Namespace:
         default="",
         metavar="BROKER",
         help=(
-            f"measure a broker, with a relay from PostgreSQL: {', '.join(brokers.COURSES)} (a "
+            f"measure a broker, with a relay from PostgreSQL: {', '.join(brokers.BENCHMARKS)} (a "
             "server is started), or an address such as amqp://...; or servicebus, to measure "
             "only that driver on a stand-in"
         ),
@@ -127,9 +106,9 @@ def _arguments() -> argparse.Namespace:
         action="append",
         metavar="NAME",
         help=(
-            f"only this measurement; may be repeated ({', '.join(SQLITE)}; "
-            f"on PostgreSQL {', '.join(suite.MEASUREMENTS)}; "
-            f"on MySQL and MariaDB {', '.join(mysql.MEASUREMENTS)}; "
+            f"only this measurement; may be repeated ({', '.join(suite.SQLITE)}; "
+            f"on PostgreSQL {', '.join(suite.POSTGRESQL)}; "
+            f"on MySQL and MariaDB {', '.join(suite.MYSQL)}; "
             f"with --workers {', '.join(workers.NAMES)}; "
             f"of a broker {', '.join(brokers.NAMES)})"
         ),
@@ -142,12 +121,13 @@ def _arguments() -> argparse.Namespace:
     )
     _add_worker_arguments(parser)
     arguments = parser.parse_args()
-    scheme = arguments.store.partition(":")[0]
-    if scheme != "sqlite" and scheme not in SUITES:
+    store = arguments.store
+    scheme = store if store.startswith("sqlite") else store.partition(":")[0]  # SQLite takes no URL
+    if scheme not in suite.BY_SCHEME:
         parser.error(f"--store: {scheme!r} is none of sqlite, postgresql, mysql, mariadb")
-    names: Collection[str] = SQLITE if scheme == "sqlite" else SUITES[scheme].MEASUREMENTS
+    names: Collection[str] = suite.BY_SCHEME[scheme]
     if arguments.workers:
-        if arguments.broker or SUITES.get(scheme) is mysql:
+        if arguments.broker or names is suite.MYSQL:
             parser.error("--workers: the workers run on PostgreSQL, without --broker")
         names = workers.NAMES
     elif arguments.contestant or arguments.messages or arguments.rounds:
@@ -155,15 +135,15 @@ def _arguments() -> argparse.Namespace:
     elif arguments.broker == servicebus.NAME:
         names = servicebus.NAMES
     elif arguments.broker:
-        if SUITES.get(scheme) is mysql:
+        if names is suite.MYSQL:
             parser.error("--broker: brokers are measured with a relay from PostgreSQL")
-        course = brokers.course_of(arguments.broker)
-        if course is None:
+        benchmark = brokers.find_benchmark(arguments.broker)
+        if benchmark is None:
             parser.error(
-                f"--broker: use {servicebus.NAME}, one of {', '.join(brokers.COURSES)}, or the "
+                f"--broker: use {servicebus.NAME}, one of {', '.join(brokers.BENCHMARKS)}, or the "
                 "address of one of those"
             )
-        names = brokers.names(course)
+        names = brokers.names(benchmark)
     if unknown := set(arguments.only or ()) - set(names):
         parser.error(f"--only: {', '.join(unknown)}: there are {', '.join(names)}")
     return arguments

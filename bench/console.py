@@ -14,10 +14,9 @@ from urllib.parse import urlencode
 
 import httpx
 
-from bench import stage
+from bench import fixtures
 from bench.incident import CONSUMERS, ERRORS, RARE_TYPE, Incident
-from bench.postgresql import scale as postgresql_scale
-from bench.postgresql.ground import Ground
+from bench.postgresql.database import PostgresqlDatabase
 from bench.report import Result
 from bench.scale import Scale
 from bench.search import PAYLOAD, PER_KEY, seconds
@@ -65,16 +64,16 @@ def measure_sqlite(directory: Path, scale: Scale) -> Iterator[Result]:
     path.unlink()
 
 
-def measure_postgresql(ground: Ground, scale: postgresql_scale.Scale) -> Iterator[Result]:
+def measure_postgresql(database: PostgresqlDatabase, scale: Scale) -> Iterator[Result]:
     """Measure on PostgreSQL."""
     incident = Incident(scale.sent)
-    asyncio.run(incident.fill_postgresql(ground))
+    asyncio.run(incident.fill_postgresql(database))
 
     async def write(statement: Statement) -> None:
-        async with ground.connected() as connection, connection.transaction():
+        async with database.connected() as connection, connection.transaction():
             await run_async(connection, statement)
 
-    yield from asyncio.run(_measure(ground.store(), write, incident, scale.suffix))
+    yield from asyncio.run(_measure(database.store(), write, incident, scale.suffix))
 
 
 def _pages(incident: Incident) -> list[_Page]:
@@ -91,7 +90,7 @@ def _pages(incident: Incident) -> list[_Page]:
         _Page("overview", "/", "inbox:billing"),
         _Page("search", "/search", newest),
         _Page("search by key", "/search?key=order-1", incident.id_of(PER_KEY)),
-        _Page("search by type", f"/search?type={stage.topic()}", newest),
+        _Page("search by type", f"/search?type={fixtures.topic()}", newest),
         _Page("search by a rare type", f"/search?type={RARE_TYPE}", old, follow=True),
         _Page("search, the last hour", "/search?since=1h", newest),
         _Page("search, an hour three days ago", f"/search?{hour}", in_hour),
@@ -121,7 +120,7 @@ async def _measure(store: Store, write: Write, incident: Incident, suffix: str) 
             async with _client(postroom) as client:
                 first, later = await seconds(_get(client, page)), []
                 for number in range(_LOOKS):
-                    message = Message(type=stage.topic(), payload=PAYLOAD)
+                    message = Message(type=fixtures.topic(), payload=PAYLOAD)
                     failure = Dead(_error(number), blocks=False)
                     await write(store.keep([Kept(CONSUMERS[0], message, failure)]))
                     await asyncio.sleep(_REUSE if page.path == "/" else 0)

@@ -1,27 +1,27 @@
-"""The rate of the other keys while one failing head holds many messages back."""
+"""Relay throughput for other keys while a failing message holds back its own key."""
 
 import asyncio
-import tempfile
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from itertools import chain, repeat
 from pathlib import Path
 
-from bench import stage
+from bench import fixtures
+from bench.database import Database, migrate, relay_rate
+from bench.fake_brokers import STUCK, RefuseKeyBroker
+from bench.postgresql.database import PostgresqlDatabase, prepared
 from bench.report import Result, compared
 from bench.scale import Scale
-from postroom.broker import BrokerFeatures
+from bench.sqlite.database import SqliteDatabase
 from postroom.brokers.sqlite import EmbeddedBroker
-from postroom.errors import BrokerError, NotAttempted, RefusedForNow
-from postroom.message import Message, State
-from postroom.relay import Relay, RelayBroker
+from postroom.lane import lane_of
+from postroom.message import State
+from postroom.relay import Relay
 from postroom.retry import Backoff, RetryPolicy
 from postroom.route import Route, Routes
 from postroom.store import Query
 from postroom.stores.sqlite import SqliteStore
 
-STUCK = "stuck"
 ROUTE = Route(
     retry=RetryPolicy(
         max_attempts=1_000_000,
@@ -30,64 +30,73 @@ ROUTE = Route(
 )
 
 
-class Refusing:
-    """The broker, except that it refuses one key for now."""
+def measure_sqlite(directory: Path, scale: Scale) -> Iterator[Result]:
+    """Run each round on a new copy of the file, and keep the sent rows."""
+    held, free = SqliteDatabase(directory / "held.db"), SqliteDatabase(directory / "free.db")
+    asyncio.run(_hold_by_relay(held.path, scale.held))
+    asyncio.run(migrate(free))
+    for database in (held, free):
+        asyncio.run(database.add(scale.rows, first=scale.held + 1))
 
-    def __init__(self, broker: RelayBroker) -> None:
-        """Pass on whatever has another key."""
-        self._broker = broker
+    def rate(template: SqliteDatabase) -> float:
+        with template.copy() as database:
+            return asyncio.run(_rate(database, scale, keep_sent=True))
 
-    @property
-    def features(self) -> BrokerFeatures:
-        """The same."""
-        return self._broker.features
-
-    async def ping(self) -> None:
-        """The same."""
-        await self._broker.ping()
-
-    async def publish(
-        self, messages: Sequence[Message], *, timeout: timedelta
-    ) -> Sequence[BrokerError | None]:
-        """Refuse the first of the stuck key and leave its others, publish the rest."""
-        rest = [one for one in messages if one.key != STUCK]
-        answers = iter(await self._broker.publish(rest, timeout=timeout))
-        stuck = chain([RefusedForNow("stuck")], repeat(NotAttempted("behind a refused one")))
-        return [next(stuck) if one.key == STUCK else next(answers) for one in messages]
+    yield _result([(rate(held), rate(free)) for _ in range(scale.rounds)], scale)
 
 
-def measure(directory: Path, scale: Scale) -> Iterator[Result]:
-    """Send the same messages of other keys, in turn beside the stuck key and without it."""
-    held, free = directory / "held.db", directory / "free.db"
-    asyncio.run(_prepare(held, scale.held))
-    asyncio.run(stage.new_outbox(free, iter(())))
-    for path in (held, free):
-        stage.add(path, stage.orders(scale.rows, first=scale.held + 1))
-    pairs = []
-    for _ in range(scale.rounds):
-        with tempfile.TemporaryDirectory(dir=directory) as place:
-            pairs.append((_rate(held, place, scale), _rate(free, place, scale)))
+def measure_postgresql(held: PostgresqlDatabase, scale: Scale) -> Iterator[Result]:
+    """Run all rounds on the same table, and delete the sent rows. The first round warms up."""
+    asyncio.run(add_held_key(held, scale.held))
+
+    def rate(database: PostgresqlDatabase, number: int) -> float:
+        asyncio.run(database.add(scale.rows, first=scale.held + 1 + number * scale.rows))
+        asyncio.run(database.flush())
+        return asyncio.run(_rate(database, scale, keep_sent=False))
+
+    with prepared(held.url, "free", held.directory) as free:
+        pairs = [(rate(held, number), rate(free, number)) for number in range(scale.rounds + 1)]
+    yield _result(pairs[1:], scale)
+
+
+async def _rate(database: Database, scale: Scale, *, keep_sent: bool) -> float:
+    async with database.broker() as broker:
+        return await relay_rate(
+            database, scale.rows, broker=RefuseKeyBroker(broker), route=ROUTE, keep_sent=keep_sent
+        )
+
+
+def _result(pairs: Sequence[tuple[float, float]], scale: Scale) -> Result:
     name = f"other keys beside {scale.held:,} held{scale.suffix}"
-    yield compared(name, pairs, unit="messages/s", goal=0.9, bound="at least")
+    return compared(name, pairs, unit="messages/s", goal=0.9, bound="at least")
 
 
-def _rate(template: Path, place: str, scale: Scale) -> float:
-    outbox = stage.copy(template, Path(place, template.stem))
-    work = stage.relayed(outbox, scale.rows, through=Refusing, route=ROUTE)
-    return asyncio.run(work)
+async def add_held_key(
+    database: PostgresqlDatabase,
+    held: int,
+    key: str = STUCK,
+    head: str = "waiting",
+    route: str = ROUTE.name,
+) -> None:
+    """Add a key that is stuck: a head that is due or dead, and what it holds back."""
+    row = {"route": route, "key": f"'{key}'", "lane": str(lane_of(key, "")), "blocks": "true"}
+    moment = {"due": "1"} if head == "waiting" else {"settled": "1"}
+    await database.add(1, 0, **row, state=head, **moment)
+    await database.add(held, 1, **row, state="held")
+    await database.flush()
 
 
-async def _prepare(path: Path, held: int) -> None:
+async def _hold_by_relay(path: Path, held: int) -> None:
     """Let a relay itself hold messages behind a head that was refused."""
-    (head,) = stage.orders(1)
-    stuck = (replace(one, key=STUCK) for one in stage.orders(held, first=1))
-    await stage.new_outbox(path, iter([replace(head, key=STUCK)]))
+    (head,) = fixtures.orders(1)
+    stuck = (replace(one, key=STUCK) for one in fixtures.orders(held, first=1))
+    await fixtures.new_outbox(path, iter([replace(head, key=STUCK)]))
     store, broker = SqliteStore(path), EmbeddedBroker(path.with_name("preparing.db"))
     await store.open()
     await broker.open()
-    relay = Relay(store, Refusing(broker), routes=Routes([ROUTE]))
+    relay = Relay(store, RefuseKeyBroker(broker), routes=Routes([ROUTE]))
     assert (await relay.step()).refused == 1
-    stage.add(path, stuck)
+    fixtures.add(path, stuck)
     while (await relay.step()).read:
         pass
     await relay.leave()

@@ -8,8 +8,8 @@ from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from bench import stage
-from bench.postgresql.ground import Ground
+from bench import fixtures
+from bench.postgresql.database import PostgresqlDatabase
 from bench.search import DAYS, PAYLOAD, PER_KEY
 
 SENT_PER_DEAD = 40
@@ -92,18 +92,18 @@ class Incident:
 
     def fill_sqlite(self, path: Path) -> None:
         """Create the database."""
-        asyncio.run(stage.new_outbox(path, iter(())))
+        asyncio.run(fixtures.new_outbox(path, iter(())))
         with closing(sqlite3.connect(path, isolation_level=None)) as connection:
             connection.execute("pragma journal_mode = off")
             for statement in self._statements(_SQLITE):
                 connection.execute(statement)
             connection.execute("pragma journal_mode = wal")
 
-    async def fill_postgresql(self, ground: Ground) -> None:
+    async def fill_postgresql(self, database: PostgresqlDatabase) -> None:
         """Fill the empty tables."""
         tables = ", ".join(f"postroom_{name}" for name in ("outbox", "inbox", "audit"))
-        await ground.sql(*self._statements(_POSTGRESQL), f"vacuum analyze {tables}")
-        await ground.settled_down()
+        await database.sql(*self._statements(_POSTGRESQL), f"vacuum analyze {tables}")
+        await database.flush()
 
     @property
     def _start(self) -> int:
@@ -138,7 +138,7 @@ class Incident:
                 "payload": dialect.bytes.format(_literal(PAYLOAD.decode())),
             }
 
-        topic, at = stage.topic(), f"{self._start} + n * {self._step}"
+        topic, at = fixtures.topic(), f"{self._start} + n * {self._step}"
         dead, nth = f"n % {_PERIOD} = {SENT_PER_DEAD}", f"(n / {_PERIOD})"
         history = {
             "route": f"case when {dead} then {_route(nth)} else 'default' end",

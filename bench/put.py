@@ -1,137 +1,96 @@
-"""What a message adds to a business transaction: the same one with it and without."""
+"""Overhead of a put in concurrent business transactions, on PostgreSQL and MySQL."""
 
 import asyncio
-import sqlite3
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager
-from decimal import Decimal
-from pathlib import Path
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 
-from sqlalchemy import Engine, create_engine, insert
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
-
-from bench import stage
+from bench import fixtures
+from bench.database import Database
+from bench.mysql import clients as mysql_clients
+from bench.mysql.database import MysqlDatabase
+from bench.postgresql import clients
+from bench.postgresql.database import PostgresqlDatabase
+from bench.postgresql.lanes import until_asleep
+from bench.processes import run_children
 from bench.report import Result, compared
 from bench.scale import Scale
-from postroom.connections.sqlalchemy import begin_immediately
-from postroom.outbox import SyncOutbox
-from postroom.stores.sqlite import SqliteStore
-
-Place = Callable[[stage.OrderPlaced, SyncOutbox | None], None]
-"""Commits an order; with an outbox, its message too."""
+from postroom.outbox import Outbox
 
 
-class _Tables(DeclarativeBase):
-    pass
-
-
-class _Order(_Tables):
-    __tablename__ = "orders"
-    number: Mapped[int] = mapped_column(primary_key=True)
-    customer: Mapped[str]
-    amount: Mapped[str]
-    placed_at: Mapped[str]
-
-
-def measure(directory: Path, scale: Scale) -> Iterator[Result]:
-    """Commit orders in turn with and without a message, in databases of their own."""
-    for name, shop in (
-        ("sqlite3", _sqlite3),
-        ("SQLAlchemy Connection", _connection),
-        ("SQLAlchemy Session", _session),
+def measure_postgresql(database: PostgresqlDatabase, scale: Scale) -> Iterator[Result]:
+    """Commit orders on many connections, in turn with and without a message."""
+    asyncio.run(database.sql(*clients.TABLES))
+    put = Outbox(database.store()).put
+    tail = f", {scale.connections} connections{scale.suffix}"
+    for name, client, asleep in (
+        ("asyncpg", clients.with_asyncpg, True),
+        ("asyncpg and nobody asleep", clients.with_asyncpg, False),
+        ("psycopg", clients.with_psycopg, True),
+        ("SQLAlchemy", clients.with_sqlalchemy, True),
     ):
-        pairs = _pairs(directory / name.rpartition(" ")[2], shop, scale)
-        title = f"put, {name}{scale.suffix}"
-        yield compared(title, pairs, unit="us/transaction", goal=1.5, bound="at most")
+        pairs = _pairs(database, client, put, scale, asleep=asleep)
+        yield compared(f"put, {name}{tail}", pairs, unit="us/transaction", goal=1.5)
+    for name, what in (("a message", put), ("another row", clients.plain_row)):
+        pairs = _pairs(
+            database, clients.single_insert, what, replace(scale, put_seconds=0), asleep=False
+        )
+        yield compared(f"{name} beside a single INSERT{tail}", pairs, unit="us/transaction")
+
+
+def measure_mysql(database: MysqlDatabase, scale: Scale) -> Iterator[Result]:
+    """Commit orders on many connections, in turn with and without a message."""
+    asyncio.run(database.sql(*mysql_clients.TABLES))
+    put = Outbox(database.store()).put
+    pairs = asyncio.run(_alternate(database, mysql_clients.with_asyncmy, put, scale))
+    name = f"put, asyncmy, {scale.connections} connections{scale.suffix}"
+    yield compared(name, pairs, unit="us/transaction", goal=1.5)
 
 
 def _pairs(
-    directory: Path, shop: Callable[[Path], AbstractContextManager[Place]], scale: Scale
-) -> list[tuple[float, float]]:
-    """Alternate; the first round only warms up."""
-    directory.mkdir()
-    count = scale.transactions
-    pairs = []
-    for name in ("with.db", "without.db"):
-        asyncio.run(stage.new_outbox(directory / name, iter(())))
-    outbox = SyncOutbox(SqliteStore(directory / "with.db"))
-    with shop(directory / "with.db") as put, shop(directory / "without.db") as plain:
-        for first in range(0, (scale.rounds + 1) * count, count):
-            without = _micros(plain, None, first, count)
-            pairs.append((_micros(put, outbox, first, count), without))
+    database: PostgresqlDatabase,
+    client: clients.Client,
+    put: clients.Put,
+    scale: Scale,
+    *,
+    asleep: bool,
+) -> Sequence[tuple[float, float]]:
+    """Alternate, beside a process that goes back to sleep whenever it is woken."""
+    asyncio.run(database.sql(clients.EMPTY))
+    asyncio.run(database.flush())
+    if not asleep:
+        return asyncio.run(_alternate(database, client, put, scale))
+    woken = database.directory / "woken"
+    with run_children(database, [("sleep", str(woken))]):
+        asyncio.run(until_asleep(database))
+        pairs = asyncio.run(_alternate(database, client, put, scale))
+    assert int(woken.read_text()) > scale.put_rounds
+    return pairs
+
+
+async def _alternate(
+    database: Database, client: clients.Client, put: clients.Put, scale: Scale
+) -> Sequence[tuple[float, float]]:
+    """Begin with either in turn; the first round only warms up."""
+    pairs: list[tuple[float, float]] = []
+    first, end = 0, time.monotonic() + scale.put_seconds
+    async with client(database, scale.connections) as place:
+        while len(pairs) <= scale.put_rounds or time.monotonic() < end:
+            micros = {}
+            for given in (put, None) if len(pairs) % 2 else (None, put):
+                micros[given] = await _micros(place, given, first, scale)
+                first += scale.transactions
+            pairs.append((micros[put], micros[None]))
     return pairs[1:]
 
 
-def _micros(place: Place, outbox: SyncOutbox | None, first: int, count: int) -> float:
-    events = [stage.order(number) for number in range(first, first + count)]
+async def _micros(
+    place: clients.PlaceOrder, put: clients.Put | None, first: int, scale: Scale
+) -> float:
+    async def work(connection: int) -> None:
+        for number in range(connection, scale.transactions, scale.connections):
+            await place(connection, fixtures.order(first + number), put)
+
     began = time.perf_counter()
-    for event in events:
-        place(event, outbox)
-    return (time.perf_counter() - began) / count * 1_000_000
-
-
-@contextmanager
-def _sqlite3(path: Path) -> Iterator[Place]:
-    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
-        connection.execute(
-            "create table orders (number integer primary key, customer text, amount text,"
-            " placed_at text)"
-        )
-
-        def place(event: stage.OrderPlaced, outbox: SyncOutbox | None) -> None:
-            connection.execute("begin immediate")
-            connection.execute(
-                "insert into orders values (?, ?, ?, ?)",
-                (event.number, event.customer, str(event.amount), event.placed_at.isoformat()),
-            )
-            if outbox is not None:
-                outbox.put(connection, event)
-            connection.execute("commit")
-
-        yield place
-
-
-@contextmanager
-def _connection(path: Path) -> Iterator[Place]:
-    with _engine(path) as engine:
-
-        def place(event: stage.OrderPlaced, outbox: SyncOutbox | None) -> None:
-            with engine.begin() as connection:
-                connection.execute(insert(_Order).values(**_columns(event)))
-                if outbox is not None:
-                    outbox.put(connection, event)
-
-        yield place
-
-
-@contextmanager
-def _session(path: Path) -> Iterator[Place]:
-    with _engine(path) as engine:
-
-        def place(event: stage.OrderPlaced, outbox: SyncOutbox | None) -> None:
-            with Session(engine) as session, session.begin():
-                session.add(_Order(**_columns(event)))
-                if outbox is not None:
-                    outbox.put(session, event)
-
-        yield place
-
-
-@contextmanager
-def _engine(path: Path) -> Iterator[Engine]:
-    engine = begin_immediately(create_engine(f"sqlite:///{path}"))
-    _Tables.metadata.create_all(engine)
-    try:
-        yield engine
-    finally:
-        engine.dispose()
-
-
-def _columns(event: stage.OrderPlaced) -> dict[str, int | str | Decimal]:
-    return {
-        "number": event.number,
-        "customer": event.customer,
-        "amount": str(event.amount),
-        "placed_at": event.placed_at.isoformat(),
-    }
+    await asyncio.gather(*(work(connection) for connection in range(scale.connections)))
+    return (time.perf_counter() - began) / scale.transactions * 1_000_000

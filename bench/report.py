@@ -6,7 +6,7 @@ import platform
 import statistics
 import subprocess
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
@@ -56,6 +56,10 @@ class Result:
         numbers = (_text(number) for number in (self.value, self.baseline, self.ratio))
         value, baseline, ratio = numbers
         return (self.name, value, self.unit, baseline, ratio, goal, judged)
+
+
+Measure = Callable[[Path], Iterator[Result]]
+"""Runs one measurement, with its files in the given directory."""
 
 
 def compared(

@@ -13,9 +13,8 @@ from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 from uuid import uuid4
 
-from bench import stage
-from bench.postgresql import scale as postgresql_scale
-from bench.postgresql.ground import Ground, prepared
+from bench import fixtures
+from bench.postgresql.database import PostgresqlDatabase, prepared
 from bench.report import Result, compared
 from bench.scale import Scale
 from postroom import Outbox, Postroom, Settings, SyncOutbox
@@ -58,7 +57,7 @@ class _Outbox:
 
 def fill_sqlite(path: Path, count: int) -> None:
     """Create a database with this many rows that were sent over the last six days."""
-    asyncio.run(stage.new_outbox(path, iter(())))
+    asyncio.run(fixtures.new_outbox(path, iter(())))
     numbers = (
         "(with recursive series (n) as (select 0 union all select n + 1 from series "  # noqa: S608
         f"where n + 1 < {count}) select n from series)"
@@ -70,22 +69,22 @@ def fill_sqlite(path: Path, count: int) -> None:
         connection.execute("pragma journal_mode = wal")
 
 
-async def fill_postgresql(ground: Ground, count: int) -> None:
+async def fill_postgresql(database: PostgresqlDatabase, count: int) -> None:
     """Add this many rows that were sent over the last six days."""
     numbers = f"generate_series(0, cast({count - 1} as bigint)) as n"
-    async with ground.connected() as connection:
+    async with database.connected() as connection:
         await connection.execute(
             _fill(count, digits="lpad(to_hex(n), 12, '0')", payload="$1", numbers=numbers), PAYLOAD
         )
-    await ground.sql("vacuum analyze postroom_outbox")
-    await ground.settled_down()
+    await database.sql("vacuum analyze postroom_outbox")
+    await database.flush()
 
 
 def _fill(count: int, **parts: str) -> str:
     span = DAYS * 86_400 * 10**6
     start = time.time_ns() // 1000 - span
     return _COLUMNS.format(
-        start=start, step=span // count, per_key=PER_KEY, topic=stage.topic(), **parts
+        start=start, step=span // count, per_key=PER_KEY, topic=fixtures.topic(), **parts
     )
 
 
@@ -102,16 +101,16 @@ def measure_sqlite(directory: Path, scale: Scale) -> Iterator[Result]:
     yield from asyncio.run(_costs(_sqlite(indexed), _sqlite(plain), scale.rounds, scale.suffix))
 
 
-def measure_postgresql(ground: Ground, scale: postgresql_scale.Scale) -> Iterator[Result]:
+def measure_postgresql(database: PostgresqlDatabase, scale: Scale) -> Iterator[Result]:
     """Measure on PostgreSQL."""
-    asyncio.run(fill_postgresql(ground, scale.sent))
-    yield from asyncio.run(_searches(ground.store(), scale.sent, scale.suffix))
-    asyncio.run(ground.emptied())
-    with prepared(ground.url, "without", ground.directory) as plain:
+    asyncio.run(fill_postgresql(database, scale.sent))
+    yield from asyncio.run(_searches(database.store(), scale.sent, scale.suffix))
+    asyncio.run(database.truncate())
+    with prepared(database.url, "without", database.directory) as plain:
         asyncio.run(plain.sql(*_WITHOUT))
-        for one in (ground, plain):
+        for one in (database, plain):
             asyncio.run(fill_postgresql(one, scale.sent // 40))
-        costs = _costs(_postgresql(ground), _postgresql(plain), scale.rounds, scale.suffix)
+        costs = _costs(_postgresql(database), _postgresql(plain), scale.rounds, scale.suffix)
         yield from asyncio.run(costs)
 
 
@@ -215,7 +214,7 @@ async def _settle_micros(outbox: _Outbox) -> float:
 
 def _messages(count: int) -> list[Message]:
     """Return messages with random keys, which scatter an index most."""
-    template = partial(Message, type=stage.topic(), payload=PAYLOAD)
+    template = partial(Message, type=fixtures.topic(), payload=PAYLOAD)
     return [template(key=uuid4().hex) for _ in range(count)]
 
 
@@ -246,10 +245,10 @@ async def _sqlite(path: Path) -> AsyncIterator[_Outbox]:
 
 
 @asynccontextmanager
-async def _postgresql(ground: Ground) -> AsyncIterator[_Outbox]:
-    store = ground.store()
+async def _postgresql(database: PostgresqlDatabase) -> AsyncIterator[_Outbox]:
+    store = database.store()
     outbox = Outbox(store)
-    async with ground.connected() as connection:
+    async with database.connected() as connection:
         await connection.execute("set synchronous_commit = off")
 
         async def put(messages: Sequence[Message]) -> None:

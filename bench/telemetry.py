@@ -16,9 +16,8 @@ from typing import Any
 
 import asyncpg
 
-from bench import stage
-from bench.postgresql.ground import Ground, prepared
-from bench.postgresql.scale import Scale as PostgresqlScale
+from bench import fixtures
+from bench.postgresql.database import PostgresqlDatabase, prepared
 from bench.report import Result, compared
 from bench.scale import Scale
 from postroom import Consumer, Postroom, Settings
@@ -40,12 +39,12 @@ def measure(directory: Path, scale: Scale) -> Iterator[Result]:
     return _measure(directory, None, scale)
 
 
-def measure_postgresql(ground: Ground, scale: PostgresqlScale) -> Iterator[Result]:
+def measure_postgresql(database: PostgresqlDatabase, scale: Scale) -> Iterator[Result]:
     """Measure on PostgreSQL and the embedded broker."""
-    return _measure(ground.directory, ground.url, scale)
+    return _measure(database.directory, database.url, scale)
 
 
-def _measure(directory: Path, url: str | None, scale: Scale | PostgresqlScale) -> Iterator[Result]:
+def _measure(directory: Path, url: str | None, scale: Scale) -> Iterator[Result]:
     """Run the variants in rotating order; the first round only warms up."""
     rates: dict[str, list[tuple[float, float]]] = {name: [] for name in VARIANTS}
     spawn = multiprocessing.get_context("spawn")
@@ -94,20 +93,22 @@ def _configure(variant: str) -> None:
 def _round(variant: str, directory: Path, url: str | None, rows: int) -> tuple[float, float]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=directory)))
-        ground = None if url is None else stack.enter_context(prepared(url, "telemetry", folder))
-        return asyncio.run(_rates(variant, folder, ground, rows))
+        database = None if url is None else stack.enter_context(prepared(url, "telemetry", folder))
+        return asyncio.run(_rates(variant, folder, database, rows))
 
 
 async def _rates(
-    variant: str, folder: Path, ground: Ground | None, rows: int
+    variant: str, folder: Path, database: PostgresqlDatabase | None, rows: int
 ) -> tuple[float, float]:
     """Put the messages, send all of them, and handle a quarter; return the last two rates."""
     async with AsyncExitStack() as stack:
-        store = SqliteStore(folder / "shop.db") if ground is None else ground.store()
-        broker = await stage.new_broker(folder / "broker.db")
+        store = SqliteStore(folder / "shop.db") if database is None else database.store()
+        broker = await fixtures.new_broker(folder / "broker.db")
         postroom = await stack.enter_async_context(Postroom(Settings(), store=store, broker=broker))
         await store.migrate()
-        shop = _sqlite(postroom, folder, rows) if ground is None else _pg(postroom, ground, rows)
+        shop = (
+            _sqlite(postroom, folder, rows) if database is None else _pg(postroom, database, rows)
+        )
         consumer = await stack.enter_async_context(shop)
         monitor = None
         if variant != "none":
@@ -151,33 +152,35 @@ async def _sqlite(postroom: Postroom, folder: Path, rows: int) -> AsyncIterator[
     with begin() as connection:
         connection.execute(_TABLE)
         for number in range(rows):
-            postroom.sync_outbox.put(connection, stage.order(number))
-    consumer = Consumer(stage.GROUP, begin=begin, store=postroom.store, concurrency=1)
+            postroom.sync_outbox.put(connection, fixtures.order(number))
+    consumer = Consumer(fixtures.GROUP, begin=begin, store=postroom.store, concurrency=1)
 
-    @consumer.on(stage.OrderPlaced)
-    def bill(order: stage.OrderPlaced, context: Any) -> None:
+    @consumer.on(fixtures.OrderPlaced)
+    def bill(order: fixtures.OrderPlaced, context: Any) -> None:
         context.connection.execute("insert into bills values (?)", (order.number,))
 
     yield consumer
 
 
 @asynccontextmanager
-async def _pg(postroom: Postroom, ground: Ground, rows: int) -> AsyncIterator[Consumer]:
-    await ground.sql(_TABLE)
-    size, settings = _CONNECTIONS, {"search_path": ground.schema}
+async def _pg(
+    postroom: Postroom, database: PostgresqlDatabase, rows: int
+) -> AsyncIterator[Consumer]:
+    await database.sql(_TABLE)
+    size, settings = _CONNECTIONS, {"search_path": database.schema}
     async with asyncpg.create_pool(
-        ground.url, min_size=size, max_size=size, server_settings=settings
+        database.url, min_size=size, max_size=size, server_settings=settings
     ) as pool:
         begin = asyncpg_transactions(pool)
         for first in range(0, rows, _PER_TRANSACTION):
             async with begin() as connection:
                 for number in range(first, min(first + _PER_TRANSACTION, rows)):
-                    await postroom.outbox.put(connection, stage.order(number))
-        await ground.settled_down()
-        consumer = Consumer(stage.GROUP, begin=begin, store=postroom.store, concurrency=size)
+                    await postroom.outbox.put(connection, fixtures.order(number))
+        await database.flush()
+        consumer = Consumer(fixtures.GROUP, begin=begin, store=postroom.store, concurrency=size)
 
-        @consumer.on(stage.OrderPlaced)
-        async def bill(order: stage.OrderPlaced, context: Any) -> None:
+        @consumer.on(fixtures.OrderPlaced)
+        async def bill(order: fixtures.OrderPlaced, context: Any) -> None:
             await context.connection.execute("insert into bills values ($1)", order.number)
 
         yield consumer

@@ -1,4 +1,4 @@
-"""Kafka, idempotent and with acks=all: librdkafka as it comes."""
+"""Kafka baseline: plain librdkafka, idempotent and with acks=all."""
 
 import asyncio
 import time
@@ -10,7 +10,8 @@ from functools import partial
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from bench.brokers.course import GROUP, TOPIC, WINDOW, Course, Stretch, serving
+from bench.brokers.benchmark import GROUP, TOPIC, WINDOW, BrokerBenchmark, Workload
+from bench.processes import serving
 from postroom.brokers.kafka import KafkaBroker
 from postroom.brokers.kafka.mapping import Record, record_of
 from postroom.lab.servers.kafka import any_server, installed
@@ -47,14 +48,14 @@ class Bare:
         self.confirmed += 1
 
 
-async def bare(stretch: Stretch, *, size: int | None = None) -> float:
+async def bare(workload: Workload, *, size: int | None = None) -> float:
     """Send records made beforehand, so many at a time, each lot confirmed before the next."""
-    return await asyncio.to_thread(_send, stretch, size or len(stretch.batch))
+    return await asyncio.to_thread(_send, workload, size or len(workload.batch))
 
 
-def _send(stretch: Stretch, size: int) -> float:
-    records = [record_of(one) for one in stretch.batch]
-    producer = Bare(stretch.url)
+def _send(workload: Workload, size: int) -> float:
+    records = [record_of(one) for one in workload.batch]
+    producer = Bare(workload.url)
     producer.send(records[:1])  # connected, with its number as a producer
     began = time.perf_counter()
     for at in range(0, len(records), size):
@@ -109,7 +110,7 @@ def _servers(url: str) -> str:
     return url.removeprefix("kafka://")
 
 
-COURSE = Course(
+BENCHMARK = BrokerBenchmark(
     title="Kafka",
     serve=partial(serving, server=any_server),
     version=version,

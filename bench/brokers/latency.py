@@ -11,13 +11,13 @@ from uuid import uuid4
 
 import psycopg
 
-from bench import notes, stage
-from bench.brokers.course import Course, consumed
-from bench.postgresql.ground import Ground
-from bench.postgresql.running import played
-from bench.postgresql.scale import Scale
+from bench import fixtures, timestamps
+from bench.brokers.benchmark import BrokerBenchmark, consumed
+from bench.end_to_end import EFFECTS, LoadGenerator
+from bench.postgresql.database import PostgresqlDatabase
+from bench.processes import run_commands
 from bench.report import Result
-from bench.shop import EFFECTS, Shop
+from bench.scale import Scale
 from postroom.outbox import SyncOutbox
 
 RELAY, CONSUMER = "relay", "consumer"
@@ -31,51 +31,59 @@ _PARTS = (
     ("publish to handler", PUBLISHING, HANDLING),
     ("handler to commit", HANDLING, EFFECTS),
 )
-"""Of the way; a message may be handled before the relay has its confirm."""
+"""The steps from commit to effect; a message may be handled before the relay has its confirm."""
 
 
 def measure(
-    course: Course, url: str, shop: Ground, billing: Ground, scale: Scale
+    benchmark: BrokerBenchmark,
+    url: str,
+    shop: PostgresqlDatabase,
+    billing: PostgresqlDatabase,
+    scale: Scale,
 ) -> Iterator[Result]:
-    """Measure the whole way, then where the time of an idle shop goes."""
-    title = f"{course.title}: "
-    for ground, table in ((shop, "orders"), (billing, "invoices")):
-        asyncio.run(ground.sql(f"create table {table} (number bigint primary key, amount text)"))
+    """Measure the total latency, then where the time of an idle shop goes."""
+    title = f"{benchmark.title}: "
+    for database, table in ((shop, "orders"), (billing, "invoices")):
+        asyncio.run(database.sql(f"create table {table} (number bigint primary key, amount text)"))
     name = f"bench-{uuid4().hex[:8]}"
     with (
-        consumed(course, url, name),
-        _processes(((RELAY, shop), (CONSUMER, billing)), course.title, url, name),
+        consumed(benchmark, url, name),
+        _processes(((RELAY, shop), (CONSUMER, billing)), benchmark.title, url, name),
         closing(_connect(shop)) as connection,
     ):
         outbox = SyncOutbox(shop.store())
-        orders = Shop(shop.directory, partial(_order, connection, outbox))
+        orders = LoadGenerator(shop.directory, partial(_order, connection, outbox))
         yield from orders.results(title, scale)
     for part, first, last in _PARTS:
-        begun = notes.read(shop.directory / first) if first else orders.committed
-        ended = notes.read(shop.directory / last)
+        begun = timestamps.read(shop.directory / first) if first else orders.committed
+        ended = timestamps.read(shop.directory / last)
         middle = statistics.median(ended[number] - begun[number] for number in orders.alone)
-        title = f"{course.title}: of it, {part}, idle, p50{scale.suffix}"
+        title = f"{benchmark.title}: of it, {part}, idle, p50{scale.suffix}"
         yield Result(name=title, value=middle * 1000, unit="ms")
 
 
-def _order(connection: Any, outbox: SyncOutbox, order: stage.OrderPlaced) -> None:
+def _order(connection: Any, outbox: SyncOutbox, order: fixtures.OrderPlaced) -> None:
     with connection.transaction():
         connection.execute("insert into orders values (%s, %s)", (order.number, str(order.amount)))
         outbox.put(connection, order)
 
 
-def _connect(ground: Ground) -> Any:
-    return psycopg.connect(ground.url, options=f"-c search_path={ground.schema}", autocommit=True)
+def _connect(database: PostgresqlDatabase) -> Any:
+    return psycopg.connect(
+        database.url, options=f"-c search_path={database.schema}", autocommit=True
+    )
 
 
-def _processes(parts: Sequence[tuple[str, Ground]], *where: str) -> AbstractContextManager[None]:
-    """Let a process play each part, with the schema and folder of its ground."""
-    return played(
+def _processes(
+    parts: Sequence[tuple[str, PostgresqlDatabase]], *where: str
+) -> AbstractContextManager[None]:
+    """Run one process for each role, with the schema and folder of its database."""
+    return run_commands(
         [
             (
-                *(sys.executable, "-m", "bench.brokers.actors", part, *where),
-                *(ground.url, ground.schema, str(ground.directory)),
+                *(sys.executable, "-m", "bench.brokers.child", part, *where),
+                *(database.url, database.schema, str(database.directory)),
             )
-            for part, ground in parts
+            for part, database in parts
         ]
     )

@@ -8,8 +8,9 @@ from functools import partial
 
 from nats import connect
 
-from bench.brokers.course import GROUP, TOPIC, WINDOW, Course, Stretch, serving
+from bench.brokers.benchmark import GROUP, TOPIC, WINDOW, BrokerBenchmark, Workload
 from bench.brokers.publish import FETCH
+from bench.processes import serving
 from postroom.brokers.mapping import decode_text
 from postroom.brokers.nats import NatsBroker
 from postroom.brokers.nats.headers import parsed
@@ -25,32 +26,32 @@ def headers(message: Message, stream: str) -> dict[str, str]:
     return {decode_text(name): decode_text(value) for name, value in parsed(raw)}
 
 
-async def bare(stretch: Stretch) -> float:
+async def bare(workload: Workload) -> float:
     """Publish with headers made beforehand, 500 in flight."""
-    batch = [(one.payload, headers(one, stretch.name)) for one in stretch.batch]
-    client = await connect(stretch.url, allow_reconnect=False)
+    batch = [(one.payload, headers(one, workload.name)) for one in workload.batch]
+    client = await connect(workload.url, allow_reconnect=False)
     context = client.jetstream(publish_async_max_pending=WINDOW)
     began = time.perf_counter()
     futures = [await context.publish_async(TOPIC, payload, headers=each) for payload, each in batch]
     acks = await asyncio.gather(*futures)
     spent = time.perf_counter() - began
     await client.close()
-    assert all(ack.stream == stretch.name and not ack.duplicate for ack in acks)
+    assert all(ack.stream == workload.name and not ack.duplicate for ack in acks)
     return len(batch) / spent
 
 
-async def fetched(stretch: Stretch) -> float:
+async def fetched(workload: Workload) -> float:
     """Receive by `fetch` of 100, an `ack_sync` each, all of a batch at once."""
-    client = await connect(stretch.url, allow_reconnect=False)
-    subscription = await client.jetstream().pull_subscribe_bind(GROUP, stretch.name)
-    began, left = time.perf_counter(), len(stretch.batch)
+    client = await connect(workload.url, allow_reconnect=False)
+    subscription = await client.jetstream().pull_subscribe_bind(GROUP, workload.name)
+    began, left = time.perf_counter(), len(workload.batch)
     while left:
         batch = await subscription.fetch(min(FETCH, left), timeout=10)
         await asyncio.gather(*(one.ack_sync(timeout=10) for one in batch))
         left -= len(batch)
     spent = time.perf_counter() - began
     await client.close()
-    return len(stretch.batch) / spent
+    return len(workload.batch) / spent
 
 
 @asynccontextmanager
@@ -83,7 +84,7 @@ async def version(url: str) -> str:
         await client.close()
 
 
-COURSE = Course(
+BENCHMARK = BrokerBenchmark(
     title="NATS JetStream",
     serve=partial(serving, server=any_server),
     version=version,

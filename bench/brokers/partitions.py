@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from datetime import timedelta
 from uuid import uuid4
 
-from bench.brokers.course import GROUP, TOPIC, Course, Stretch, messages
+from bench.brokers.benchmark import GROUP, TOPIC, BrokerBenchmark, Workload, messages
 from bench.brokers.publish import UNIT
-from bench.postgresql.ground import Ground
-from bench.postgresql.running import played
-from bench.postgresql.scale import Scale
+from bench.postgresql.database import PostgresqlDatabase
+from bench.processes import run_commands
 from bench.report import Result, compared
+from bench.scale import Scale
 from postroom.broker import Broker, Builder, Keeper
 
 SLOW_CONSUMER = "slow-consumer"
@@ -23,14 +23,16 @@ _ROUNDS = 3
 _TIMEOUT = 120
 
 
-def measure(course: Course, url: str, ground: Ground, scale: Scale) -> Iterator[Result]:
+def measure(
+    benchmark: BrokerBenchmark, url: str, database: PostgresqlDatabase, scale: Scale
+) -> Iterator[Result]:
     """Drain a backlog with three processes and with one, in turn."""
-    asyncio.run(ground.sql("create table effects (id text)"))
+    asyncio.run(database.sql("create table effects (id text)"))
     count, rounds = min(_PER_PROCESS, scale.rows), min(_ROUNDS, scale.rounds)
     yield compared(
-        f"{course.title}: three processes with a 30 ms handler, against one{scale.suffix}",
+        f"{benchmark.title}: three processes with a 30 ms handler, against one{scale.suffix}",
         [
-            (_rate(course, url, ground, 3, count), _rate(course, url, ground, 1, count))
+            (_rate(benchmark, url, database, 3, count), _rate(benchmark, url, database, 1, count))
             for _ in range(rounds)
         ],
         unit=UNIT,
@@ -39,29 +41,31 @@ def measure(course: Course, url: str, ground: Ground, scale: Scale) -> Iterator[
     )
 
 
-def _rate(course: Course, url: str, ground: Ground, processes: int, each: int) -> float:
+def _rate(
+    benchmark: BrokerBenchmark, url: str, database: PostgresqlDatabase, processes: int, each: int
+) -> float:
     name = f"bench-{uuid4().hex[:8]}"
     command = (
-        *(sys.executable, "-m", "bench.brokers.actors", SLOW_CONSUMER, course.title, url, name),
-        *(ground.url, ground.schema, str(ground.directory)),
+        *(sys.executable, "-m", "bench.brokers.child", SLOW_CONSUMER, benchmark.title, url, name),
+        *(database.url, database.schema, str(database.directory)),
     )
-    stretch = Stretch(url, name, messages(processes * each))
-    asyncio.run(ground.sql("truncate effects"))
+    workload = Workload(url, name, messages(processes * each))
+    asyncio.run(database.sql("truncate effects"))
     try:
-        asyncio.run(_fill(course.broker(url, name, partitions=PARTITIONS), stretch))
-        with played([command] * processes):
-            return asyncio.run(_timed(ground, len(stretch.batch)))
+        asyncio.run(_fill(benchmark.broker(url, name, partitions=PARTITIONS), workload))
+        with run_commands([command] * processes):
+            return asyncio.run(_timed(database, len(workload.batch)))
     finally:
-        asyncio.run(_drop(course.broker(url, name, partitions=PARTITIONS)))
-        asyncio.run(course.forget(url, name))
+        asyncio.run(_drop(benchmark.broker(url, name, partitions=PARTITIONS)))
+        asyncio.run(benchmark.forget(url, name))
 
 
-async def _fill(broker: Broker, stretch: Stretch) -> None:
+async def _fill(broker: Broker, workload: Workload) -> None:
     assert isinstance(broker, Builder)
     await broker.open()
     try:
         await broker.apply_topology({GROUP: [TOPIC]})
-        for part in stretch.parts():
+        for part in workload.parts():
             assert not any(await broker.publish(part, timeout=timedelta(seconds=30)))
     finally:
         await broker.close()
@@ -76,9 +80,9 @@ async def _drop(broker: Broker) -> None:
         await broker.close()
 
 
-async def _timed(ground: Ground, count: int) -> float:
+async def _timed(database: PostgresqlDatabase, count: int) -> float:
     """Return the rate from a fifth of the backlog to its end, which leaves out the startup."""
-    async with asyncio.timeout(_TIMEOUT), ground.connected() as connection:
+    async with asyncio.timeout(_TIMEOUT), database.connected() as connection:
 
         async def reached(number: int) -> tuple[int, float]:
             while (done := await connection.fetchval("select count(*) from effects")) < number:  # noqa: ASYNC110 - other processes write

@@ -1,4 +1,4 @@
-"""The driver against the bare client: the same bytes to the same place, all confirmed."""
+"""Publish and receive throughput of a driver, against the bare client."""
 
 import asyncio
 import time
@@ -7,9 +7,17 @@ from datetime import timedelta
 from functools import partial
 from uuid import uuid4
 
-from bench.brokers.course import GROUP, TOPIC, WINDOW, Course, Stretch, Way, messages
-from bench.postgresql.scale import Scale
+from bench.brokers.benchmark import (
+    GROUP,
+    TOPIC,
+    WINDOW,
+    BrokerBenchmark,
+    Method,
+    Workload,
+    messages,
+)
 from bench.report import Result, compared
+from bench.scale import Scale
 from postroom.broker import Broker, Delivery
 
 UNIT = "messages/s"
@@ -19,63 +27,63 @@ FETCH = 100
 _RECEIVED, _BARE = "received", "received by the bare client"
 
 
-def measure(course: Course, url: str, scale: Scale) -> Iterator[Result]:
-    """Publish in every way, in turn in every round."""
-    ours = {name: partial(published, course, calls=calls) for name, calls in _CALLS.items()}
-    rounds = asyncio.run(_rounds(course, url, scale, {**course.bare, **ours}))
+def measure(benchmark: BrokerBenchmark, url: str, scale: Scale) -> Iterator[Result]:
+    """Publish with each method in turn."""
+    ours = {name: partial(published, benchmark, calls=calls) for name, calls in _CALLS.items()}
+    rounds = asyncio.run(_rounds(benchmark, url, scale, {**benchmark.bare, **ours}))
     for name in rounds[0]:
-        if name == course.base:
+        if name == benchmark.base:
             continue
         yield compared(
-            f"publish to {course.title}, {name}, against {course.base}{scale.suffix}",
-            [(each[name], each[course.base]) for each in rounds],
+            f"publish to {benchmark.title}, {name}, against {benchmark.base}{scale.suffix}",
+            [(each[name], each[benchmark.base]) for each in rounds],
             unit=UNIT,
         )
 
 
-def measure_receive(course: Course, url: str, scale: Scale) -> Iterator[Result]:
+def measure_receive(benchmark: BrokerBenchmark, url: str, scale: Scale) -> Iterator[Result]:
     """Receive and acknowledge, by the bare client and by the driver in turn."""
-    assert course.received is not None
+    assert benchmark.received is not None
     rounds = asyncio.run(
         _rounds(
-            course,
+            benchmark,
             url,
             scale,
             {
-                _BARE: partial(_filled, course, course.received),
-                _RECEIVED: partial(_filled, course, partial(received, course)),
+                _BARE: partial(_filled, benchmark, benchmark.received),
+                _RECEIVED: partial(_filled, benchmark, partial(received, benchmark)),
             },
         )
     )
     yield compared(
-        f"receive from {course.title}, against the bare client{scale.suffix}",
+        f"receive from {benchmark.title}, against the bare client{scale.suffix}",
         [(each[_RECEIVED], each[_BARE]) for each in rounds],
         unit=UNIT,
     )
 
 
 async def _rounds(
-    course: Course, url: str, scale: Scale, ways: Mapping[str, Way]
+    benchmark: BrokerBenchmark, url: str, scale: Scale, methods: Mapping[str, Method]
 ) -> list[dict[str, float]]:
     """Return the rates of every round; the first one warms up."""
     rounds = [
-        {name: await once(course, url, scale.rows, way) for name, way in ways.items()}
+        {name: await once(benchmark, url, scale.rows, method) for name, method in methods.items()}
         for _ in range(scale.rounds + 1)
     ]
     return rounds[1:]
 
 
-async def once(course: Course, url: str, count: int, way: Way) -> float:
-    """Return the rate of one way, at a place of its own."""
+async def once(benchmark: BrokerBenchmark, url: str, count: int, method: Method) -> float:
+    """Return the rate of one method, on a new exchange or stream."""
     name = f"bench-{uuid4().hex[:8]}"
-    async with course.made(url, name):
-        return await way(Stretch(url, name, messages(count)))
+    async with benchmark.made(url, name):
+        return await method(Workload(url, name, messages(count)))
 
 
-async def published(course: Course, stretch: Stretch, *, calls: int) -> float:
+async def published(benchmark: BrokerBenchmark, workload: Workload, *, calls: int) -> float:
     """Publish through the driver, in so many calls at a time."""
-    broker = await connected(course, stretch, calls=calls)
-    parts = stretch.parts(WINDOW // calls)
+    broker = await connected(benchmark, workload, calls=calls)
+    parts = workload.parts(WINDOW // calls)
 
     async def work() -> None:
         for part in parts:
@@ -85,32 +93,32 @@ async def published(course: Course, stretch: Stretch, *, calls: int) -> float:
     await asyncio.gather(*(work() for _ in range(calls)))
     spent = time.perf_counter() - began
     await broker.close()
-    return len(stretch.batch) / spent
+    return len(workload.batch) / spent
 
 
-async def connected(course: Course, stretch: Stretch, *, calls: int) -> Broker:
+async def connected(benchmark: BrokerBenchmark, workload: Workload, *, calls: int) -> Broker:
     """Return the driver with what so many calls at a time need, as it has it after the first."""
-    broker = course.broker(stretch.url, stretch.name)
+    broker = benchmark.broker(workload.url, workload.name)
     await broker.open()
     first = [broker.publish(messages(1), timeout=_TIMEOUT) for _ in range(calls)]
     assert not any(result for results in await asyncio.gather(*first) for result in results)
     return broker
 
 
-async def _filled(course: Course, way: Way, stretch: Stretch) -> float:
+async def _filled(benchmark: BrokerBenchmark, method: Method, workload: Workload) -> float:
     """Publish what is received then."""
-    await published(course, stretch, calls=1)
-    return await way(stretch)
+    await published(benchmark, workload, calls=1)
+    return await method(workload)
 
 
-async def received(course: Course, stretch: Stretch) -> float:
+async def received(benchmark: BrokerBenchmark, workload: Workload) -> float:
     """Receive and acknowledge through the driver."""
-    broker = course.broker(stretch.url, stretch.name)
+    broker = benchmark.broker(workload.url, workload.name)
     await broker.open()
     working: set[asyncio.Task[None]] = set()
     began = time.perf_counter()
     async with broker.subscribe([TOPIC], group=GROUP, prefetch=FETCH) as box:
-        for _ in stretch.batch:
+        for _ in workload.batch:
             delivery: Delivery = await anext(box)
             task = asyncio.ensure_future(delivery.ack())
             working.add(task)
@@ -118,4 +126,4 @@ async def received(course: Course, stretch: Stretch) -> float:
         await asyncio.gather(*working)
         spent = time.perf_counter() - began
     await broker.close()
-    return len(stretch.batch) / spent
+    return len(workload.batch) / spent

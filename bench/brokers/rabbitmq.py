@@ -10,7 +10,8 @@ from typing import Any
 
 from pamqp import body, commands, frame, header
 
-from bench.brokers.course import GROUP, TOPIC, WINDOW, Course, Stretch, serving
+from bench.brokers.benchmark import GROUP, TOPIC, WINDOW, BrokerBenchmark, Workload
+from bench.processes import serving
 from postroom.brokers.rabbitmq import RabbitmqBroker
 from postroom.brokers.rabbitmq.channel import Channel, Closed, RawMessage
 from postroom.brokers.rabbitmq.connection import Connection, open_connection
@@ -65,12 +66,12 @@ async def confirming(url: str, counter: Counter) -> tuple[Connection, Channel]:
     return connection, channel
 
 
-async def ceiling(stretch: Stretch) -> float:
+async def ceiling(workload: Workload) -> float:
     """Write frames that were made beforehand, in pieces, as confirms make room; nothing else."""
     counter = Counter()
-    connection, channel = await confirming(stretch.url, counter)
-    packer = Encoder(stretch.name, 2**20)
-    packed = packer.pack(stretch.batch, channel=channel.number, frame_max=connection.frame_max)
+    connection, channel = await confirming(workload.url, counter)
+    packer = Encoder(workload.name, 2**20)
+    packed = packer.pack(workload.batch, channel=channel.number, frame_max=connection.frame_max)
     data = [getattr(one, "data", b"") for one in packed]
     pieces = [b"".join(data[at : at + _PIECE]) for at in range(0, len(data), _PIECE)]
     began, written = time.perf_counter(), 0
@@ -84,13 +85,13 @@ async def ceiling(stretch: Stretch) -> float:
     return len(data) / spent
 
 
-async def by_pamqp(stretch: Stretch) -> float:
+async def by_pamqp(workload: Workload) -> float:
     """Marshal each batch by pamqp, write it at once, and wait for its confirms."""
     counter = Counter()
-    connection, channel = await confirming(stretch.url, counter)
+    connection, channel = await confirming(workload.url, counter)
     began, done = time.perf_counter(), 0
-    for part in stretch.parts():
-        channel.write(b"".join([_marshalled(one, stretch.name, channel.number) for one in part]))
+    for part in workload.parts():
+        channel.write(b"".join([_marshalled(one, workload.name, channel.number) for one in part]))
         done += len(part)
         await counter.until(done)
     spent = time.perf_counter() - began
@@ -147,7 +148,7 @@ async def forget(url: str, name: str) -> None:
 
 @contextmanager
 def serve(address: str) -> Iterator[str]:
-    """Give the address, without what only the lab needs."""
+    """Yield the address, without what only the lab needs."""
     with serving(address, any_server) as url:
         yield url.partition("?")[0]
 
@@ -159,7 +160,7 @@ async def version(url: str) -> str:
     return f"RabbitMQ {'.'.join(map(str, connection.version))}"
 
 
-CLASSIC = Course(
+CLASSIC = BrokerBenchmark(
     title="RabbitMQ, classic queue",
     serve=serve,
     version=version,

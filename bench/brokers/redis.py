@@ -10,20 +10,21 @@ from urllib.parse import urlsplit
 
 import redis.asyncio as client
 
-from bench.brokers.course import TOPIC, Course, Stretch, serving
+from bench.brokers.benchmark import TOPIC, BrokerBenchmark, Workload
+from bench.processes import serving
 from postroom.brokers.redis import RedisBroker, mapping
 from postroom.brokers.redis.protocol import bulk
 from postroom.brokers.redis.topology import Names
 from postroom.lab.servers.redis import any_server
 
 
-async def bare(stretch: Stretch) -> float:
+async def bare(workload: Workload) -> float:
     """Publish as redis-py's manual shows it, without a look at the order of keys."""
-    stream = Names(stretch.name).stream(TOPIC)
-    server = client.Redis.from_url(stretch.url)
+    stream = Names(workload.name).stream(TOPIC)
+    server = client.Redis.from_url(workload.url)
     await server.exists(stream)  # connect
     began = time.perf_counter()
-    for part in stretch.parts():
+    for part in workload.parts():
         pipeline = server.pipeline(transaction=False)
         for message in part:
             pipeline.xadd(
@@ -40,21 +41,21 @@ async def bare(stretch: Stretch) -> float:
         assert len(await pipeline.execute()) == len(part)
     spent = time.perf_counter() - began
     await server.aclose()
-    return len(stretch.batch) / spent
+    return len(workload.batch) / spent
 
 
-async def ceiling(stretch: Stretch) -> float:
+async def ceiling(workload: Workload) -> float:
     """Write commands that were made beforehand, and count the lines that come back."""
-    stream = Names(stretch.name).stream(TOPIC)
+    stream = Names(workload.name).stream(TOPIC)
     parts = []
-    for part in stretch.parts():
+    for part in workload.parts():
         made = []
         for message in part:
             count, fields = mapping.encode(message, None)
             made.append(b"*%d\r\n%b%b%b" % (count + 3, bulk(b"XADD"), bulk(stream), bulk(b"*")))
             made.append(fields)
         parts.append((b"".join(made), len(part) * 2))
-    place = urlsplit(stretch.url)
+    place = urlsplit(workload.url)
     reader, writer = await asyncio.open_connection(place.hostname, place.port)
     began = time.perf_counter()
     for data, lines in parts:
@@ -65,7 +66,7 @@ async def ceiling(stretch: Stretch) -> float:
     spent = time.perf_counter() - began
     writer.close()
     await writer.wait_closed()
-    return len(stretch.batch) / spent
+    return len(workload.batch) / spent
 
 
 @asynccontextmanager
@@ -91,7 +92,7 @@ async def version(url: str) -> str:
     return f"Redis {said['redis_version']}, appendonly {'on' if said['aof_enabled'] else 'off'}"
 
 
-COURSE = Course(
+BENCHMARK = BrokerBenchmark(
     title="Redis",
     serve=partial(serving, server=any_server),
     version=version,
@@ -101,7 +102,7 @@ COURSE = Course(
     bare={"redis-py": bare, "commands made beforehand": ceiling},
 )
 ON_DISK = replace(
-    COURSE,
+    BENCHMARK,
     title="Redis with appendonly",
     serve=partial(serving, server=partial(any_server, persistent=True)),
 )

@@ -19,7 +19,7 @@ from azure.servicebus import ServiceBusMessage
 from azure.servicebus.aio import ServiceBusClient, ServiceBusSender
 from azure.servicebus.exceptions import MessageSizeExceededError
 
-from bench.brokers.course import GROUP, WINDOW, messages
+from bench.brokers.benchmark import GROUP, WINDOW, messages
 from bench.brokers.publish import FETCH, UNIT
 from bench.report import Result, compared
 from postroom.brokers.servicebus import ServiceBusBroker

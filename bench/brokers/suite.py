@@ -1,23 +1,23 @@
 """The measurements of the brokers, each on a server that is given or started for them."""
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from bench.brokers import kafka, latency, nats, partitions, publish, rabbitmq, redis, relay
-from bench.brokers.course import Course
-from bench.postgresql import suite as postgresql
-from bench.postgresql.ground import prepared
-from bench.postgresql.scale import FULL, QUICK
-from bench.report import Result
+from bench.brokers.benchmark import BrokerBenchmark
+from bench.postgresql import server as postgresql
+from bench.postgresql.database import prepared
+from bench.report import Measure, Result
+from bench.scale import server_scale
 
-COURSES: Mapping[str, Course] = {
+BENCHMARKS: Mapping[str, BrokerBenchmark] = {
     "rabbitmq": rabbitmq.CLASSIC,
     "rabbitmq-quorum": rabbitmq.QUORUM,
-    "kafka": kafka.COURSE,
-    "nats": nats.COURSE,
-    "redis": redis.COURSE,
+    "kafka": kafka.BENCHMARK,
+    "nats": nats.BENCHMARK,
+    "redis": redis.BENCHMARK,
     "redis-disk": redis.ON_DISK,
 }
 """By the name that `--broker` takes."""
@@ -28,21 +28,19 @@ SCHEMES: Mapping[str, str] = {
     "nats": "nats",
     "redis": "redis",
 }
-"""The course of a server whose address is given."""
+"""The benchmark of a server whose address is given."""
 NAMES = ("publish", "receive", "relay", "latency", "partitions")
 
-Measure = Callable[[Path], Iterator[Result]]
 
-
-def course_of(broker: str) -> Course | None:
+def find_benchmark(broker: str) -> BrokerBenchmark | None:
     """Return what is measured there, for a name or an address; None if it is neither."""
     scheme, address, _ = broker.partition("://")
-    return COURSES.get(SCHEMES.get(scheme, "") if address else broker)
+    return BENCHMARKS.get(SCHEMES.get(scheme, "") if address else broker)
 
 
-def names(course: Course) -> Sequence[str]:
-    """Return what is measured on that course."""
-    possible = {"receive": course.received is not None, "partitions": course.has_partitions}
+def names(benchmark: BrokerBenchmark) -> Sequence[str]:
+    """Return the measurements that apply to this broker."""
+    possible = {"receive": benchmark.received is not None, "partitions": benchmark.has_partitions}
     return [name for name in NAMES if possible.get(name, True)]
 
 
@@ -50,38 +48,38 @@ def names(course: Course) -> Sequence[str]:
 def opened(
     broker: str, store: str, folder: Path | None, *, quick: bool
 ) -> Iterator[tuple[str, Mapping[str, Measure]]]:
-    """Give a word about the servers, and the measurements on them."""
-    course = course_of(broker)
-    assert course is not None
-    scale = QUICK if quick else FULL
+    """Yield a description of the servers, and the measurements on them."""
+    benchmark = find_benchmark(broker)
+    assert benchmark is not None
+    scale = server_scale(quick=quick)
     with ExitStack() as stack:
-        url = stack.enter_context(course.serve(broker))
-        database, origin = stack.enter_context(postgresql.server(store, folder))
+        url = stack.enter_context(benchmark.serve(broker))
+        database_url, origin = stack.enter_context(postgresql.server(store, folder))
         facts = [
-            asyncio.run(course.version(url)),
-            asyncio.run(postgresql.described(database, origin)),
+            asyncio.run(benchmark.version(url)),
+            asyncio.run(postgresql.described(database_url, origin)),
         ]
 
         def relays(directory: Path) -> Iterator[Result]:
-            with prepared(database, "relay", directory) as ground:
-                yield from relay.measure(course, url, ground, scale)
+            with prepared(database_url, "relay", directory) as database:
+                yield from relay.measure(benchmark, url, database, scale)
 
-        def journeys(directory: Path) -> Iterator[Result]:
+        def latencies(directory: Path) -> Iterator[Result]:
             with (
-                prepared(database, "shop", directory) as shop,
-                prepared(database, "billing", directory) as billing,
+                prepared(database_url, "shop", directory) as shop,
+                prepared(database_url, "billing", directory) as billing,
             ):
-                yield from latency.measure(course, url, shop, billing, scale)
+                yield from latency.measure(benchmark, url, shop, billing, scale)
 
         def scaling(directory: Path) -> Iterator[Result]:
-            with prepared(database, "partitions", directory) as ground:
-                yield from partitions.measure(course, url, ground, scale)
+            with prepared(database_url, "partitions", directory) as database:
+                yield from partitions.measure(benchmark, url, database, scale)
 
         measurements: dict[str, Measure] = {
-            "publish": lambda _: publish.measure(course, url, scale),
-            "receive": lambda _: publish.measure_receive(course, url, scale),
+            "publish": lambda _: publish.measure(benchmark, url, scale),
+            "receive": lambda _: publish.measure_receive(benchmark, url, scale),
             "relay": relays,
-            "latency": journeys,
+            "latency": latencies,
             "partitions": scaling,
         }
-        yield ", ".join(facts), {name: measurements[name] for name in names(course)}
+        yield ", ".join(facts), {name: measurements[name] for name in names(benchmark)}

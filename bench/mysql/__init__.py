@@ -1,1 +1,1 @@
-"""The measurements of the MySQL store: `python -m bench --store mysql|mariadb[://...]`."""
+"""The MySQL and MariaDB server, database and client."""

@@ -1,1 +1,1 @@
-"""The measurements of the PostgreSQL store: `python -m bench --store postgresql[://...]`."""
+"""The PostgreSQL server and database, and the measurements that only PostgreSQL has."""

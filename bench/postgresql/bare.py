@@ -1,4 +1,4 @@
-"""The least that reading and settling can take: the store's SQL in a plain loop.
+"""Baseline for reading and settling: the store's SQL in a plain loop.
 
 The same statements and transactions, fence and batch as the store has, none of them prepared by
 name; on one connection; no pool, no entry, no lease, no mark but the last row of each lane.
@@ -8,23 +8,23 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
-from bench import stage
-from bench.postgresql.ground import Ground
-from bench.postgresql.running import owning
+from bench import fixtures
+from bench.postgresql.database import PostgresqlDatabase
+from bench.postgresql.lanes import owning
 from postroom.connections.paramstyle import translate
 from postroom.lane import LANES
 from postroom.stores.postgresql.names import Names, queries
 
 _BEGIN = {"statement": 5000, "lock": 2500, "idle": 5000}
 _SEQ, _ID, _LANE = 0, 1, 3
-PER_LANE = stage.BATCH // LANES
+PER_LANE = fixtures.BATCH // LANES
 """What a relay asks of each lane while all of them have something."""
 
 
-async def drained(ground: Ground, count: int, *, keep: bool) -> float:
+async def drained(database: PostgresqlDatabase, count: int, *, keep: bool) -> float:
     """Return how many messages a second the loop settles; the outbox has exactly `count`."""
-    async with owning(ground.store(), "bare") as (_, lanes), ground.unprepared() as connection:
-        loop = _Loop(connection, ground.schema, [lane.epoch for lane in lanes], keep=keep)
+    async with owning(database.store(), "bare") as (_, lanes), database.unprepared() as connection:
+        loop = _Loop(connection, database.schema, [lane.epoch for lane in lanes], keep=keep)
         return await loop.rate(count)
 
 
@@ -50,13 +50,13 @@ class _Loop:
         await self._connection.execute(self._begin_read)
         rows = await self._fetch(
             self._read,
-            served=[stage.ROUTE.name],
-            routes=[stage.ROUTE.name] * LANES,
+            served=[fixtures.ROUTE.name],
+            routes=[fixtures.ROUTE.name] * LANES,
             numbers=list(range(LANES)),
             marks=self._marks,
             nudges=[0] * LANES,
             lookback=0,
-            limit=stage.BATCH,
+            limit=fixtures.BATCH,
             per_lane=PER_LANE,
             max_bytes=8 << 20,
             skip=[],
@@ -71,7 +71,7 @@ class _Loop:
         await self._connection.execute(self._begin_write)
         ((seqs, _),) = await self._fetch(
             self._settle,
-            route=stage.ROUTE.name,
+            route=fixtures.ROUTE.name,
             numbers=list(range(LANES)),
             epochs=self._epochs,
             seqs=[row[_SEQ] for row in rows],

@@ -10,7 +10,7 @@ from postroom.broker import Delivery
 from postroom.message import Message
 
 
-class Handing:
+class PreloadedBroker:
     """Hands out these messages, and knows how long it took until all were acknowledged."""
 
     def __init__(self, messages: Sequence[Message]) -> None:
@@ -38,7 +38,7 @@ class Handing:
         self._began = time.perf_counter()
         for message in self._messages:
             await room.acquire()
-            yield _Handed(message, self, room)
+            yield _Delivery(message, self, room)
         await self.done.wait()
 
     def acknowledged(self) -> None:
@@ -49,12 +49,12 @@ class Handing:
             self.done.set()
 
 
-class _Handed:
+class _Delivery:
     attempt = 1
     redelivered = False
     native_id = None
 
-    def __init__(self, message: Message, broker: Handing, room: asyncio.Semaphore) -> None:
+    def __init__(self, message: Message, broker: PreloadedBroker, room: asyncio.Semaphore) -> None:
         self.message = message
         self._broker = broker
         self._room = room

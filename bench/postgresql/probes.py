@@ -1,4 +1,4 @@
-"""What is looked at from the inside: the time of each call, and the buffers of reads."""
+"""Instrumentation: the duration of store calls and the buffers that reads use."""
 
 import json
 import time
@@ -18,7 +18,7 @@ from postroom.stores.postgresql.transaction import Transaction
 
 
 class TimedStore(PostgresqlStore):
-    """Notes how long reads, sweeps and settlements took, in seconds."""
+    """TimestampLog how long reads, sweeps and settlements took, in seconds."""
 
     def __init__(self, dsn: str, *, schema: str) -> None:
         """Begin with none."""
@@ -66,7 +66,7 @@ class TimedStore(PostgresqlStore):
 
 @contextmanager
 def buffers() -> Iterator[list[int]]:
-    """Give the buffers that each read touched while the block runs."""
+    """Yield the buffers that each read touched while the block runs."""
     seen: list[int] = []
 
     class Explaining(Transaction):

@@ -7,13 +7,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 
-from bench import stage
-from bench.postgresql.brokers import Confirming
-from bench.postgresql.ground import Ground
+from bench import fixtures
+from bench.database import opened
+from bench.fake_brokers import NullBroker
+from bench.postgresql.database import PostgresqlDatabase
 from bench.postgresql.probes import TimedStore, buffers
-from bench.postgresql.running import opened
-from bench.postgresql.scale import Scale
 from bench.report import Result
+from bench.scale import Scale
 from postroom.errors import BrokerError, NotAttempted, RefusedForNow
 from postroom.events import Event, Sent
 from postroom.message import Message
@@ -26,7 +26,7 @@ _LOOKS = 5
 _ROUTE = Route(retry=RetryPolicy(backoff=Backoff(initial=timedelta(milliseconds=50))))
 
 
-class Choosy(Confirming):
+class RefuseOnceBroker(NullBroker):
     """Refuses one of a hundred messages once, and with it what follows of its key."""
 
     def __init__(self) -> None:
@@ -75,40 +75,42 @@ class Run:
         )
 
 
-def measure(ground: Ground, scale: Scale) -> Iterator[Result]:
+def measure(database: PostgresqlDatabase, scale: Scale) -> Iterator[Result]:
     """Let messages pass while the snapshot is held: plain ones, then some that are retried."""
     for name, broker, passed in (
-        ("", Confirming(), scale.passed),
-        (", 1 % refused once", Choosy(), scale.passed // 5),
+        ("", NullBroker(), scale.passed),
+        (", 1 % refused once", RefuseOnceBroker(), scale.passed // 5),
     ):
-        run = asyncio.run(_held(ground, broker, passed))
+        run = asyncio.run(_held(database, broker, passed))
         yield from run.results(f"snapshot held over {passed:,}{name}{scale.suffix}")
-        asyncio.run(ground.emptied())
+        asyncio.run(database.truncate())
 
 
-async def _held(ground: Ground, broker: RelayBroker, passed: int) -> Run:
-    store = TimedStore(ground.url, schema=ground.schema)
-    async with opened(store), ground.connected() as other:
-        passage = Passage(ground, store, broker)
+async def _held(database: PostgresqlDatabase, broker: RelayBroker, passed: int) -> Run:
+    store = TimedStore(database.url, schema=database.schema)
+    async with opened(store), database.connected() as other:
+        relay = ChunkedRelay(database, store, broker)
         async with other.transaction(isolation="repeatable_read", readonly=True):
             await other.fetchval("select count(*) from postroom_lane")
-            await passage.send(_CHUNK)
-            before = await passage.buffers()
-            while passage.sent < passed:
-                await passage.send(_CHUNK)
-            after = await passage.buffers()
-        return passage.run((before, after))
+            await relay.send(_CHUNK)
+            before = await relay.buffers()
+            while relay.sent < passed:
+                await relay.send(_CHUNK)
+            after = await relay.buffers()
+        return relay.run((before, after))
 
 
-class Passage:
+class ChunkedRelay:
     """Messages on their way through one relay, chunk by chunk."""
 
-    def __init__(self, ground: Ground, store: TimedStore, broker: RelayBroker) -> None:
+    def __init__(
+        self, database: PostgresqlDatabase, store: TimedStore, broker: RelayBroker
+    ) -> None:
         """Send them from that store to that broker."""
-        self._ground = ground
+        self._database = database
         self._store = store
         # The first and the last reads are comparable only if batches do not grow.
-        options = RelayOptions(max_batch=stage.BATCH)
+        options = RelayOptions(max_batch=fixtures.BATCH)
         self._relay = Relay(
             store, broker, routes=Routes([_ROUTE]), options=options, observers=[self._observe]
         )
@@ -119,7 +121,7 @@ class Passage:
 
     async def send(self, count: int) -> None:
         """Add so many, and return when they were sent; only the second takes time."""
-        await self._ground.add(count, first=self._wanted)
+        await self._database.add(count, first=self._wanted)
         self._wanted += count
         began = time.perf_counter()
         while self.sent < self._wanted:
@@ -139,7 +141,7 @@ class Passage:
     def run(self, buffers: tuple[float, float]) -> Run:
         """Return what was seen."""
         # The limit per lane is rounded down, so a read from a backlog is seldom quite full.
-        reads = [seconds for count, seconds in self._store.reads if count > stage.BATCH / 2]
+        reads = [seconds for count, seconds in self._store.reads if count > fixtures.BATCH / 2]
         return Run(reads, buffers, sum(self._store.vain_sweeps) / self._spent)
 
     def _observe(self, event: Event) -> None:

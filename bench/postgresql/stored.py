@@ -5,31 +5,32 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from bench import stage
-from bench.held import ROUTE, STUCK
-from bench.postgresql import shops
-from bench.postgresql.deliveries import Handing
-from bench.postgresql.ground import Ground, prepared
-from bench.postgresql.held import stuck
+from bench import fixtures
+from bench.database import opened
+from bench.fake_brokers import STUCK
+from bench.held import ROUTE, add_held_key
+from bench.postgresql import clients
+from bench.postgresql.database import PostgresqlDatabase, prepared
+from bench.postgresql.deliveries import PreloadedBroker
 from bench.postgresql.inbox import transactions
-from bench.postgresql.running import PATIENCE, opened
-from bench.postgresql.scale import Scale
+from bench.processes import TIMEOUT
 from bench.report import Result, compared
+from bench.scale import Scale
 from postroom import AsyncContext, Consumer
 from postroom.codecs import encode
 from postroom.events import Committed, Event
 from postroom.store import inbox_route
 
-_INBOX = inbox_route(stage.GROUP)
+_INBOX = inbox_route(fixtures.GROUP)
 _CONCURRENCY = 8
 
 
-def measure(ground: Ground, scale: Scale) -> Iterator[Result]:
+def measure(database: PostgresqlDatabase, scale: Scale) -> Iterator[Result]:
     """Consume the same messages of other keys, in turn beside the stuck key and without it."""
-    with prepared(ground.url, "free", ground.directory) as free:
-        for place in (ground, free):
-            asyncio.run(place.sql(*shops.TABLES))
-        asyncio.run(stuck(ground, scale.kept, route=_INBOX))
+    with prepared(database.url, "free", database.directory) as free:
+        for place in (database, free):
+            asyncio.run(place.sql(*clients.TABLES))
+        asyncio.run(add_held_key(database, scale.kept, route=_INBOX))
         first = scale.kept + 1
         for name, delivered in (("delivered", True), ("worked off", False)):
             pairs = []
@@ -37,9 +38,9 @@ def measure(ground: Ground, scale: Scale) -> Iterator[Result]:
                 count = range(first, first := first + scale.handled)
                 rates = {
                     place.schema: asyncio.run(_rate(place, count, delivered=delivered))
-                    for place in ((ground, free) if number % 2 else (free, ground))
+                    for place in ((database, free) if number % 2 else (free, database))
                 }
-                pairs.append((rates[ground.schema], rates[free.schema]))
+                pairs.append((rates[database.schema], rates[free.schema]))
             yield compared(
                 f"other keys {name} beside {scale.kept:,} held in the inbox{scale.suffix}",
                 pairs[1:],
@@ -47,38 +48,40 @@ def measure(ground: Ground, scale: Scale) -> Iterator[Result]:
                 goal=0.9,
                 bound="at least",
             )
-    held = asyncio.run(ground.value("select count(*) from postroom_outbox where state = 'held'"))
+    held = asyncio.run(database.value("select count(*) from postroom_outbox where state = 'held'"))
     assert held == scale.kept
 
 
-async def _rate(ground: Ground, numbers: range, *, delivered: bool) -> float:
+async def _rate(database: PostgresqlDatabase, numbers: range, *, delivered: bool) -> float:
     """Return how many messages a second take effect: delivered ones, or such as are stored."""
     effects = _Effects(len(numbers))
     broker = None
     if delivered:
-        broker = Handing([encode(stage.order(n), topic=stage.topic()) for n in numbers])
+        broker = PreloadedBroker(
+            [encode(fixtures.order(n), topic=fixtures.topic()) for n in numbers]
+        )
     else:
-        await ground.add(len(numbers), numbers.start, route=_INBOX)
-    await ground.settled_down()
+        await database.add(len(numbers), numbers.start, route=_INBOX)
+    await database.flush()
     async with (
-        transactions(ground, _CONCURRENCY + 1) as begin,
-        opened(ground.store()) as store,
-        asyncio.timeout(3 * PATIENCE),
+        transactions(database, _CONCURRENCY + 1) as begin,
+        opened(database.store()) as store,
+        asyncio.timeout(3 * TIMEOUT),
     ):
         consumer = Consumer(
-            stage.GROUP,
+            fixtures.GROUP,
             begin=begin,
             store=store,
             retry=ROUTE.retry,
             concurrency=_CONCURRENCY,
             observers=[effects.observe],
         )
-        consumer.on(stage.OrderPlaced)(_take)
+        consumer.on(fixtures.OrderPlaced)(_take)
         await consumer.run(broker, effects.all)
     return effects.rate
 
 
-async def _take(_order: stage.OrderPlaced, context: AsyncContext[Any]) -> None:
+async def _take(_order: fixtures.OrderPlaced, context: AsyncContext[Any]) -> None:
     message = context.message
     if message.key == STUCK:
         raise RuntimeError("stuck")

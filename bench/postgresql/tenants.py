@@ -16,12 +16,13 @@ from typing import Any
 
 import psutil
 
-from bench import stage
-from bench.actors import peak_megabytes
-from bench.postgresql.ground import Ground
-from bench.postgresql.running import PATIENCE, opened, played, until
-from bench.postgresql.scale import Scale
+from bench import fixtures
+from bench.database import opened
+from bench.postgresql.database import PostgresqlDatabase
+from bench.postgresql.lanes import until
+from bench.processes import TIMEOUT, peak_megabytes, run_commands
 from bench.report import Result, quantile
+from bench.scale import Scale
 from postroom import Message, Outbox
 from postroom.broker import Broker, Builder
 from postroom.drivers import open_broker
@@ -39,8 +40,8 @@ where datname = current_database() and application_name = '{_APPLICATION}'
 
 @dataclass
 class _Run:
-    tenants: Sequence[Ground]
-    flooded: Ground
+    tenants: Sequence[PostgresqlDatabase]
+    flooded: PostgresqlDatabase
     broker: Broker
     connections: int = 0
     """The most that the relay had at once."""
@@ -48,32 +49,34 @@ class _Run:
     latencies: list[float] = field(default_factory=list)
 
 
-def measure(ground: Ground, scale: Scale) -> Iterator[Result]:
+def measure(database: PostgresqlDatabase, scale: Scale) -> Iterator[Result]:
     """Measure the relay's connections, memory, idle CPU time and latency."""
-    tenants = [replace(ground, schema=f"{ground.schema}_{n}") for n in range(scale.tenants - 2)]
+    tenants = [replace(database, schema=f"{database.schema}_{n}") for n in range(scale.tenants - 2)]
     server = redis.RedisServer(next(iter(redis.installed().values())))
     try:
         server.start()
         asyncio.run(_migrate(tenants))
-        config = ground.directory / "tenants.toml"
-        schemas = [ground.schema, f"{ground.schema}_missing", *(one.schema for one in tenants)]
-        url = f"{ground.url}{'&' if '?' in ground.url else '?'}application_name={_APPLICATION}"
+        config = database.directory / "tenants.toml"
+        schemas = [database.schema, f"{database.schema}_missing", *(one.schema for one in tenants)]
+        url = f"{database.url}{'&' if '?' in database.url else '?'}application_name={_APPLICATION}"
         lines = [f'broker = "{server.url}"', "[log]", 'level = "warning"', "[outboxes]"]
         lines += [f't{number} = "{url}&schema={name}"' for number, name in enumerate(schemas)]
         config.write_text("\n".join(lines))
-        with played([(sys.executable, "-m", "postroom", "--config", str(config), "relay")]):
+        with run_commands([(sys.executable, "-m", "postroom", "--config", str(config), "relay")]):
             (relay,) = [one for one in psutil.Process().children() if "relay" in one.cmdline()]
-            run = _Run(tenants, ground, open_broker(server.url))
+            run = _Run(tenants, database, open_broker(server.url))
             results = asyncio.run(_measure(run, relay, scale))
     finally:
         server.remove()
-        asyncio.run(ground.sql(*(f"drop schema if exists {one.schema} cascade" for one in tenants)))
+        asyncio.run(
+            database.sql(*(f"drop schema if exists {one.schema} cascade" for one in tenants))
+        )
     return (
         replace(one, name=f"{scale.tenants} tenants: {one.name}{scale.suffix}") for one in results
     )
 
 
-async def _migrate(tenants: Sequence[Ground]) -> None:
+async def _migrate(tenants: Sequence[PostgresqlDatabase]) -> None:
     for tenant in tenants:
         async with opened(tenant.store()) as store:
             await store.migrate()
@@ -82,7 +85,7 @@ async def _migrate(tenants: Sequence[Ground]) -> None:
 async def _measure(run: _Run, relay: psutil.Process, scale: Scale) -> list[Result]:
     await run.broker.open()
     assert isinstance(run.broker, Builder)
-    await run.broker.apply_topology({"probe": [_TOPIC], "flood": [stage.topic()]})
+    await run.broker.apply_topology({"probe": [_TOPIC], "flood": [fixtures.topic()]})
     for tenant in run.tenants:
         await until(tenant, "select count(owner) = 64 from postroom_lane")
     background = [asyncio.create_task(one) for one in (_count_connections(run), _receive(run))]
@@ -143,7 +146,7 @@ async def _latencies(run: _Run, during: Any) -> list[float]:
                 run.put_at[message.id] = time.monotonic()
             await asyncio.sleep(chance.expovariate(RATE))
     await running
-    async with asyncio.timeout(PATIENCE):
+    async with asyncio.timeout(TIMEOUT):
         while run.put_at:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     return run.latencies
@@ -158,8 +161,8 @@ async def _receive(run: _Run) -> None:
             acks.create_task(delivery.ack())
 
 
-async def _drained(tenant: Ground) -> None:
-    async with asyncio.timeout(5 * PATIENCE), tenant.connected() as connection:
+async def _drained(tenant: PostgresqlDatabase) -> None:
+    async with asyncio.timeout(5 * TIMEOUT), tenant.connected() as connection:
         query = "select exists (select from postroom_outbox where state = 'ready')"
         while await connection.fetchval(query):  # noqa: ASYNC110
             await asyncio.sleep(0.5)

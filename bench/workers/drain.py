@@ -16,8 +16,8 @@ from uuid import uuid4
 import asyncpg
 import psutil
 
-from bench.actors import peak_megabytes
-from bench.postgresql.running import PATIENCE, opened
+from bench.database import opened
+from bench.processes import TIMEOUT, peak_megabytes
 from bench.workers import peers
 from bench.workers.workload import CONSUMER, TYPE, payload
 from postroom import Message, Outbox, Route, Routes
@@ -177,7 +177,7 @@ async def _sample(connection: Any, process: psutil.Popen, count: int, log: Path)
             progressed_at = now
         if process.poll() is not None:
             raise _failure(f"exited with code {process.returncode}", log)
-        if now - progressed_at > PATIENCE:
+        if now - progressed_at > TIMEOUT:
             raise _failure(f"stalled after {effects:,} messages", log)
         cpu = process.cpu_times()
         finished = effects >= count * _TO

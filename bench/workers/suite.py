@@ -1,4 +1,4 @@
-"""The races of `python -m bench --workers`, and their goals."""
+"""The comparisons of `python -m bench --workers`, and their goals."""
 
 import asyncio
 import sys
@@ -10,8 +10,8 @@ from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from statistics import median
 
-from bench.postgresql.suite import Measure, described, server
-from bench.report import Result, compared
+from bench.postgresql.server import described, server
+from bench.report import Measure, Result, compared
 from bench.workers.drain import Run, RunFailed, Work, drain, summarize
 
 _POSTROOM = ("postroom", "postroom-batch")

@@ -1,4 +1,4 @@
-"""The processes of a run: `python -m bench.brokers.actors PART COURSE BROKER NAME DATABASE ...`."""
+"""Child processes of the broker benchmarks: a relay and two kinds of consumer."""
 
 import asyncio
 import sys
@@ -6,28 +6,29 @@ from pathlib import Path
 
 import asyncpg
 
-from bench import stage
-from bench.actors import stop_on_sigterm
+from bench import fixtures
 from bench.brokers.latency import CONFIRMED, CONSUMER, HANDLING, PUBLISHING, READ, RELAY
 from bench.brokers.partitions import HANDLER_SECONDS, PARTITIONS, SLOW_CONSUMER
-from bench.brokers.suite import COURSES
-from bench.notes import Notes
-from bench.postgresql.ground import Ground
-from bench.postgresql.running import opened
-from bench.shop import EFFECTS
+from bench.brokers.suite import BENCHMARKS
+from bench.database import opened
+from bench.end_to_end import EFFECTS
+from bench.postgresql.database import PostgresqlDatabase
+from bench.processes import stop_on_sigterm
+from bench.timestamps import TimestampLog
 from postroom import AsyncContext, Consumer, Message, events
 from postroom.broker import Broker
 from postroom.connections import asyncpg_transactions
 from postroom.relay import Relay
 
 
-class Noting:
+class TimestampObserver:
     """An observer that writes down when a message has come how far."""
 
     def __init__(self, directory: Path) -> None:
         """Write to files there."""
         self._read, self._publishing, self._confirmed, self._handling, self._effects = (
-            Notes(directory / name) for name in (READ, PUBLISHING, CONFIRMED, HANDLING, EFFECTS)
+            TimestampLog(directory / name)
+            for name in (READ, PUBLISHING, CONFIRMED, HANDLING, EFFECTS)
         )
 
     def __call__(self, event: events.Event) -> None:
@@ -47,29 +48,31 @@ class Noting:
                 pass
 
 
-async def relay(ground: Ground, broker: Broker) -> None:
+async def relay(database: PostgresqlDatabase, broker: Broker) -> None:
     """Relay until SIGTERM."""
-    async with opened(ground.store()) as store:
-        await Relay(store, broker, observers=[Noting(ground.directory)]).run(stop_on_sigterm())
-
-
-async def consume(ground: Ground, broker: Broker) -> None:
-    """Write an invoice for each order until SIGTERM."""
-    settings = {"search_path": ground.schema}
-    async with (
-        opened(ground.store()) as store,
-        asyncpg.create_pool(ground.url, server_settings=settings) as pool,
-    ):
-        consumer = Consumer(
-            stage.GROUP,
-            begin=asyncpg_transactions(pool),
-            store=store,
-            observers=[Noting(ground.directory)],
+    async with opened(database.store()) as store:
+        await Relay(store, broker, observers=[TimestampObserver(database.directory)]).run(
+            stop_on_sigterm()
         )
 
-        @consumer.on(stage.OrderPlaced)
+
+async def consume(database: PostgresqlDatabase, broker: Broker) -> None:
+    """Write an invoice for each order until SIGTERM."""
+    settings = {"search_path": database.schema}
+    async with (
+        opened(database.store()) as store,
+        asyncpg.create_pool(database.url, server_settings=settings) as pool,
+    ):
+        consumer = Consumer(
+            fixtures.GROUP,
+            begin=asyncpg_transactions(pool),
+            store=store,
+            observers=[TimestampObserver(database.directory)],
+        )
+
+        @consumer.on(fixtures.OrderPlaced)
         async def invoice(
-            order: stage.OrderPlaced, context: AsyncContext[asyncpg.Connection]
+            order: fixtures.OrderPlaced, context: AsyncContext[asyncpg.Connection]
         ) -> None:
             await context.connection.execute(
                 "insert into invoices values ($1, $2)", order.number, str(order.amount)
@@ -78,16 +81,16 @@ async def consume(ground: Ground, broker: Broker) -> None:
         await consumer.run(broker, stop_on_sigterm())
 
 
-async def consume_slowly(ground: Ground, broker: Broker) -> None:
+async def consume_slowly(database: PostgresqlDatabase, broker: Broker) -> None:
     """Wait, then write a row, for each message until SIGTERM."""
-    settings = {"search_path": ground.schema}
+    settings = {"search_path": database.schema}
     async with (
-        opened(ground.store()) as store,
-        asyncpg.create_pool(ground.url, server_settings=settings) as pool,
+        opened(database.store()) as store,
+        asyncpg.create_pool(database.url, server_settings=settings) as pool,
     ):
-        consumer = Consumer(stage.GROUP, begin=asyncpg_transactions(pool), store=store)
+        consumer = Consumer(fixtures.GROUP, begin=asyncpg_transactions(pool), store=store)
 
-        @consumer.on(stage.topic())
+        @consumer.on(fixtures.topic())
         async def handle(message: Message, context: AsyncContext[asyncpg.Connection]) -> None:
             await asyncio.sleep(HANDLER_SECONDS)
             await context.connection.execute("insert into effects values ($1)", message.id)
@@ -95,21 +98,23 @@ async def consume_slowly(ground: Ground, broker: Broker) -> None:
         await consumer.run(broker, stop_on_sigterm())
 
 
-async def _play(part: str, ground: Ground, broker: Broker) -> None:
+async def _run(role: str, database: PostgresqlDatabase, broker: Broker) -> None:
     await broker.open()
     try:
-        await {RELAY: relay, CONSUMER: consume, SLOW_CONSUMER: consume_slowly}[part](ground, broker)
+        await {RELAY: relay, CONSUMER: consume, SLOW_CONSUMER: consume_slowly}[role](
+            database, broker
+        )
     finally:
         await broker.close()
 
 
-def main(part: str, title: str, url: str, name: str, *where: str) -> None:
-    """Play one part."""
-    course = next(course for course in COURSES.values() if course.title == title)
-    database, schema, directory = where
-    ground = Ground(database, schema, Path(directory))
-    options = {"partitions": PARTITIONS} if part == SLOW_CONSUMER else {}
-    asyncio.run(_play(part, ground, course.broker(url, name, **options)))
+def main(role: str, title: str, url: str, name: str, *where: str) -> None:
+    """Run one role."""
+    benchmark = next(benchmark for benchmark in BENCHMARKS.values() if benchmark.title == title)
+    database_url, schema, directory = where
+    database = PostgresqlDatabase(database_url, schema, Path(directory))
+    options = {"partitions": PARTITIONS} if role == SLOW_CONSUMER else {}
+    asyncio.run(_run(role, database, benchmark.broker(url, name, **options)))
 
 
 if __name__ == "__main__":

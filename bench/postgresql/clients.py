@@ -16,9 +16,8 @@ from sqlalchemy.engine import URL, make_url
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from bench import stage
-from bench.postgresql.ground import Ground
-from postroom.outbox import Outbox
+from bench import fixtures
+from bench.postgresql.database import PostgresqlDatabase
 
 TABLES = (
     "create table customers (name text primary key, city text not null)",
@@ -36,19 +35,14 @@ _LINES = "insert into lines values ({0}, 1, {1}), ({0}, 2, {2})"
 _STOCK = "update products set stock = stock - 1 where number = {0}"
 _NUMBERED = ("$1", "$2", "$3", "$4")
 
-Put = Callable[[Any, stage.OrderPlaced], Awaitable[object]]
+Put = Callable[[Any, fixtures.OrderPlaced], Awaitable[object]]
 """What comes last in the transaction, on its connection."""
-Place = Callable[[int, stage.OrderPlaced, Put | None], Awaitable[None]]
+PlaceOrder = Callable[[int, fixtures.OrderPlaced, Put | None], Awaitable[None]]
 """Commits an order on the connection of that number, with what is put into it."""
-Shop = Callable[[Ground, int], AbstractAsyncContextManager[Place]]
+Client = Callable[[Any, int], AbstractAsyncContextManager[PlaceOrder]]
 
 
-def putting(outbox: Outbox) -> Put:
-    """Put the order's message into the outbox."""
-    return outbox.put
-
-
-async def business(connection: Any, event: stage.OrderPlaced) -> None:
+async def business(connection: Any, event: fixtures.OrderPlaced) -> None:
     """Do all that an order takes, through asyncpg, in a transaction that is open."""
     find, order, lines, stock = written(_NUMBERED)
     one, other = products(event)
@@ -58,12 +52,12 @@ async def business(connection: Any, event: stage.OrderPlaced) -> None:
     await connection.execute(stock, one)
 
 
-async def single(connection: Any, event: stage.OrderPlaced) -> None:
+async def single(connection: Any, event: fixtures.OrderPlaced) -> None:
     """Insert the order alone."""
     await connection.execute(written(_NUMBERED)[1], *columns(event))
 
 
-async def plain_row(connection: Any, event: stage.OrderPlaced) -> None:
+async def plain_row(connection: Any, event: fixtures.OrderPlaced) -> None:
     """Insert another row of the shop's own instead, through asyncpg."""
     await connection.execute("insert into lines values ($1, 3, $2)", event.number, 3)
 
@@ -100,11 +94,11 @@ class _Product(_Tables):
 
 
 @asynccontextmanager
-async def with_asyncpg(ground: Ground, size: int) -> AsyncIterator[Place]:
+async def with_asyncpg(database: PostgresqlDatabase, size: int) -> AsyncIterator[PlaceOrder]:
     """Use asyncpg."""
-    async with _asyncpg(ground, size) as connections:
+    async with _asyncpg(database, size) as connections:
 
-        async def place(number: int, event: stage.OrderPlaced, put: Put | None) -> None:
+        async def place(number: int, event: fixtures.OrderPlaced, put: Put | None) -> None:
             connection = connections[number]
             async with connection.transaction():
                 await business(connection, event)
@@ -115,11 +109,11 @@ async def with_asyncpg(ground: Ground, size: int) -> AsyncIterator[Place]:
 
 
 @asynccontextmanager
-async def leanest(ground: Ground, size: int) -> AsyncIterator[Place]:
+async def single_insert(database: PostgresqlDatabase, size: int) -> AsyncIterator[PlaceOrder]:
     """Use asyncpg, and nothing but one INSERT."""
-    async with _asyncpg(ground, size) as connections:
+    async with _asyncpg(database, size) as connections:
 
-        async def place(number: int, event: stage.OrderPlaced, put: Put | None) -> None:
+        async def place(number: int, event: fixtures.OrderPlaced, put: Put | None) -> None:
             async with connections[number].transaction():
                 await single(connections[number], event)
                 if put is not None:
@@ -129,7 +123,7 @@ async def leanest(ground: Ground, size: int) -> AsyncIterator[Place]:
 
 
 @asynccontextmanager
-async def with_psycopg(ground: Ground, size: int) -> AsyncIterator[Place]:
+async def with_psycopg(database: PostgresqlDatabase, size: int) -> AsyncIterator[PlaceOrder]:
     """Use psycopg."""
     find, order, lines, stock = written(("%s", "%s", "%s", "%s"))
     lines = "insert into lines values (%s, 1, %s), (%s, 2, %s)"
@@ -137,13 +131,13 @@ async def with_psycopg(ground: Ground, size: int) -> AsyncIterator[Place]:
         connections = [
             await stack.enter_async_context(
                 await psycopg.AsyncConnection.connect(
-                    ground.url, options=f"-c search_path={ground.schema}"
+                    database.url, options=f"-c search_path={database.schema}"
                 )
             )
             for _ in range(size)
         ]
 
-        async def place(number: int, event: stage.OrderPlaced, put: Put | None) -> None:
+        async def place(number: int, event: fixtures.OrderPlaced, put: Put | None) -> None:
             connection = connections[number]
             one, other = products(event)
             async with connection.transaction():
@@ -159,15 +153,15 @@ async def with_psycopg(ground: Ground, size: int) -> AsyncIterator[Place]:
 
 
 @asynccontextmanager
-async def with_sqlalchemy(ground: Ground, size: int) -> AsyncIterator[Place]:
+async def with_sqlalchemy(database: PostgresqlDatabase, size: int) -> AsyncIterator[PlaceOrder]:
     """Use the ORM of SQLAlchemy on asyncpg."""
     engine = create_async_engine(
-        _driven(ground.url),
+        _driven(database.url),
         pool_size=size,
-        connect_args={"server_settings": {"search_path": ground.schema}},
+        connect_args={"server_settings": {"search_path": database.schema}},
     )
 
-    async def place(_number: int, event: stage.OrderPlaced, put: Put | None) -> None:
+    async def place(_number: int, event: fixtures.OrderPlaced, put: Put | None) -> None:
         one, other = products(event)
         async with AsyncSession(engine) as session, session.begin():
             await session.get_one(_Customer, event.customer)
@@ -189,8 +183,8 @@ async def with_sqlalchemy(ground: Ground, size: int) -> AsyncIterator[Place]:
 
 
 @asynccontextmanager
-async def _asyncpg(ground: Ground, size: int) -> AsyncIterator[list[Any]]:
-    connections = [await ground.connect() for _ in range(size)]
+async def _asyncpg(database: PostgresqlDatabase, size: int) -> AsyncIterator[list[Any]]:
+    connections = [await database.connect() for _ in range(size)]
     try:
         yield connections
     finally:
@@ -212,11 +206,11 @@ def _driven(url: str) -> URL:
     return make_url(url).set(drivername="postgresql+asyncpg")
 
 
-def products(event: stage.OrderPlaced) -> tuple[int, int]:
+def products(event: fixtures.OrderPlaced) -> tuple[int, int]:
     """Return the products of the order's two lines."""
     return event.number % 1000, event.number * 7 % 1000
 
 
-def columns(event: stage.OrderPlaced) -> tuple[int, str, str, str]:
+def columns(event: fixtures.OrderPlaced) -> tuple[int, str, str, str]:
     """Return the values of the order's row."""
     return event.number, event.customer, str(event.amount), event.placed_at.isoformat()

@@ -1,4 +1,4 @@
-"""The least that a relay on SQLite can do: its SQL and its broker calls, in a plain loop.
+"""Baseline for the SQLite relay: its SQL and broker calls in a plain loop.
 
 The same statements, batch, fence and synchronous setting as the store and the relay use; no
 thread, no lease, no event, no entry, no decision.
@@ -13,7 +13,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-from bench import stage
+from bench import fixtures
 from postroom.lane import LANES
 from postroom.message import Message
 from postroom.stores.sql.queries import load_queries
@@ -25,9 +25,9 @@ _TIMEOUT = timedelta(seconds=5)
 Rows = Sequence[Sequence[Any]]
 
 
-async def relayed(outbox: Path, count: int) -> float:
+async def relay_rate(outbox: Path, count: int) -> float:
     """Return how many messages a second the loop sends; the outbox has exactly `count`."""
-    broker = await stage.new_broker(outbox.with_name("broker.db"))
+    broker = await fixtures.new_broker(outbox.with_name("broker.db"))
     sent = 0
     try:
         with closing(sqlite3.connect(outbox, isolation_level=None)) as connection:
@@ -46,7 +46,7 @@ async def relayed(outbox: Path, count: int) -> float:
 
 
 def _take_lanes(connection: sqlite3.Connection) -> None:
-    lanes = [{"route": stage.ROUTE.name, "number": number} for number in range(LANES)]
+    lanes = [{"route": fixtures.ROUTE.name, "number": number} for number in range(LANES)]
     connection.executemany(_SQL["new-lane"], lanes)
     connection.executemany(_SQL["pass-lane"], [{**lane, "owner": "bare"} for lane in lanes])
 
@@ -55,8 +55,8 @@ def _read(connection: sqlite3.Connection) -> Rows:
     connection.execute("begin")
     seqs: list[int] = []
     for number in range(LANES):
-        share = -(-(stage.BATCH - len(seqs)) // (LANES - number))
-        lane = connection.execute(_SQL["ready-seqs"], (stage.ROUTE.name, number, 0))
+        share = -(-(fixtures.BATCH - len(seqs)) // (LANES - number))
+        lane = connection.execute(_SQL["ready-seqs"], (fixtures.ROUTE.name, number, 0))
         seqs += [seq for (seq,) in lane.fetchmany(share)]
         lane.close()
     rows = connection.execute(_ROWS, {"seqs": json.dumps(sorted(seqs))}).fetchall()
@@ -80,11 +80,11 @@ def _message(row: Sequence[Any]) -> Message:
 def _settle(connection: sqlite3.Connection, rows: Rows) -> int:
     connection.execute("begin immediate")
     for number in sorted({row[3] for row in rows}):
-        assert connection.execute(_SQL["owned"], (stage.ROUTE.name, number, 1)).fetchone()
+        assert connection.execute(_SQL["owned"], (fixtures.ROUTE.name, number, 1)).fetchone()
     seqs = {"seqs": json.dumps([row[0] for row in rows])}
     ready = connection.execute(_SQL["still-ready"], seqs).fetchall()
     now = time.time_ns() // 1000
     connection.executemany(_SQL["sent"], [(now, row[0]) for row in ready])
-    connection.execute(_SQL["some-blocker"], (stage.ROUTE.name,)).fetchone()
+    connection.execute(_SQL["some-blocker"], (fixtures.ROUTE.name,)).fetchone()
     connection.commit()
     return len(ready)

@@ -1,4 +1,4 @@
-"""When something happened to a message, written down by the processes of a run."""
+"""Per-message timestamps, in files that several processes append to."""
 
 import os
 import struct
@@ -8,11 +8,11 @@ from pathlib import Path
 
 from postroom.message import Message
 
-_NOTE = struct.Struct("<qd")
+_RECORD = struct.Struct("<qd")
 """The number of an order, and the moment by the clock of all processes."""
 
 
-class Notes:
+class TimestampLog:
     """A file to which several processes may add."""
 
     def __init__(self, path: Path) -> None:
@@ -22,22 +22,22 @@ class Notes:
     def add(self, messages: Iterable[Message]) -> None:
         """Write down that it happened to these now."""
         moment = now()
-        os.write(self._file, b"".join(_NOTE.pack(one.version or 0, moment) for one in messages))
+        os.write(self._file, b"".join(_RECORD.pack(one.version or 0, moment) for one in messages))
 
 
 def count(path: Path) -> int:
-    """Return how many notes there are."""
-    return path.stat().st_size // _NOTE.size if path.exists() else 0
+    """Return how many records there are."""
+    return path.stat().st_size // _RECORD.size if path.exists() else 0
 
 
 def read(path: Path) -> Mapping[int, float]:
     """Return the last moment of each order, by its number."""
-    return dict(all_of(path))
+    return dict(read_all(path))
 
 
-def all_of(path: Path) -> Iterable[tuple[int, float]]:
-    """Return every note: a number and a moment."""
-    return _NOTE.iter_unpack(path.read_bytes())
+def read_all(path: Path) -> Iterable[tuple[int, float]]:
+    """Return every record: an order number and a time."""
+    return _RECORD.iter_unpack(path.read_bytes())
 
 
 def now() -> float:

@@ -1,11 +1,9 @@
-"""What is measured: a shop's messages, an outbox with a backlog, a broker with a group."""
+"""Shared fixtures: order messages, SQLite outboxes, the embedded broker and a stopwatch."""
 
 import asyncio
-import os
-import shutil
 import sqlite3
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -18,9 +16,8 @@ from postroom.brokers.sqlite import EmbeddedBroker
 from postroom.codecs import encode
 from postroom.events import Event, LanesTaken, Sent
 from postroom.message import Message, message_type
-from postroom.relay import Relay, RelayBroker
 from postroom.relay.options import RelayOptions
-from postroom.route import Route, Routes
+from postroom.route import Route
 from postroom.store import Addressed
 from postroom.stores.sqlite import SqliteStore
 
@@ -103,16 +100,6 @@ def orders(count: int, first: int = 0) -> Iterator[Message]:
         )
 
 
-def copy(template: Path, place: Path) -> Path:
-    """Return a copy of a database that nobody has open, all of it on the disk."""
-    place.mkdir(parents=True, exist_ok=True)
-    made = Path(shutil.copy(template, place / template.name))
-    # What is still to be written would be waited for by the first commits that are measured.
-    with made.open("rb") as file:
-        os.fsync(file.fileno())
-    return made
-
-
 async def new_broker(path: Path) -> EmbeddedBroker:
     """Return an open broker, in a new file, where a group has subscribed to the orders."""
     subscribing = EmbeddedBroker(path)
@@ -123,28 +110,6 @@ async def new_broker(path: Path) -> EmbeddedBroker:
     broker = EmbeddedBroker(path)
     await broker.open()
     return broker
-
-
-async def relayed(
-    outbox: Path,
-    count: int,
-    *,
-    through: Callable[[EmbeddedBroker], RelayBroker] = lambda broker: broker,
-    route: Route = ROUTE,
-) -> float:
-    """Return how many messages a second a relay sends from there: the first `count`."""
-    store = SqliteStore(outbox)
-    await store.open()
-    broker = await new_broker(outbox.with_name("broker.db"))
-    stop = asyncio.Event()
-    watch = Stopwatch(count, stop)
-    relay = Relay(store, through(broker), routes=Routes([route]), observers=[watch.observe])
-    try:
-        await relay.run(stop)
-    finally:
-        await broker.close()
-        await store.close()
-    return watch.rate
 
 
 class Stopwatch:

@@ -1,18 +1,21 @@
-"""Where it is measured: a schema of its own for each measurement, filled in SQL."""
+"""A PostgreSQL schema for one measurement, filled with SQL."""
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 from uuid import uuid4
 
 import asyncpg
 
-from bench import stage
+from bench import fixtures
+from bench.database import migrate
+from bench.fake_brokers import NullBroker
 from postroom.codecs import encode
 from postroom.lane import lane_of
+from postroom.relay import RelayBroker
 from postroom.stores.postgresql import PostgresqlStore
 
 LATER = 4_000_000_000_000_000
@@ -30,16 +33,27 @@ _LANE = "($3::smallint[])[1 + n % {count}]"
 
 
 @dataclass(frozen=True, slots=True)
-class Ground:
+class PostgresqlDatabase:
     """A schema in a database, and a folder for what processes leave for each other."""
 
     url: str
     schema: str
     directory: Path
-    payload: bytes = encode(stage.order(0), topic=stage.topic()).payload
+    payload: bytes = encode(fixtures.order(0), topic=fixtures.topic()).payload
     """Of every message that is filled in."""
 
-    ACTORS: ClassVar = "bench.postgresql.actors"
+    @property
+    def address(self) -> Sequence[str]:
+        """The store's name and location, for a child process."""
+        return "postgresql", self.url, self.schema
+
+    def broker(self) -> AbstractAsyncContextManager[RelayBroker]:
+        """Return a broker that takes no time."""
+        return nullcontext(NullBroker())
+
+    def transaction(self, connection: Any) -> Any:
+        """Begin a transaction, and commit it after the block."""
+        return connection.transaction()
 
     def store(self) -> PostgresqlStore:
         """Return a store there, not open."""
@@ -51,7 +65,7 @@ class Ground:
 
     @asynccontextmanager
     async def unprepared(self) -> AsyncIterator[Any]:
-        """Give a connection that prepares nothing by name, like those of the store."""
+        """Yield a connection that prepares nothing by name, like those of the store."""
         connection = await asyncpg.connect(self.url, statement_cache_size=0)
         try:
             yield connection
@@ -60,7 +74,7 @@ class Ground:
 
     @asynccontextmanager
     async def connected(self) -> AsyncIterator[Any]:
-        """Give a connection that finds the tables without their schema."""
+        """Yield a connection that finds the tables without their schema."""
         connection = await self.connect()
         try:
             yield connection
@@ -81,22 +95,27 @@ class Ground:
     async def add(self, count: int, first: int = 0, **columns: str) -> None:
         """Add messages: customers and lanes evenly mixed, unless the columns say else."""
         given = {
-            "route": stage.ROUTE.name,
-            "lane": _LANE.format(count=stage.CUSTOMERS),
-            "key": _CUSTOMER.format(count=stage.CUSTOMERS),
+            "route": fixtures.ROUTE.name,
+            "lane": _LANE.format(count=fixtures.CUSTOMERS),
+            "key": _CUSTOMER.format(count=fixtures.CUSTOMERS),
             "state": "ready",
             "blocks": "false",
             "settled": "null",
             "due": "null",
             **columns,
         }
-        lanes = [lane_of(stage.customer(number), "") for number in range(stage.CUSTOMERS)]
+        lanes = [lane_of(fixtures.customer(number), "") for number in range(fixtures.CUSTOMERS)]
         async with self.connected() as connection:
             await connection.execute(
-                FILL.format(**given), stage.topic(), self.payload, lanes, first, first + count - 1
+                FILL.format(**given),
+                fixtures.topic(),
+                self.payload,
+                lanes,
+                first,
+                first + count - 1,
             )
 
-    async def settled_down(self) -> None:
+    async def flush(self) -> None:
         """Write out what was filled in, so that what is measured next does not wait for it."""
         async with self.connected() as connection:
             try:
@@ -104,25 +123,17 @@ class Ground:
             except asyncpg.InsufficientPrivilegeError:
                 return
 
-    async def emptied(self) -> None:
+    async def truncate(self) -> None:
         """Take all messages away."""
         await self.sql("truncate postroom_outbox")
 
 
 @contextmanager
-def prepared(url: str, name: str, directory: Path) -> Iterator[Ground]:
-    """Give a new schema with the tables, and drop it afterwards."""
-    ground = Ground(url, f"postroom_bench_{name}_{uuid4().hex[:8]}", directory)
-    asyncio.run(migrate(ground))
+def prepared(url: str, name: str, directory: Path) -> Iterator[PostgresqlDatabase]:
+    """Yield a new schema with the tables, and drop it afterwards."""
+    database = PostgresqlDatabase(url, f"postroom_bench_{name}_{uuid4().hex[:8]}", directory)
+    asyncio.run(migrate(database))
     try:
-        yield ground
+        yield database
     finally:
-        asyncio.run(ground.sql(f"drop schema {ground.schema} cascade"))
-
-
-async def migrate(ground: Ground) -> None:
-    """Create Postroom's tables."""
-    store = ground.store()
-    await store.open()
-    await store.migrate()
-    await store.close()
+        asyncio.run(database.sql(f"drop schema {database.schema} cascade"))

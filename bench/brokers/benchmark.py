@@ -1,17 +1,17 @@
-"""One broker: how messages come to it by a bare client and by our driver."""
+"""The definition of a broker's benchmark: its server, driver and bare clients."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
-from bench import stage
+from bench import fixtures
 from postroom.broker import Broker, Builder
 from postroom.message import Message, new_id
 
-TOPIC = stage.topic()
-GROUP = stage.GROUP
+TOPIC = fixtures.topic()
+GROUP = fixtures.GROUP
 WINDOW = 500
 """Messages in flight, and those of one batch."""
 PAYLOAD = b'{"order_id": "0193a1b2-7c3d", "note": "' + b"x" * 259 + b'"}'
@@ -19,8 +19,8 @@ PAYLOAD = b'{"order_id": "0193a1b2-7c3d", "note": "' + b"x" * 259 + b'"}'
 
 
 @dataclass(frozen=True, slots=True)
-class Stretch:
-    """What is measured once: these messages, to a place of their own."""
+class Workload:
+    """The messages of one run, and their destination."""
 
     url: str
     name: str
@@ -33,12 +33,12 @@ class Stretch:
             yield self.batch[at : at + size]
 
 
-Way = Callable[[Stretch], Awaitable[float]]
-"""Brings them there, or takes them from there; returns messages a second."""
+Method = Callable[[Workload], Awaitable[float]]
+"""Publishes or receives a workload; returns messages per second."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Course:
+class BrokerBenchmark:
     """A broker, and what is measured there."""
 
     title: str
@@ -54,9 +54,9 @@ class Course:
     """Returns our driver, not open, for an address, a name and further options."""
     has_partitions: bool = True
     """Whether the driver divides a group into partitions itself."""
-    bare: Mapping[str, Way]
+    bare: Mapping[str, Method]
     """Without the driver; the first is the baseline."""
-    received: Way | None = None
+    received: Method | None = None
     """Takes them from there without the driver."""
 
     @property
@@ -65,31 +65,14 @@ class Course:
         return next(iter(self.bare))
 
 
-class Server(Protocol):
-    """A server of our own."""
-
-    def start(self) -> None:
-        """Start it."""
-        ...
-
-    def remove(self) -> None:
-        """End it, and remove its files."""
-        ...
-
-    @property
-    def url(self) -> str:
-        """Where it answers."""
-        ...
-
-
 @contextmanager
-def consumed(course: Course, url: str, name: str) -> Iterator[None]:
+def consumed(benchmark: BrokerBenchmark, url: str, name: str) -> Iterator[None]:
     """Have the driver make there what a group needs, as its users do, and remove it at the end."""
-    asyncio.run(_apply(course.broker(url, name)))
+    asyncio.run(_apply(benchmark.broker(url, name)))
     try:
         yield
     finally:
-        asyncio.run(course.forget(url, name))
+        asyncio.run(benchmark.forget(url, name))
 
 
 async def _apply(broker: Broker) -> None:
@@ -101,20 +84,6 @@ async def _apply(broker: Broker) -> None:
         await broker.close()
 
 
-@contextmanager
-def serving(address: str, server: Callable[[], Server]) -> Iterator[str]:
-    """Give the address, or that of a server that is started."""
-    if "://" in address:
-        yield address
-        return
-    own = server()
-    try:
-        own.start()
-        yield own.url
-    finally:
-        own.remove()
-
-
 def messages(count: int) -> Sequence[Message]:
     """Return messages of a thousand keys, as a relay gives them to a broker."""
     return [
@@ -123,7 +92,7 @@ def messages(count: int) -> Sequence[Message]:
             type=TOPIC,
             topic=TOPIC,
             payload=PAYLOAD,
-            key=stage.customer(number),
+            key=fixtures.customer(number),
             version=number,
             headers={"postroom-seq": str(1_000_000 + number), "postroom-epoch": "1"},
         )

@@ -1,0 +1,1 @@
+"""The SQLite database, and the measurements that only SQLite has."""
