@@ -15,8 +15,9 @@ from postroom.cli.filters import parse_rate
 from postroom.cli.views import replay as replay_view
 from postroom.connections import run
 from postroom.errors import StoreError, StoreUnavailable
-from postroom.operations import Change, api
+from postroom.operations import Change
 from postroom.operations.changes.watchers import RowWatcher
+from postroom.operations.status.reader import StatusReader
 from postroom.outcome import Dead
 from postroom.store import Kept
 
@@ -227,8 +228,9 @@ def test_an_invalid_option_changes_nothing(shop, option):
 def test_watch_needs_no_value(shop, monkeypatch, args, seconds):
     seen = []
 
-    async def watch(_context, consumers, **options):
-        seen.append((len(consumers), options["seconds"]))
+    async def watch(opening, _render, *, seconds):
+        async with opening() as reader:
+            seen.append((len(reader.consumers), seconds))
 
     monkeypatch.setattr("postroom.cli.commands.status.watch_status", watch)
 
@@ -237,7 +239,7 @@ def test_watch_needs_no_value(shop, monkeypatch, args, seconds):
 
 
 def test_watch_survives_an_outage_and_shows_the_trend(shop, monkeypatch):
-    status, calls = api.collect_status, []
+    status, calls = StatusReader.overview, []
 
     async def flaky(*args, **options):
         calls.append(None)
@@ -248,7 +250,7 @@ def test_watch_survives_an_outage_and_shows_the_trend(shop, monkeypatch):
             signal.raise_signal(signal.SIGINT)
         return await status(*args, **options)
 
-    monkeypatch.setattr(api, "collect_status", flaky)
+    monkeypatch.setattr(StatusReader, "overview", flaky)
     handlers = {kind: signal.getsignal(kind) for kind in (signal.SIGINT, signal.SIGTERM)}
 
     ended = shop.cli("status", "--watch", "0.1")

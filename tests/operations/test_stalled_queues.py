@@ -3,12 +3,16 @@
 import asyncio
 from datetime import timedelta
 
+import asyncpg
 import pytest
 
-from postroom import Message, Postroom, Settings
+from postroom import Consumer, Message, Postroom, Settings
+from postroom.connections import asyncpg_transactions
+from postroom.operations import Operations
 from tests.observe.monitored import consumer_in
 from tests.operations.system import DAY, System
 from tests.support import servers
+from tests.support.postgresql import database
 from tests.support.waiting import until
 from tests.system.matrix.brokers import GROUPS, place
 
@@ -75,3 +79,50 @@ async def test_redis_does_not_count_a_killed_consumer(broker):
             return {queue.consumers for queue in await driver.queues()} == {0}
 
         await until(is_forgotten, within=10)
+
+
+@pytest.mark.parametrize(
+    "broker", [kind for kind in BROKERS if kind.id == "rabbitmq"], indirect=True
+)
+@pytest.mark.parametrize("count", [1, 5])
+async def test_a_connected_consumer_without_a_heartbeat_is_degraded(broker, tmp_path, count):
+    """No outbox dates these messages, and a single one is not even `ready`."""
+    path, short = tmp_path / "shop.db", timedelta(microseconds=1)
+    async with Postroom(Settings(store=f"sqlite:///{path}", broker=broker.url)) as postroom:
+        await postroom.store.migrate()
+        await postroom.store.lease("c", routes={f"inbox:{GROUP}": True}, lease=short, renewal=short)
+        messages = [Message(type="t", topic=broker.topic, payload=b"") for _ in range(count)]
+        await postroom.broker.publish(messages, timeout=timedelta(seconds=30))
+        async with postroom.broker.subscribe([broker.topic], group=GROUP, prefetch=1) as deliveries:
+            await asyncio.wait_for(anext(deliveries), 60)
+            status = await Operations(postroom).status(max_age=timedelta(0))
+
+    assert any(text.startswith(f"group {GROUP}: the oldest") for text in status.problems)
+
+
+@pytest.mark.parametrize("server", servers.needed(servers.postgresql_servers()[:1], "PostgreSQL"))
+async def test_a_handler_that_hangs_is_reported_until_it_returns(server, monkeypatch):
+    monkeypatch.setattr("postroom.observe.health._SLOW", 0.01)
+    monkeypatch.setattr("postroom.observe.stalls._TICK", 0.01)
+    with database(server.url) as url:
+        async with Postroom(Settings(store=url, broker="memory:")) as postroom:
+            await postroom.store.migrate()
+            begin, release = asyncpg_transactions(lambda: asyncpg.create_pool(url)), asyncio.Event()
+            consumer = Consumer(GROUP, begin=begin, store=postroom.store, mode="broker")
+
+            @consumer.on("t")
+            async def hang(_message, _context):
+                await release.wait()
+
+            async def is_reported():
+                status = await Operations(postroom).status(max_age=timedelta(0))
+                return any("a handler has been running" in text for text in status.problems)
+
+            async def is_over():
+                return not await is_reported()
+
+            await postroom.broker.publish([Message(type="t", topic="t", payload=b"")], timeout=DAY)
+            async with postroom.running_consumer(consumer):
+                await until(is_reported)
+                release.set()
+                await until(is_over)

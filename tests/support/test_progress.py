@@ -39,7 +39,7 @@ def test_a_resumed_run_repeats_only_what_did_not_pass(tmp_path, workers):
 
     def run(*options):
         (tmp_path / "ran").write_text("")
-        command = "-m pytest -p xdist -p tests.progress --progress=passed --dist=loadgroup"
+        command = "-m pytest -p xdist -p tests.support.progress --progress=passed --dist=loadgroup"
         done = subprocess.run(
             [sys.executable, *command.split(), f"-n{workers}", *options],
             cwd=tmp_path,

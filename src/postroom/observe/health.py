@@ -303,7 +303,7 @@ class Health:
         if isinstance(event, events.ConsumerResumed):
             part.resumed_at = now
             _, reason = part.pauses.pop(event.stored, (0, ""))
-            if part.repeats_pause:  # it resumes to try again, which is no recovery yet
+            if reason:  # it resumes to try again, which is no recovery yet
                 part.pauses[event.stored] = now + _SLOW, reason
             return
         part.pauses[event.stored] = math.inf, event.error
@@ -333,11 +333,15 @@ class Health:
                 self._end(f"consumer {name}", error)
 
     def _note_message(self, event: Any) -> None:
-        handlers = self._part(f"consumer {event.consumer}").handlers
+        part = self._part(f"consumer {event.consumer}")
         if isinstance(event, events.Handling):
-            handlers[event.message.id] = self._elapsed(), event
-        else:
-            handlers.pop(event.message.id, None)
+            part.handlers[event.message.id] = self._elapsed(), event
+            return
+        part.handlers.pop(event.message.id, None)
+        if part.pauses and not part.repeats_pause and isinstance(event, events.Committed):
+            part.pauses = {
+                side: pause for side, pause in part.pauses.items() if pause[0] == math.inf
+            }
 
     def _note_lock_wait(self, event: events.LockWait) -> None:
         part = self._part(f"consumer {event.consumer}")

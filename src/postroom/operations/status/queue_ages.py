@@ -72,8 +72,10 @@ class QueueAges:
                 handled_at = next((row.last_at for row in inboxes if row.consumer == name), _NEVER)
                 if status.at - handled_at <= limit:
                     return queue
-                if not queue.ready and silent_since:
-                    since = silent_since if handled_at < silent_since + _LEASE else None
+                if silent_since and handled_at < silent_since + _LEASE:
+                    since = silent_since
+                elif not queue.ready:
+                    return queue
                 elif earlier and earlier[0] == handled_at:
                     since, self._stalls[key] = earlier[1], earlier
                 else:
