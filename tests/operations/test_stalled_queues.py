@@ -105,9 +105,10 @@ async def test_a_handler_that_hangs_is_reported_until_it_returns(server, monkeyp
     monkeypatch.setattr("postroom.observe.health._SLOW", 0.01)
     monkeypatch.setattr("postroom.observe.stalls._TICK", 0.01)
     with database(server.url) as url:
-        async with Postroom(Settings(store=url, broker="memory:")) as postroom:
+        settings, pool = Settings(store=url, broker="memory:"), asyncpg.create_pool(url, min_size=1)
+        async with Postroom(settings) as postroom, pool:
             await postroom.store.migrate()
-            begin, release = asyncpg_transactions(lambda: asyncpg.create_pool(url)), asyncio.Event()
+            begin, release = asyncpg_transactions(pool), asyncio.Event()
             consumer = Consumer(GROUP, begin=begin, store=postroom.store, mode="broker")
 
             @consumer.on("t")
@@ -115,7 +116,7 @@ async def test_a_handler_that_hangs_is_reported_until_it_returns(server, monkeyp
                 await release.wait()
 
             async def is_reported():
-                status = await Operations(postroom).status(max_age=timedelta(0))
+                status = await Operations(postroom).status(consumer, max_age=timedelta(0))
                 return any("a handler has been running" in text for text in status.problems)
 
             async def is_over():

@@ -29,26 +29,16 @@ def figures_of(status: Status | Overview) -> Mapping[str, Figure]:
     """Return the counts of a `Sample`, and `backlog` and `scheduled`."""
     parts = [status] if isinstance(status, Status) else [status.shared, *status.outboxes.values()]
     readable = [part for part in parts if isinstance(part, Status)]
-    brokers = [broker for part in readable for broker in part.brokers]
-    outboxes_read = len(readable) == len(parts)
-    databases_read = outboxes_read and not any(
-        error for part in readable for error in part.consumer_databases.values()
-    )
-    counted = {broker.name for broker in brokers if broker.queues is not None or broker.lag}
-    queues_read = outboxes_read and all(broker.name in counted for broker in brokers)
-    letters_read = not any(broker.error or broker.unlisted for broker in brokers)
-    counts = sample_of(status).counts
-    unsent, queued, stored = (counts.get(stage, 0) for stage in ("unsent", "queued", "stored"))
+    sample = sample_of(status)
+    figures = {name: Figure(sample.counts[name], read) for name, read in sample.complete.items()}
+    stages = [figures[stage] for stage in ("unsent", "queued", "stored")]
     scheduled = sum(route.counts[State.SCHEDULED] for part in readable for route in part.routes)
     scheduled += sum(inbox.counts[State.SCHEDULED] for part in readable for inbox in part.consumers)
-    return {
-        "unsent": Figure(unsent, outboxes_read),
-        "queued": Figure(queued, queues_read),
-        "stored": Figure(stored, databases_read),
-        "backlog": Figure(unsent + queued + stored, databases_read and queues_read),
-        "dead": Figure(counts["dead"], databases_read and letters_read),
-        "blocked_keys": Figure(counts["blocked_keys"], databases_read),
-        "scheduled": Figure(scheduled, databases_read),
+    return figures | {
+        "backlog": Figure(
+            sum(stage.value for stage in stages), all(stage.complete for stage in stages)
+        ),
+        "scheduled": Figure(scheduled, sample.complete["stored"]),
     }
 
 
@@ -57,19 +47,17 @@ def consumer_rows(
 ) -> Iterator[tuple[ConsumerStatus, Figure, Figure]]:
     """Yield each consumer, its backlog in the brokers, and its dead letters in both places."""
     all_queues = [queue for broker in status.brokers for queue in broker.queues or ()]
-    all_lags = [item for broker in status.brokers for item in broker.lag.items()]
     all_listed = all(broker.queues is not None for broker in status.brokers)
     any_unread = any(broker.error or broker.unlisted for broker in status.brokers)
     for consumer in status.consumers:
         name = consumer.name
         queues = [queue for queue in all_queues if consumer_of_group(outbox, queue.group) == name]
-        lags = [lag for group, lag in all_lags if consumer_of_group(outbox, group) == name]
-        queued = sum(lags) + sum(queue.ready + queue.out + (queue.delayed or 0) for queue in queues)
+        queued = sum(queue.ready + queue.out + (queue.delayed or 0) for queue in queues)
         dead = consumer.counts[State.DEAD] + sum(queue.dead for queue in queues)
         running = consumer.running or max((queue.consumers or 0 for queue in queues), default=0)
         times = [consumer.oldest_at, *(queue.oldest_at for queue in queues)]
         yield (
             replace(consumer, running=running, oldest_at=min(filter(None, times), default=None)),
-            Figure(queued, all_listed or bool(queues or lags)),
+            Figure(queued, all_listed or bool(queues)),
             Figure(dead, bool(queues) or not any_unread),
         )

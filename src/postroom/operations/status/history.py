@@ -38,6 +38,8 @@ class Sample:
     """By `unsent`, `queued`, `stored`, `dead` and `blocked_keys`."""
     ages: Mapping[str, float]
     """Seconds, by `unsent`, `queued` and `stored`; an unknown age is missing."""
+    complete: Mapping[str, bool]
+    """Whether everything that adds to a count could be read."""
 
 
 class History:
@@ -94,4 +96,19 @@ def sample_of(status: Status | Overview) -> Sample:
             oldest = {
                 name: max(age, oldest[name]) for name, age in ages(one).items() if name in oldest
             }
-    return Sample(at=datetime.now(UTC), counts=counts, ages=oldest)
+    return Sample(at=datetime.now(UTC), counts=counts, ages=oldest, complete=_completeness(parts))
+
+
+def _completeness(parts: Sequence[Status | str]) -> Mapping[str, bool]:
+    readable = [part for part in parts if isinstance(part, Status)]
+    brokers = [broker for part in readable for broker in part.brokers]
+    outboxes = len(readable) == len(parts)
+    databases = outboxes and not any(any(part.consumer_databases.values()) for part in readable)
+    listed = {broker.name for broker in brokers if broker.queues is not None}
+    return {
+        "unsent": outboxes,
+        "queued": outboxes and all(broker.name in listed for broker in brokers),
+        "stored": databases,
+        "dead": databases and not any(broker.error or broker.unlisted for broker in brokers),
+        "blocked_keys": databases,
+    }

@@ -1,7 +1,7 @@
 """The overview and the doctor."""
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -53,7 +53,7 @@ async def overview(context: Context) -> Response:
         status, charts = f"cannot read the database: {error.reason}", []
     else:
         status = await history.read()
-        charts = _charts(history, status)
+        charts = _charts(history)
     if isinstance(status, str):
         return context.render(
             "overview.html", health="unhealthy", reasons=[_reason(context, status)], charts=charts
@@ -99,16 +99,13 @@ async def navigation_counts(context: Context) -> Response:
     return JSONResponse(counts, headers=HEADERS)
 
 
-def _charts(history: History, status: Status | Overview | str) -> Sequence[Chart]:
-    figures = {} if isinstance(status, str) else figures_of(status)
-    # A sample has 0 for a stage that could not be read, which must not be drawn.
-    known = {name for name, figure in figures.items() if figure.complete or figure.value}
-
-    def of_known(values: Mapping[str, float]) -> Mapping[str, float]:
-        return {name: value for name, value in values.items() if name in known}
-
-    counts = {sample.at: of_known(sample.counts) for sample in history.samples}
-    ages = {sample.at: of_known(sample.ages) for sample in history.samples}
+def _charts(history: History) -> Sequence[Chart]:
+    counts, ages = {}, {}
+    for sample in history.samples:
+        # A sample has 0 for a stage that could not be read, which must not be drawn.
+        known = [name for name in _STAGES if sample.complete[name] or sample.counts[name]]
+        counts[sample.at] = {name: sample.counts[name] for name in known}
+        ages[sample.at] = {name: age for name, age in sample.ages.items() if name in known}
     rates = history.throughput.rates
     draw = partial(chart, axis=time_axis([*counts, *rates]))
     return [
