@@ -9,7 +9,7 @@ from postroom._internal.external import ReplicationStatus
 from postroom.broker import QueueStatus
 from postroom.checks.finding import Finding
 from postroom.message import State
-from postroom.operations.notices import Notice
+from postroom.operations.notices import Notice, with_outbox_option
 from postroom.store import RelayStatus
 
 UNSENT = (State.READY, State.WAITING, State.HELD)
@@ -149,7 +149,10 @@ class Overview:
     def findings_of(self, name: str) -> Sequence[Finding]:
         """Return the findings of one outbox."""
         status = self.outboxes[name]
-        return [Finding(about="", problem=status)] if isinstance(status, str) else status.findings
+        if isinstance(status, Status):
+            return status.findings
+        # A driver's error has its suggested command in the text.
+        return [Finding(about="", problem=with_outbox_option(status, name))]
 
     def problems_of(self, name: str) -> Sequence[str]:
         """Return the problems of one outbox."""
