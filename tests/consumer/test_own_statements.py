@@ -113,7 +113,7 @@ async def test_a_frozen_peer_delays_only_its_keys_on_postgresql(server, kind, mo
 
 @pytest.mark.slow
 @pytest.mark.parametrize("server", MYSQL)
-@pytest.mark.parametrize(("kind", "mode", "batch"), frozen_peer_cases(MYSQL_KINDS, {0}))
+@pytest.mark.parametrize(("kind", "mode", "batch"), frozen_peer_cases(MYSQL_KINDS, {1}))
 async def test_a_frozen_peer_delays_only_its_keys_on_mysql(server, kind, mode, batch):
     async with mysql_billing(kind, server) as billing:
         with pymysql.connect(**connect_arguments(billing.place.url)) as peer:

@@ -231,8 +231,10 @@ class InboxWorker(RouteWorker):
         rows = [row_of(entry) for entry in todo.send]
         if rows or not entries:
             self._takeovers.mark_suspects(lanes, rows, abandoned=self._leases.abandoned, now=now)
+        # A frozen peer may be handling another delivery of any message that came from a broker.
+        delivered = self._consumer.broker is not None
         for row in rows:
-            if row.entry.error or self._epochs.get(row.lane.number) != row.lane.epoch:
+            if delivered or row.entry.error or self._epochs.get(row.lane.number) != row.lane.epoch:
                 self._database.locks.contested[row.entry.message.id] = None
             self._ahead.add(row)
         self._epochs.update((lane.number, lane.epoch) for lane in lanes)

@@ -45,7 +45,7 @@ class LockWaits:
         self._since = BoundedCache[str, float]()
         """By message id: when its row was first found locked."""
         self.contested = BoundedCache[str, None]()
-        """The ids of stored messages that the previous owner of their lane may still handle."""
+        """The ids of stored messages that another process may still handle."""
         self._running: dict[object, float] = {}
         """The start times of the consumer's own statements; handler threads change it too."""
 
