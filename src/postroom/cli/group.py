@@ -13,7 +13,7 @@ from postroom.cli.filters import NAME_CONSUMER
 from postroom.cli.output import eprint
 from postroom.cli.runtime import GlobalOptions
 from postroom.errors import ConsumerNotFound, OperationError, PostroomError, StoreUnavailable
-from postroom.operations.status.checks import fix_for
+from postroom.operations.status.doctor import fix_for
 
 _WITH_VALUE = ("--config", "--outbox")
 _FLAGS = ("--debug",)

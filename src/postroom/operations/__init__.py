@@ -25,7 +25,7 @@ from postroom.operations.notices import Notice
 from postroom.operations.row_pages import BlockedKey
 from postroom.operations.search import Search, SearchResult
 from postroom.operations.selection import Selection
-from postroom.operations.status.checks import CheckReport
+from postroom.operations.status.doctor import CheckReport
 from postroom.operations.status.model import BrokerStatus, ConsumerStatus, RouteStatus, Status
 from postroom.operations.status.monitor import HealthReport, Monitor
 from postroom.operations.timeline.build import Timeline

@@ -30,7 +30,7 @@ from postroom.operations.row_pages import BlockedKey
 from postroom.operations.search import Search, SearchResult, find_messages
 from postroom.operations.selection import Selection, checked_limit, find_message
 from postroom.operations.sources import Sources
-from postroom.operations.status.checks import Checker, CheckReport
+from postroom.operations.status.doctor import Checker, CheckReport
 from postroom.operations.status.model import Status
 from postroom.operations.status.reader import StatusReader
 from postroom.operations.timeline.build import Timeline, build_timeline

@@ -30,7 +30,7 @@ from postroom.operations import CheckReport
 from postroom.operations.members import AnyConsumer, belonging_to, for_outbox
 from postroom.operations.notices import with_outbox_option
 from postroom.operations.sources import Sources
-from postroom.operations.status.checks import Checker
+from postroom.operations.status.doctor import Checker
 
 app = typer.Typer()
 

@@ -26,7 +26,7 @@ from postroom.cli.runtime import (
 from postroom.cli.views.template import SECRETS_OMITTED, template
 from postroom.drivers import broker_of, store_of
 from postroom.errors import BrokerError, TopologyMissing
-from postroom.operations.status.checks import fix_for
+from postroom.operations.status.doctor import fix_for
 from postroom.outboxes import Outboxes
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import FILE, PREFIX, Settings, resolve_sqlite_url

@@ -39,7 +39,7 @@ from postroom.operations.status.draining import (
     queues_empty,
     remaining,
 )
-from postroom.operations.status.problems import unserved_problems
+from postroom.operations.status.health import unserved_problems
 from postroom.outboxes import Outboxes
 from postroom.outboxes.member import unnamed_member
 from postroom.outboxes.outboxes import sample_of

@@ -38,7 +38,7 @@ from postroom.operations.notices import Notice, first_line
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.selection import known_consumers, live_relays, quick_stats
 from postroom.operations.sources import Database, Sources
-from postroom.operations.status import problems
+from postroom.operations.status import health
 from postroom.operations.status.model import (
     BrokerStatus,
     ConsumerStatus,
@@ -140,13 +140,13 @@ class StatusReader:
         status = _with_databases(status, root, dict(zip(others, readings, strict=True)))
         warnings = (
             *self._default_broker_warning(tenants.values()),
-            *problems.broker_notices(self._root, brokers, passive=self.passive),
+            *health.broker_notices(self._root, brokers, passive=self.passive),
             *status.warnings,
         )
         status = replace(status, brokers=shared, warnings=warnings)
         return Overview(
             outboxes=outboxes,
-            shared=await self._judge(status, root, *problems.shared_problems(self.host, brokers)),
+            shared=await self._judge(status, root, *health.shared_problems(self.host, brokers)),
             discovery=(*self.host.problems.values(),) if isinstance(self.host, Outboxes) else (),
         )
 
@@ -172,7 +172,7 @@ class StatusReader:
 
     async def _judge(self, status: Status, sources: Sources, *shared: Finding) -> Status:
         status = await self._ages.complete(status, sources, self._limits.max_queue_age)
-        own = problems.find_problems(status, sources, self._limits)
+        own = health.find_problems(status, sources, self._limits)
         findings = tuple(finding.with_path(self.paths) for finding in (*own, *shared))
         return replace(status, findings=findings, problems=tuple(map(Finding.sentence, findings)))
 
@@ -253,7 +253,7 @@ class StatusReader:
             ),
             consumers=tuple([await _consumer_status(store, stats, name) for name in names]),
             brokers=(),
-            warnings=tuple(problems.replication_notices(postroom, connector)),
+            warnings=tuple(health.replication_notices(postroom, connector)),
             replication=connector,
             findings=tuple(filter(None, probes)),
         )

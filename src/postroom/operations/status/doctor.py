@@ -25,7 +25,7 @@ from postroom.errors import (
 from postroom.operations.groups import introduce, introduce_topics, is_own_group, published_topic
 from postroom.operations.passive import can_browse, ping
 from postroom.operations.sources import Database, Sources
-from postroom.operations.status.problems import unconsumed_queues
+from postroom.operations.status.health import unconsumed_queues
 from postroom.operations.status.reader import StatusReader
 from postroom.route import DEFAULT_BROKER
 from postroom.settings import PREFIX
