@@ -14,6 +14,7 @@ class ManyPartitions:
     So its messages without a key get one, and all use the same partition, which is not 0.
     """
 
+    # Autouse fixtures run in the order of their names, so this follows `_create_sandbox`.
     @pytest.fixture(autouse=True)
     def _one_key(self, stage, monkeypatch):
         key = next(str(n) for n in count() if lane_of(str(n), "") % 4 == lane_of("k", "") % 4)

@@ -21,7 +21,7 @@ class Hooks(BrokerHooks):
     partitions = 1
 
     @pytest.fixture(autouse=True)
-    def _sandbox(self, log: Sandbox) -> None:
+    def _create_sandbox(self, log: Sandbox) -> None:
         self.sandbox = log
 
     def make_broker(self, directory: Path) -> Broker:

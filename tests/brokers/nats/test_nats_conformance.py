@@ -15,7 +15,7 @@ class TestNats(BrokerSuite):
     """With a stream of its own for every test."""
 
     @pytest.fixture(autouse=True)
-    def _sandbox(self, jetstream: Sandbox, request) -> None:
+    def _create_sandbox(self, jetstream: Sandbox, request) -> None:
         self.sandbox = jetstream
         # A short ack_wait expires under load, so only the test that needs an expiry gets one.
         self.ack_wait = timedelta(seconds=2 if "frozen" in request.node.name else 30)

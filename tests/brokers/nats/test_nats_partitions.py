@@ -30,7 +30,7 @@ PAGE = Path(__file__).parents[3] / "docs/drivers/nats.md"
 
 class Hooks:
     @pytest.fixture(autouse=True)
-    def _sandbox(self, jetstream, request):
+    def _create_sandbox(self, jetstream, request):
         self.sandbox = jetstream
         self.ack_wait = timedelta(seconds=1 if "frozen" in request.node.name else 30)
 

@@ -18,7 +18,7 @@ class RabbitmqSuite(BrokerSuite):
     single_active_consumer = True
 
     @pytest.fixture(autouse=True)
-    def _sandbox(self, rabbit: Sandbox) -> None:
+    def _create_sandbox(self, rabbit: Sandbox) -> None:
         self.sandbox = rabbit
 
     def make_broker(self, directory: Path) -> Broker:

@@ -29,7 +29,7 @@ class Hooks:
     queue_type = "classic"
 
     @pytest.fixture(autouse=True)
-    def _sandbox(self, rabbit):
+    def _create_sandbox(self, rabbit):
         self.url, self.exchange = rabbit.url, f"test-{uuid4().hex[:8]}"
 
     def make_partitioned(self, directory, partitions, **options):

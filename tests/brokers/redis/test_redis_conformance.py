@@ -22,7 +22,7 @@ class RedisSuite(BrokerSuite):
     single_active_consumer = False
 
     @pytest.fixture(autouse=True)
-    def _sandbox(self, redis_url: str) -> Iterator[None]:
+    def _create_sandbox(self, redis_url: str) -> Iterator[None]:
         self.url = redis_url
         self.prefix = f"test-{uuid4().hex[:12]}"
         yield

@@ -19,7 +19,7 @@ from tests.brokers.redis.test_redis_rights import rights
 
 class Hooks:
     @pytest.fixture(autouse=True)
-    def _sandbox(self, redis_url, prefix, request):
+    def _create_sandbox(self, redis_url, prefix, request):
         self.url, self.prefix = redis_url, prefix
         self.lease = timedelta(seconds=1 if "frozen" in request.node.name else 30)
         yield

@@ -30,7 +30,7 @@ def freeze_beside_a_writer(path):
         with sqlite3_transactions(path)() as connection:
             connection.execute("create table written (n)")
             locked.set()
-            wait_until(lambda: forks._gate.forks)  # the trap waits for this transaction
+            wait_until(lambda: forks._gate._forks)  # the trap waits for this transaction
 
     threading.Thread(target=write).start()
     locked.wait()
