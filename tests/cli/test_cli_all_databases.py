@@ -164,3 +164,28 @@ def test_reprocessing_and_pruning_in_a_consumers_database(shop):
     assert sql("audit", "select action from postroom_audit") == ["reprocess"]
     sql("audit", handled)
     assert shop.cli("prune", *AUDIT, "--json").json["sent"] == 1
+
+
+@pytest.mark.parametrize(
+    ("down", "options"), [("audit", ()), ("audit", ("--outbox=bolt",)), ("acme", ())]
+)
+def test_a_message_in_a_database_that_is_down_is_not_called_missing(shop, down, options):
+    message_id = keep(down, consumer="audit")
+    (shop.path / f"{down}.db").write_text("not a database" * 100)
+
+    ended = shop.cli("dead", "show", message_id, *AUDIT, *options)
+
+    assert ended.code == 3
+    assert ended.err.count("warning: ") == 1
+
+
+def test_a_consumers_own_database_belongs_to_no_outbox(shop):
+    keep("audit", consumer="audit")
+
+    ended = shop.cli("--outbox=bolt", "dead", "discard", "--from", "audit", *AUDIT, "--dry-run")
+    findings = shop.cli("doctor", "tenants:audit", "--json").json["findings"]
+
+    assert "with the messages of every outbox" in ended.err
+    (dead,) = [finding for finding in findings if "1 dead" in finding["problem"]]
+    assert dead["outboxes"] == []
+    assert "`postroom status tenants:audit`" in dead["cure"]

@@ -59,16 +59,18 @@ def test_all_dead_messages_say_where_they_are(shop: Shop) -> None:
 
 @pytest.mark.parametrize("action", ["replay", "discard"])
 def test_a_change_takes_both_places_and_keeps_to_the_limit(shop: Shop, action: str) -> None:
-    shop.keep(given_up(shop.order(3)), given_up(shop.order(4), consumer="mail"))
+    shop.keep(
+        given_up(shop.order(3)), given_up(shop.order(5)), given_up(shop.order(4), consumer="mail")
+    )
     shop.reject("billing", shop.order(1), shop.order(2))
     group = ("--from", "billing")
 
-    dry = shop.cli("dead", action, *group, "--limit", "2", "--dry-run", "--json").json["count"]
-    done = shop.cli("dead", action, *group, "--limit", "2", "--yes", "--json").json["count"]
+    dry = shop.cli("dead", action, *group, "--limit", "3", "--dry-run", "--json").json["count"]
+    done = shop.cli("dead", action, *group, "--limit", "3", "--yes", "--json").json["count"]
 
-    assert (dry, done) == (2, 2)
+    assert (dry, done) == (3, 3)
     assert shop.cli("dead", "list", *group, "--json").json["total"] == 1
-    assert shop.cli("dead", "list", "--json").json["total"] == 1
+    assert shop.cli("dead", "list", "--from", "mail", "--json").json["total"] == 1
 
 
 def test_the_inbox_is_seen_while_the_broker_is_away(shop: Shop) -> None:

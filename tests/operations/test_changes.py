@@ -29,7 +29,9 @@ async def test_a_preview_is_exact_and_only_apply_changes_and_audits(system, name
     action = name.partition("_")[0]
     assert count(result) == count(preview) == sum(one.count for one in records) > 0
     assert {(one.actor, one.action) for one in records} == {(ACTOR, action)}
-    assert ('"broker": "default"' in records[-1].detail) == name.endswith("of_consumer")
+    assert any('"broker": "default"' in record.detail for record in records) == name.endswith(
+        "of_consumer"
+    )
     assert sum(one.count for one in system.events if isinstance(one, DeskActed)) == count(result)
 
 

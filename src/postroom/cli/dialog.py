@@ -86,9 +86,18 @@ class Dialog:
                 await cut_off(name, left)
             left = max(left - previewed.result.count, 0)
         results = {name: previewed.result for name, previewed in previews.items()}
-        targets.print_notices({name: results[name].warnings for name in results}, self.hints)
-        extra = self._show(previews)
         count = sum(result.count for result in results.values())
+        # Why one outbox has no match is of no interest if another has.
+        notices = {
+            name: [
+                notice
+                for notice in result.warnings
+                if result.count or not count or notice.level != "note"
+            ]
+            for name, result in results.items()
+        }
+        targets.print_notices(notices, self.hints)
+        extra = self._show(previews)
         progress = None
         if count and not self.dry_run:
             confirm(self.question.format(what=self._counted(count)), yes=self.yes)

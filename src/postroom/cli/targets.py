@@ -13,7 +13,13 @@ from postroom.cli.outboxes import about, discovery_failures, on_each, outboxes_b
 from postroom.cli.output import eprint
 from postroom.cli.runtime import covers_all, global_options, opened, opened_all, run
 from postroom.consumer import Consumer
-from postroom.errors import CauseNotFound, ConsumerNotFound, MessageNotFound, OperationError
+from postroom.errors import (
+    CauseNotFound,
+    ConsumerNotFound,
+    MessageNotFound,
+    OperationError,
+    StoreUnavailable,
+)
 from postroom.message import State
 from postroom.operations import Notice, Operations, Selection
 from postroom.operations.groups import tenant_of_group
@@ -77,6 +83,7 @@ class Targets:
                     return target, await work(target)
                 except (MessageNotFound, ConsumerNotFound) as error:
                     errors.append(error)
+                    self.warn_of_outage(error)
                     target = _without_missing(target, error)
             return None
 
@@ -93,19 +100,20 @@ class Targets:
         """Work on these outboxes; one that fails is a warning, but a refusal is raised."""
         if isinstance(self._application, Postroom):
             return {name: await work(self._application) for name in names}
-        refusals: list[OperationError] = []
+        refusals: dict[str, OperationError] = {}
 
         async def attempt(postroom: Postroom) -> T:
             try:
                 return await work(postroom)
             except OperationError as error:
-                error.add_note(f"refused for outbox {postroom.name}")
-                refusals.append(error)
+                refusals[postroom.name or ""] = error
                 raise
 
         results = await on_each(self._application, attempt, names)
         if refusals:
-            raise refusals[0]
+            refusal = refusals[min(refusals)]
+            refusal.add_note(about(sorted(refusals), "refused"))
+            raise refusal
         self.failed |= results.failed
         for name, failure in results.failed.items():
             self.warn(about([name], failure.reason), failure.code)
@@ -115,6 +123,11 @@ class Targets:
         """Report something that the results leave out."""
         eprint(f"warning: {text}")
         self.exit_code = max(self.exit_code, code)
+
+    def warn_of_outage(self, error: OperationError) -> None:
+        """Report the database that was down when a message was not found, if there is one."""
+        if isinstance(error.__cause__, StoreUnavailable):
+            self.warn(error.__cause__.reason, Exit.UNREACHABLE)
 
     def print_notices(
         self, notices: Mapping[str, Iterable[Notice]], hints: Mapping[str, str] | None = None
@@ -179,7 +192,15 @@ def run_on_targets(
             if isinstance(application, Outboxes):
                 for failure in discovery_failures(application):
                     targets.warn(failure.reason, failure.code)
-            await command(targets)
+            try:
+                await command(targets)
+            except (MessageNotFound, ConsumerNotFound) as error:
+                if not targets.many:
+                    targets.warn_of_outage(error)
+                if targets.exit_code is not Exit.UNREACHABLE:
+                    raise
+                fix = "it may be in the database that is down; nothing was changed"
+                raise CommandFailed(Exit.UNREACHABLE, error.problem, fix=fix) from error
         return targets.exit_code
 
     if code := run(work()):

@@ -438,8 +438,9 @@ class Operations:
 
 def _complete(listing: Listing[T]) -> Sequence[T]:
     """Return the items, unless a database was left out."""
-    if listing.warnings:
-        raise StoreUnavailable(listing.warnings[0].message)
+    for warning in listing.warnings:
+        if warning.code == "store_unreachable":
+            raise StoreUnavailable(warning.message)
     return list(listing.items)
 
 

@@ -93,6 +93,9 @@ class Sources:
         for database in self.databases[1:]:
             with self.tolerating(database):
                 await self.postroom.open_store(database.store, wait=False)
+            if self.postroom.name is not None:
+                text = f"{database.title} is included whole, with the messages of every outbox"
+                self.warnings.append(Notice(code="shared_inbox", message=text))
         introduce(self.postroom, (consumer.name for consumer in self.consumers))
         for name, broker in self.postroom.brokers.items():
             introduce_topics(broker, (named for named in self.consumers if named.broker == name))

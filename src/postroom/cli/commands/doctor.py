@@ -104,22 +104,32 @@ async def _check_one(
 async def _check_all(
     context: typer.Context, consumers: Sequence[AnyConsumer]
 ) -> dict[str, CheckReport]:
-    """Return each outbox's report, and that of the discovery under an empty name."""
+    """Return each outbox's report, and what belongs to none under an empty name."""
     async with opened_all(context) as outboxes:
         unassigned = belonging_to(outboxes, None, consumers)
+        names = {consumer.name for consumer in unassigned}
+        shared: list[Finding] = []
 
         async def check(postroom: Postroom) -> CheckReport:
             # The first outbox that opens also checks the consumers that belong to none.
             own = [*belonging_to(outboxes, postroom.name, consumers), *unassigned]
             unassigned.clear()
-            return (await _checker(postroom, own).run()).report(paths=import_paths(context))
+            report = (await _checker(postroom, own).run()).report(paths=import_paths(context))
+            shared.extend(
+                finding
+                for finding in report.findings
+                if finding.consumer in names or finding.about.removeprefix("store of ") in names
+            )
+            return replace(
+                report, findings=[finding for finding in report.findings if finding not in shared]
+            )
 
         results = await on_each(outboxes, check)
     failures = {
         name: [Finding(about="store", problem=error.reason, fix=_FIX_OUTBOX)]
         for name, error in results.failed.items()
     }
-    failures[""] = [
+    failures[""] = shared + [
         Finding(about="discovery", problem=error.reason, fix="fix the callback")
         for error in results.others
     ]

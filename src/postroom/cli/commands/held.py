@@ -84,7 +84,9 @@ def list_held(
                 {"count": len(keys), "keys": [outbox | _document(key) for outbox, key in keys]}
             )
         elif not keys:
-            echo("no key is blocked")
+            echo(
+                "no key is blocked" + (" in the databases that are up" if targets.exit_code else "")
+            )
             if not paths:
                 eprint(NAME_CONSUMER)
         else:

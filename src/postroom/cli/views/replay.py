@@ -16,8 +16,9 @@ _TERMINAL_SECONDS, _LOG_SECONDS = 1.0, 5.0
 """The shortest time between two lines of progress."""
 _NEXT_STEPS = {
     "failed": "fix the cause, then run this command again; `postroom held list` shows the "
-    "messages that wait for a retry, and `postroom dead groups` those that are dead",
-    "blocked": "`postroom held list` shows what it waits for",
+    "messages that wait for a retry, and `postroom dead groups` those that are dead; give them "
+    "the same --consumer",
+    "blocked": "`postroom held list`, with the same --consumer, shows what it waits for",
     "timeout": "check `postroom status`, or run this command again with a longer --timeout",
     "not_running": "run this command again when `postroom status` shows it running",
     "cancelled": "run this command again to continue",
@@ -84,7 +85,7 @@ class ProgressPrinter:
         before, self.last = self.last, progress
         if progress.phase == "done":
             _print_end(progress)
-        elif before and before.phase != progress.phase:
+        elif before and (before.phase, progress.phase) == ("canary", "replay"):
             self._print(f"the canary succeeded; replaying the other {progress.left}")
         elif progress.detail:
             self._print(progress.detail)

@@ -14,6 +14,7 @@ from postroom.errors import (
     ConsumerNotFound,
     InvalidOperation,
     MessageNotFound,
+    StoreUnavailable,
 )
 from postroom.message import State
 from postroom.operations.dead.causes import ID_LENGTH, CauseCache
@@ -260,6 +261,8 @@ class MessageScan:
         """Add the warnings to the error, because they say where it was not looked for."""
         for warning in self.sources.notices:
             error.add_note(warning.message)
+            if warning.code == "store_unreachable":
+                error.__cause__ = StoreUnavailable(warning.message)
         return error
 
 

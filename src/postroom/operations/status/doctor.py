@@ -33,7 +33,7 @@ from postroom.store import Query
 
 _SAMPLED = 1000
 """How many outbox rows are read for their topics."""
-_SEE_STATUS = "see `postroom status` for details, and `postroom --help` for the repair commands"
+_SEE_STATUS = "see `{}` for details, and `postroom --help` for the repair commands"
 _FIX_STORE = "fix that, or correct the URL (POSTROOM_STORE) if another database is meant"
 
 
@@ -122,7 +122,10 @@ class Checker:
         covered = [finding.problem for finding in findings if finding.severity == "problem"]
         findings += [
             Finding(
-                about="status", problem=health.with_path(paths).sentence(outbox), fix=_SEE_STATUS
+                about="status",
+                problem=health.with_path(paths).sentence(outbox),
+                fix=_SEE_STATUS.format(" ".join(["postroom status", *paths.values()])),
+                consumer=health.consumer,
             )
             for health in self._health
             if not any(problem and problem in health.problem for problem in covered)
