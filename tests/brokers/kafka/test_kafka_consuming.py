@@ -6,9 +6,10 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
 
 from postroom.broker import Delivery
 from postroom.brokers.kafka import KafkaBroker, poller
@@ -381,8 +382,13 @@ async def test_an_assignment_that_kafka_does_not_answer_for_is_told(
     broker: KafkaBroker, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The client would swallow what its callback raises, and the consumer would seem to live."""
+    on_assign = poller.Poller._on_assign
+    # The server's answer can beat even the shortest timeout, if this thread is descheduled.
+    silent = Mock(committed=Mock(side_effect=KafkaException(KafkaError(KafkaError._TIMED_OUT))))
     with monkeypatch.context() as patch:
-        patch.setattr(poller, "_COMMIT_TIMEOUT", 1e-6)
+        patch.setattr(
+            poller.Poller, "_on_assign", lambda own, _, given: on_assign(own, silent, given)
+        )
         with pytest.raises(BrokerUnavailable):
             async with broker.subscribe([topic], group="billing", prefetch=20) as box:
                 await _next(box)
