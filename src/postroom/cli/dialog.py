@@ -18,7 +18,7 @@ from postroom.operations import Change, ChangeResult, ConsumerForecast, ReplayPr
 from postroom.operations.notices import counted
 from postroom.operations.selection import ALL
 
-_Make = Callable[[Target], Callable[..., Change]]
+_ChangeFactory = Callable[[Target], Callable[..., Change]]
 
 
 class _Previewed(NamedTuple):
@@ -58,7 +58,7 @@ class Dialog:
         self,
         context: typer.Context,
         paths: Sequence[str] | None,
-        make: _Make,
+        make: _ChangeFactory,
         selection: Selection,
         causes: Sequence[str] | None = None,
     ) -> None:
@@ -66,14 +66,18 @@ class Dialog:
         run_on_targets(context, paths, lambda targets: self._run(targets, make, selection, causes))
 
     async def _run(
-        self, targets: Targets, make: _Make, selection: Selection, causes: Sequence[str] | None
+        self,
+        targets: Targets,
+        make: _ChangeFactory,
+        selection: Selection,
+        causes: Sequence[str] | None,
     ) -> None:
         async def preview(target: Target, limit: int | None = self.limit) -> _Previewed:
             change = make(target)(target.selection, limit=limit, consumers=target.consumers)
             result = await change.preview()
             return _Previewed(target, change, result, await self._forecast(change))
 
-        async def cut_off(name: str, limit: int) -> None:
+        async def lower_limit(name: str, limit: int) -> None:
             target = previews.pop(name).target
             previews.update(
                 await targets.on([name] if limit else [], lambda _: preview(target, limit))
@@ -83,7 +87,7 @@ class Dialog:
         left = ALL if self.limit is None else self.limit
         for name, previewed in list(previews.items()):
             if previewed.result.count > left:
-                await cut_off(name, left)
+                await lower_limit(name, left)
             left = max(left - previewed.result.count, 0)
         results = {name: previewed.result for name, previewed in previews.items()}
         count = sum(result.count for result in results.values())
@@ -155,8 +159,9 @@ class Dialog:
 
     def _show(self, previews: Mapping[str, _Previewed]) -> dict[str, object]:
         """Show what the change would do in each outbox; return that part of the JSON document."""
+        quiet = self.as_json if self.dry_run else self.yes
         for name, (_, _, result, forecast) in previews.items():
-            if (self.as_json if self.dry_run else self.yes) or (name and not result.count):
+            if quiet or (name and not result.count):
                 continue
             if name:
                 (echo if self.dry_run else eprint)(f"outbox {name}: {self._counted(result.count)}")

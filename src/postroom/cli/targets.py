@@ -52,7 +52,7 @@ class Targets:
         self.exit_code = Exit.DONE
         self._application = application
         self._consumers = consumers
-        self._host: str | None = None
+        self._fallback_outbox: str | None = None
         """The outbox that also takes the groups and consumers that belong to none."""
 
     async def each(
@@ -87,7 +87,7 @@ class Targets:
                     target = _without_missing(target, error)
             return None
 
-        await self._choose_host(application)
+        await self._choose_fallback_outbox(application)
         attempts = await self.on(set(application) - self.failed.keys(), attempt)
         done = {name: pair for name, pair in attempts.items() if pair is not None}
         if errors:
@@ -139,11 +139,11 @@ class Targets:
             if has_outage([notice]):
                 self.exit_code = max(self.exit_code, Exit.UNREACHABLE)
 
-    async def _choose_host(self, outboxes: Outboxes) -> None:
+    async def _choose_fallback_outbox(self, outboxes: Outboxes) -> None:
         probe = Query(states=(State.DEAD,))
         for name in sorted(outboxes):
             if await self.on([name], lambda postroom: postroom.store.find(probe, limit=1)):
-                self._host = name
+                self._fallback_outbox = name
                 return
 
     def _target(
@@ -155,7 +155,7 @@ class Targets:
     ) -> Target:
         name, given = postroom.name, self._consumers
         consumers = [for_reading(postroom, own) for own in belonging_to(outboxes, name, given)]
-        if name == self._host:
+        if name == self._fallback_outbox:
             consumers += for_outbox(postroom, belonging_to(outboxes, None, given))
         owners = {
             consumer.group: outboxes.name_of(consumer.store)
@@ -164,10 +164,10 @@ class Targets:
         }
 
         def is_own(group: str) -> bool:
-            return (tenant_of_group(group) or owners.get(group) or self._host) == name
+            return (tenant_of_group(group) or owners.get(group) or self._fallback_outbox) == name
 
         operations = Operations(postroom, groups=is_own)
-        return Target(postroom, operations, consumers, selection, _spelled(causes) or None)
+        return Target(postroom, operations, consumers, selection, _normalized(causes) or None)
 
 
 def run_on_targets(
@@ -212,7 +212,7 @@ def outbox_field(name: str) -> dict[str, str]:
     return {"outbox": name} if name else {}
 
 
-def _spelled(causes: Sequence[str] | None) -> list[str]:
+def _normalized(causes: Sequence[str] | None) -> list[str]:
     return [cause.strip().lower() for cause in causes or ()]
 
 
@@ -241,6 +241,9 @@ def _require_all(
         for target in matched
         for name in (*(target.selection.ids or ()), *(target.causes or ()))
     }
-    for wanted, kind in ((selection.ids or (), MessageNotFound), (_spelled(causes), CauseNotFound)):
+    for wanted, kind in (
+        (selection.ids or (), MessageNotFound),
+        (_normalized(causes), CauseNotFound),
+    ):
         if missing := sorted(set(wanted) - seen):
             raise kind(f"no outbox has a match for {', '.join(missing)}", ids=missing)

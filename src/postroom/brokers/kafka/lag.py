@@ -36,7 +36,7 @@ def read_lag(
     """
     with _reading(config, timeout) as reader:
         return sum(map(len, reader.unread(reader.committed(partitions)).values()))
-    return None  # type: ignore[unreachable, unused-ignore]
+    return None  # `_reading` suppresses a denied read
 
 
 def read_backlog(

@@ -93,6 +93,7 @@ class UnsentPlan:
         await executor.run(in_action_order(self.action, self.refs), MAX_BATCH)
         spare = self.spare if self.action == "replay" and not self.sources.incomplete else []
         while more := spare[: len(self.refs) - executor.changed]:
+            # A risk of the previewed messages was allowed; a new one was not.
             if replay_risk(self.sources.postroom, more) and not await self.risk():
                 break
             await executor.run(more, MAX_BATCH)
