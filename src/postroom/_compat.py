@@ -13,6 +13,7 @@ RETIRED = {
     "connections.dbapi": "connections.sqlite",
     "doctor": "checks.finding checks.store checks.broker checks.consumer",
     "external": "_internal.external",
+    "integrations.sqlalchemy.outbox": "sessions.outbox",
     "limits": "message",
     "observers": "_internal.observers",
     "operations.checks": "operations",

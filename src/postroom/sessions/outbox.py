@@ -13,16 +13,16 @@ from postroom.connections import require_transaction
 from postroom.connections.await_check import must_await
 from postroom.connections.sqlalchemy_sessions import UNBOUND, join, write_bind
 from postroom.errors import NoTransaction, PutRefused
-from postroom.integrations.sqlalchemy.pending import (
+from postroom.message import Limits, Message
+from postroom.outbox import OutboxPort, SyncOutbox, SyncOutboxPort
+from postroom.route import Routes
+from postroom.sessions.pending import (
     PendingMessage,
     PendingMessages,
     boundary,
     current,
 )
-from postroom.integrations.sqlalchemy.sessions import AnySession, Sessions, sync_session, target_of
-from postroom.message import Limits, Message
-from postroom.outbox import OutboxPort, SyncOutbox, SyncOutboxPort
-from postroom.route import Routes
+from postroom.sessions.targets import AnySession, Sessions, sync_session, target_of
 from postroom.store import Writer, driver_of
 
 Bound = TypeVar("Bound", bound=Sessions)

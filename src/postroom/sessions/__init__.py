@@ -1,0 +1,1 @@
+"""SQLAlchemy sessions: write messages at commit, and derive an application from an engine."""
