@@ -10,8 +10,9 @@ from importlib.metadata import EntryPoint, entry_points
 from typing import Any, cast
 from urllib.parse import parse_qsl, unquote
 
+from postroom._internal.durations import duration
 from postroom._internal.redact import redacted
-from postroom._internal.settings_reader import duration, flag, size, suggestion
+from postroom._internal.settings_reader import flag, size, suggestion
 from postroom.broker import Broker
 from postroom.brokers.security import check_security
 from postroom.errors import SettingsError

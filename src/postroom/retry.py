@@ -4,9 +4,11 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import timedelta
+from typing import TYPE_CHECKING
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
+from postroom._internal.durations import Duration, convert_durations
 from postroom.outcome import Dead, Retry
 
 
@@ -20,8 +22,20 @@ class Backoff:
     jitter: float = 0.2
     """The random fraction of the delay, so that simultaneous failures are not retried together."""
 
+    if TYPE_CHECKING:
+
+        def __init__(
+            self,
+            *,
+            initial: Duration = 1,
+            factor: float = 2.0,
+            maximum: Duration = "5m",
+            jitter: float = 0.2,
+        ) -> None: ...
+
     def __post_init__(self) -> None:
         """Reject values that give no delay or an unbounded one."""
+        convert_durations(self, "initial", "maximum")
         check_fields(self)
         if self.initial <= timedelta(0) or self.maximum < self.initial:
             raise ValueError("backoff needs 0 < initial <= maximum")

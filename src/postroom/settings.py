@@ -4,16 +4,17 @@ import difflib
 import logging
 import os
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import cache
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, TypedDict
 from urllib.parse import quote, unquote
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
+from postroom._internal.durations import Duration, convert_durations, duration
 from postroom._internal.redact import redacted
 from postroom._internal.settings_reader import (
     COUNT,
@@ -26,7 +27,6 @@ from postroom._internal.settings_reader import (
     Table,
     Tables,
     dotted_keys,
-    duration,
     named_tables,
     parse,
     suggestion,
@@ -75,6 +75,7 @@ class Retention:
 
     def __post_init__(self) -> None:
         """Reject an inbox retention shorter than the time that sent messages can be replayed."""
+        convert_durations(self, "sent", "inbox", seconds=False)
         check_fields(self)
         check_span("retention.sent", self.sent)
         check_span("retention.inbox", self.inbox)
@@ -108,6 +109,7 @@ class HealthOptions:
 
     def __post_init__(self) -> None:
         """Reject a negative or absurdly long duration."""
+        convert_durations(self, "max_age", "max_queue_age")
         check_fields(self)
         check_span("health.max_age", self.max_age)
         check_span("health.max_queue_age", self.max_queue_age)
@@ -124,6 +126,7 @@ class Discovery:
 
     def __post_init__(self) -> None:
         """Reject a callback that is not an import path, or too short an interval."""
+        convert_durations(self, "interval")
         check_fields(self)
         check_span("discovery.interval", self.interval, least=timedelta(milliseconds=10))
         if self.callback is not None and not re.fullmatch(r"[\w.]+:[\w.]+", self.callback):
@@ -162,6 +165,7 @@ class Settings:
 
     def __post_init__(self) -> None:
         """Reject invalid values and combinations."""
+        convert_durations(self, "grace", error=SettingsError)
         check_fields(self, SettingsError)
         try:
             check_span("grace", self.grace or timedelta(0))
@@ -262,6 +266,45 @@ class Settings:
         url_keys += [f"brokers.{name}" for name in settings.brokers]
         url_keys += [f"outboxes.{name}" for name in settings.outboxes]
         return replace(settings, origins={key: reader.origin(key) for key in url_keys})
+
+
+class SettingsArguments(TypedDict, total=False):
+    """The fields of `Settings` that `Postroom.from_engine` takes as keyword arguments."""
+
+    broker: object
+    """A URL: a string, or one of pydantic's URL and secret types."""
+    brokers: Mapping[str, str]
+    outbox_name: str
+    routes: Sequence[Route]
+    relay: RelayOptions
+    retention: Retention
+    limits: Limits
+    log: LogOptions
+    health: HealthOptions
+    grace: Duration
+
+
+def with_arguments(settings: Settings, store: str, arguments: Mapping[str, Any]) -> Settings:
+    """Return the settings with an application's store, and with its `SettingsArguments`."""
+    known = SettingsArguments.__annotations__
+    for name in arguments.keys() - known.keys():
+        raise SettingsError(f"unknown option {name!r}; {suggestion(name, known)}")
+    values, origins = dict(arguments), {**settings.origins, "store": "the application's database"}
+    if "broker" in values:
+        # None may come from a missing variable, and must not select a local file.
+        if values["broker"] is None:
+            raise SettingsError("broker is None: pass a URL, or leave the argument out")
+        values["broker"], origins["broker"] = url_text(values["broker"]), "broker"
+    if isinstance(values.get("routes"), list | Routes):
+        values["routes"] = tuple(values["routes"])
+    return replace(settings, store=store, origins=origins, **values)
+
+
+def url_text(url: Any) -> str:
+    """Return a URL of pydantic or SQLAlchemy as a string, with its password."""
+    if hasattr(url, "render_as_string"):
+        return str(url.render_as_string(hide_password=False))
+    return str(url.get_secret_value() if hasattr(url, "get_secret_value") else url)
 
 
 def check_outbox_name(name: object) -> None:

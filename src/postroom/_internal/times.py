@@ -3,7 +3,7 @@
 import re
 from datetime import UTC, datetime
 
-from postroom._internal.settings_reader import ExplainedError
+from postroom._internal.durations import ExplainedError
 from postroom.errors import InvalidOperation
 from postroom.settings import duration
 

@@ -23,6 +23,7 @@ from postroom.consumer.deduplication import (
 from postroom.consumer.failures import (
     AmbiguousError,
     OutageClassifier,
+    from_handler,
     reason_of,
     reason_without_sql,
 )
@@ -198,6 +199,7 @@ class AttemptRunner:
                 raise
             if isinstance(error, NotBegunError) and isinstance(error.__cause__, SettingsError):
                 raise error.__cause__ from None
+            error.__traceback__ = from_handler(error)
             if not isinstance(error, VersionGapError):
                 cause = error.__cause__ if isinstance(error, NotBegunError) else None
                 span.fail(cause or error)

@@ -21,6 +21,7 @@ from postroom.consumer.database import ConsumerDatabase
 from postroom.consumer.executor import HandlerTransaction, Timeout, Work
 from postroom.consumer.failures import reason_of, warning
 from postroom.consumer.handlers import BatchHandler, Handler
+from postroom.consumer.middleware import MiddlewareStack
 from postroom.consumer.options import ConsumerOptions
 from postroom.consumer.result import Result
 from postroom.consumer.versions import VersionGapError, VersionTracker
@@ -145,6 +146,7 @@ class Deduplicator:
         self._inbox = database.inbox
         self._versions = versions
         self._observers = observers
+        self._middleware = MiddlewareStack(options.name, options.handlers)
         self._exposed = BoundedCache[str, Statement]()
         """By message id: the INSERT of an inbox row that a failed handler may have committed."""
         self._warned_of_commit = False
@@ -346,7 +348,8 @@ class Deduplicator:
             for one in messages:
                 self._observers.emit(Handling(consumer=options.name, message=one, handler=name))
             with guard or nullcontext():
-                await transaction.call(invocation.handler, invocation.event, invocation.context)
+                handler = self._middleware.around(invocation.handler)
+                await transaction.call(handler, invocation.event, invocation.context)
             if guard is not None:
                 await guard.require()
 

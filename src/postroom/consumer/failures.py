@@ -187,17 +187,19 @@ def pause_reason(error: Exception) -> str:
 def _with_traceback(error: BaseException) -> str:
     """Return the reason, followed by the traceback."""
     try:
-        trace = "".join(traceback.format_tb(_from_handler(error), _FRAMES))
+        trace = "".join(traceback.format_tb(from_handler(error), _FRAMES))
     except Exception:
         trace = "(its traceback cannot be formatted)"
     return printable(f"{reason_of(error)}\n{without_credentials(trace)}".rstrip())
 
 
-def _from_handler(error: BaseException) -> TracebackType | None:
+def from_handler(error: BaseException) -> TracebackType | None:
     """Return the traceback without Postroom's own frames before the handler."""
     frame = error.__traceback__
     while frame is not None and frame.tb_next is not None:
-        if not str(frame.tb_frame.f_globals.get("__name__")).startswith("postroom."):
+        if not str(frame.tb_frame.f_globals.get("__name__")).startswith(
+            ("postroom.", "contextlib")
+        ):
             break
         frame = frame.tb_next
     return frame

@@ -7,11 +7,12 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
-from functools import update_wrapper
+from functools import update_wrapper, wraps
 from typing import Any, Generic, NamedTuple, TypeVar, Unpack
 
 from postroom._internal.arguments import check_arguments, check_run
 from postroom._internal.clock import check_span
+from postroom._internal.durations import Duration, to_timedelta
 from postroom.chain import OUTBOX, caused_by
 from postroom.codecs import PutOptions, decode
 from postroom.codecs.foreign import MAX_DECOMPRESSED, envelope_types
@@ -97,6 +98,7 @@ class AsyncContext(_BaseContext, Generic[A]):
 
 
 Handler = Callable[[Any, Any], Any]
+Middleware = Callable[[Any], object]
 SHORTEST_TIMEOUT = timedelta(milliseconds=1)
 
 _UNEVALUATED: dict[str, Any] = {}
@@ -137,6 +139,9 @@ class Handlers:
         self._prefix = ""
         self.complete = False
         """Whether a consumer has started; it reads topics and handler kinds only once."""
+        self.middleware: list[Middleware] = []
+        self.app_middleware: Sequence[Middleware] = ()
+        """The list of the consumer's application, which runs outside its own."""
 
     def __iter__(self) -> Iterator[Handler]:
         """Iterate over the handlers."""
@@ -172,26 +177,31 @@ class Handlers:
                 chosen = topic or (route.topic if route else None)
                 yield KeyedType(key, chosen or name, explicit=bool(chosen))
 
-    def add(
-        self,
-        kind: type | str,
-        handler: Handler,
-        *,
-        into: type | None,
-        topic: str | None,
-        timeout: timedelta | None = None,
-    ) -> None:
-        """Register the handler for a type name, or for a class's name and aliases."""
+    def require_incomplete(self) -> None:
+        """Refuse a registration that a running consumer would not see."""
         if self.complete:
             raise SettingsError(
                 "the consumer is already running; register all handlers before it starts"
             )
+
+    def add(
+        self,
+        kind: type | str,
+        handler: Callable[..., Any],
+        *,
+        into: type | None,
+        topic: str | None,
+        timeout: Duration | None = None,
+    ) -> None:
+        """Register the handler for a type name, or for a class's name and aliases."""
+        self.require_incomplete()
         check_arguments(
             Handlers.add, SettingsError, kind=kind, into=into, topic=topic, timeout=timeout
         )
         if timeout is not None:
+            timeout = to_timedelta("timeout", timeout, SettingsError)
             check_span("timeout", timeout, least=SHORTEST_TIMEOUT)
-        require_context(handler)
+        call = with_context(handler)
         names: tuple[str, ...]
         if isinstance(kind, str):
             names = (kind,)
@@ -209,7 +219,7 @@ class Handlers:
                 self._keyed.append((declared.name, declared.key, topic))
         function = getattr(handler, "func", handler)  # a partial has no name of its own
         label = getattr(function, "__name__", type(function).__name__)
-        registration = _Registration(handler, into, label, timeout)
+        registration = _Registration(call, into, label, timeout)
         for name in names:
             if name in self._table:
                 raise SettingsError(
@@ -268,25 +278,44 @@ def require_types(types: Sequence[object]) -> None:
         raise SettingsError("name the event types to handle: @consumer.on(OrderPlaced)")
 
 
-def require_context(handler: Handler) -> None:
-    """Reject a generator function, or one that cannot be called with an event and a context."""
+def with_context(handler: Callable[..., Any]) -> Handler:
+    """Return the handler as a function of an event and a context; reject what cannot be one."""
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise SettingsError(
             f"{handler.__name__} is a generator function and would never run; remove `yield`"
         )
-    try:
-        # A decorator may supply extra arguments, so the wrapped function is not inspected.
-        signature = inspect.signature(handler, follow_wrapped=False, **_UNEVALUATED)
-    except ValueError:  # some C functions have no signature
-        return
-    try:
-        signature.bind(object(), object())
-    except TypeError:
+    if accepts(handler, 2) and not _forwards_event_only(handler):
+        return handler
+    if not accepts(handler, 1):
         name = getattr(handler, "__name__", "the handler")
         raise SettingsError(
-            f"{name}{signature} cannot be a handler, which takes two arguments: "
+            f"{name}{_signature(handler)} cannot be a handler, which takes one or two arguments: "
             f"def {name}(event, context)"
-        ) from None
+        )
+    return wraps(handler)(lambda event, _context: handler(event))
+
+
+def accepts(function: Callable[..., Any], count: int) -> bool:
+    """Return whether it may be callable with this many arguments."""
+    try:
+        _signature(function).bind(*range(count))
+    except ValueError:  # some C functions have no signature
+        return True
+    except TypeError:
+        return False
+    return True
+
+
+def _signature(function: Callable[..., Any]) -> inspect.Signature:
+    # A decorator may supply extra arguments, so the wrapped function is not inspected.
+    return inspect.signature(function, follow_wrapped=False, **_UNEVALUATED)
+
+
+def _forwards_event_only(handler: Callable[..., Any]) -> bool:
+    """Return whether only `*args` decorators surround a handler that takes no context."""
+    inner = inspect.unwrap(handler, stop=lambda wrapper: not accepts(wrapper, 0))
+    bound = int(inspect.ismethod(handler) and inner is not handler)
+    return accepts(inner, bound + 1) and not accepts(inner, bound + 2)
 
 
 def require_run(result: object) -> None:
@@ -338,11 +367,10 @@ for _context in (Context, AsyncContext, BatchContext, AsyncBatchContext):
 class BatchHandler:
     """Wraps a batch handler so that it can also be called with a single event."""
 
-    def __init__(self, handler: Callable[[Any, Any], Any]) -> None:
+    def __init__(self, handler: Callable[..., Any]) -> None:
         """Wrap a sync or async handler, and copy its metadata."""
-        require_context(handler)
         update_wrapper(self, handler)
-        self._handler = handler
+        self._handler = with_context(handler)
 
     def __call__(self, event: object, context: Any) -> Any:
         """Handle one event, as a batch of one."""
@@ -350,5 +378,10 @@ class BatchHandler:
 
     def call_batch(self, events: Sequence[object], contexts: Sequence[Any]) -> Any:
         """Handle a batch of events."""
-        kind = BatchContext if isinstance(contexts[0], Context) else AsyncBatchContext
-        return self._handler(events, kind(connection=contexts[0].connection, each=contexts))
+        return self._handler(events, batch_context(contexts))
+
+
+def batch_context(contexts: Sequence[Any]) -> object:
+    """Return the context of a batch handler, given those of its events."""
+    kind = BatchContext if isinstance(contexts[0], Context) else AsyncBatchContext
+    return kind(connection=contexts[0].connection, each=contexts)

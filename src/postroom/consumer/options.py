@@ -4,12 +4,20 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, Literal, Self, TypedDict, TypeVar
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import Clock, SystemClock, check_span
+from postroom._internal.durations import Duration, convert_durations
 from postroom.consumer.failures import BEGIN_HINT, Action, FailurePolicy
-from postroom.consumer.handlers import SHORTEST_TIMEOUT, BatchHandler, Handlers, require_types
+from postroom.consumer.handlers import (
+    SHORTEST_TIMEOUT,
+    BatchHandler,
+    Handlers,
+    Middleware,
+    require_types,
+)
+from postroom.consumer.middleware import as_middleware
 from postroom.consumer.versions import IgnoreStale, ParkGaps
 from postroom.errors import SettingsError
 from postroom.events import Observer
@@ -19,9 +27,41 @@ from postroom.retry import Backoff, RetryPolicy
 from postroom.route import DEFAULT_BROKER, Routes
 from postroom.store import Writer
 
-H = TypeVar("H", bound=Callable[[Any, Any], Any])
+H = TypeVar("H", bound=Callable[[Any, Any], Any] | Callable[[Any], Any])
+M = TypeVar("M", bound=Middleware)
 Mode = Literal["direct", "store-first", "broker"]
 Begin = Callable[[], AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
+
+
+class ConsumerArguments(TypedDict, total=False):
+    """The options of `Consumer`, as `Postroom.consumer` takes them."""
+
+    begin: Begin
+    store: Writer
+    broker: str | None
+    mode: Mode
+    routes: Routes | None
+    limits: Limits | None
+    timeout: Duration | None
+    ids: Ids
+    retry: RetryPolicy
+    errors: Mapping[type[BaseException], Action]
+    on_dead: Literal["continue", "park"]
+    versions: IgnoreStale | ParkGaps | None
+    concurrency: int
+    batch: int
+    prefetch: int | None
+    starts: int
+    probe: Backoff
+    keep_handled: bool
+    retention: timedelta | str | None
+    lease: Duration
+    poll: Duration
+    idle_poll: Duration | None
+    observers: Sequence[Observer]
+    clock: Clock
+    handlers: Handlers
+    confirm_commits: bool | None
 
 
 @dataclass(frozen=True, eq=False, repr=False, kw_only=True)
@@ -106,6 +146,8 @@ class ConsumerOptions:
         """Reject invalid options and combinations."""
         if not callable(self.begin):
             raise SettingsError(f"consumer {self.name!r} cannot begin a transaction: {BEGIN_HINT}")
+        convert_durations(self, "timeout", "lease", "poll", "idle_poll", error=SettingsError)
+        convert_durations(self, "retention", error=SettingsError, seconds=False)
         check_fields(self, SettingsError)
         if not self.name or "\0" in self.name:
             raise SettingsError("a consumer needs a name, without NUL")
@@ -188,6 +230,15 @@ class ConsumerOptions:
                 )
 
     @property
+    def is_local(self) -> bool:
+        """Whether the routes write every type that it handles to its inbox, and publish none."""
+        routes = [(self.routes or Routes()).of_type(name) for name, _ in self.handlers.types()]
+        return all(
+            route is not None and self.name in route.consumers and not route.publish
+            for route in routes
+        )
+
+    @property
     def topics(self) -> tuple[str, ...]:
         """The topics that it subscribes to."""
         return self.handlers.topics(self.routes or Routes())
@@ -202,14 +253,14 @@ class ConsumerOptions:
         *types: type | str,
         into: type | None = None,
         topic: str | None = None,
-        timeout: timedelta | None = None,
+        timeout: Duration | None = None,
     ) -> Callable[[H], H]:
         """Register a handler for `@message` classes or for type names.
 
-        The handler takes the event and a `Context` (an `AsyncContext` if it is a coroutine
-        function). For a name, the event is the raw `Message`, unless `into` is a class to decode it
-        to. `topic` is the topic to subscribe to; it defaults to the class's topic, then the
-        route's, then the type name. `timeout` overrides the consumer's for this handler.
+        The handler takes the event and, optionally, a `Context` (an `AsyncContext` if it is a
+        coroutine function). For a name, the event is the raw `Message`, unless `into` is a class to
+        decode it to. `topic` is the topic to subscribe to; it defaults to the class's topic, then
+        the route's, then the type name. `timeout` overrides the consumer's for this handler.
         """
         require_types(types)
 
@@ -225,7 +276,7 @@ class ConsumerOptions:
         *types: type | str,
         into: type | None = None,
         topic: str | None = None,
-        timeout: timedelta | None = None,
+        timeout: Duration | None = None,
     ) -> Callable[[H], H]:
         """Register a handler that takes a batch of events, those of each key in arrival order.
 
@@ -240,6 +291,16 @@ class ConsumerOptions:
             return handler
 
         return register
+
+    def middleware(self, function: M) -> M:
+        """Run a generator function around each handler call, in its thread and transaction.
+
+        It takes the handler's context, and the handler runs at its `yield`. A function that returns
+        a context manager works too. Async ones need async handlers. The first is the outermost.
+        """
+        self.handlers.require_incomplete()
+        self.handlers.middleware.append(as_middleware(function))
+        return function
 
     def within(
         self,

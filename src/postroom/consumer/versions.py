@@ -9,6 +9,7 @@ from typing import NamedTuple
 from postroom._internal.arguments import check_fields
 from postroom._internal.cache import BoundedCache
 from postroom._internal.clock import check_span
+from postroom._internal.durations import convert_durations
 from postroom.connections.transaction import JoinedTransaction
 from postroom.errors import printable
 from postroom.message import Message
@@ -45,6 +46,7 @@ class ParkGaps:
 
     def __post_init__(self) -> None:
         """Reject values with which a message would never wait."""
+        convert_durations(self, "patience")
         check_fields(self)
         check_span("patience", self.patience, least=timedelta(milliseconds=1))
         if self.most < 1:

@@ -52,6 +52,8 @@ class TenantConsumer:
         """Register a handler; see `Consumer.on`."""
         self.on_batch = self._template.on_batch
         """Register a batch handler; see `Consumer.on_batch`."""
+        self.middleware = self._template.middleware
+        """Register a middleware; see `Consumer.middleware`."""
 
     def for_outbox(self, postroom: Postroom) -> Consumer:
         """Return the consumer of one tenant, given that tenant's `Postroom`."""

@@ -5,6 +5,7 @@ from datetime import timedelta
 
 from postroom._internal.arguments import check_fields
 from postroom._internal.clock import check_span
+from postroom._internal.durations import convert_durations
 from postroom.retry import Backoff
 
 
@@ -48,6 +49,9 @@ class RelayOptions:
 
     def __post_init__(self) -> None:
         """Reject values with which a healthy relay would lose its lease or publish past it."""
+        convert_durations(
+            self, "lease", "renewal", "share", "publish_timeout", "poll", "sweep", "idle_poll"
+        )
         check_fields(self)
         check_span("lease", self.lease, least=timedelta(milliseconds=100))
         for name in ("share", "poll", "sweep"):

@@ -1,0 +1,105 @@
+"""Run the user's context managers around each handler call.
+
+Unlike a `call_next` function, a context manager cannot skip or repeat the handler.
+"""
+
+import inspect
+from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from functools import partial
+from typing import Any
+
+from postroom.consumer.handlers import (
+    BatchHandler,
+    Handler,
+    Handlers,
+    Middleware,
+    accepts,
+    batch_context,
+    is_async,
+    require_run,
+)
+from postroom.errors import SettingsError
+
+_FORM = "write a function that takes the context, and has one `yield` where the handler runs"
+
+
+def as_middleware(function: Callable[..., Any]) -> Middleware:
+    """Return a function from a context to a context manager; reject what cannot be one."""
+    if inspect.iscoroutinefunction(function) or not accepts(function, 1):
+        raise SettingsError(f"{_name(function)} cannot be a middleware: {_FORM}")
+    if inspect.isasyncgenfunction(function):
+        return asynccontextmanager(function)
+    return contextmanager(function) if inspect.isgeneratorfunction(function) else function
+
+
+class MiddlewareStack:
+    """The middleware of one running consumer, outermost first."""
+
+    def __init__(self, consumer: str, handlers: Handlers) -> None:
+        """Raise SettingsError for async middleware around sync handlers."""
+        self._functions = (*handlers.app_middleware, *handlers.middleware)
+        self._is_async = any(map(is_async, handlers))
+        for function in () if self._is_async else self._functions:
+            if inspect.isasyncgenfunction(inspect.unwrap(function)):
+                raise SettingsError(
+                    f"middleware {_name(function)} is async, but consumer {consumer} has sync "
+                    "handlers, which run in threads: write it without `async`"
+                )
+
+    def around(self, handler: Handler) -> Handler:
+        """Return the handler inside the middleware."""
+        if not self._functions:
+            return handler
+        return partial(self._call_async if self._is_async else self._call, handler)
+
+    def _call(self, handler: Handler, event: object, context: object) -> None:
+        with _first_error() as record, ExitStack() as stack:
+            for block in self._blocks(handler, context):
+                stack.enter_context(block)
+                stack.push(record)
+            require_run(handler(event, context))
+
+    async def _call_async(self, handler: Handler, event: object, context: object) -> None:
+        with _first_error() as record:
+            async with AsyncExitStack() as stack:
+                for block in self._blocks(handler, context):
+                    if hasattr(block, "__aenter__"):
+                        await stack.enter_async_context(block)
+                    else:
+                        stack.enter_context(block)
+                    stack.push(record)
+                require_run(await handler(event, context))
+
+    def _blocks(self, handler: Handler, context: object) -> Iterator[Any]:
+        if isinstance(handler, BatchHandler):
+            context = [context]
+        if isinstance(context, list):
+            context = batch_context(context)
+        for function in self._functions:
+            block = function(context)
+            if not (hasattr(block, "__enter__") or hasattr(block, "__aenter__")):
+                kind = type(block).__name__
+                raise TypeError(f"middleware {_name(function)} returned a {kind}: {_FORM}")
+            yield block
+
+
+@contextmanager
+def _first_error() -> Iterator[Callable[..., None]]:
+    """Yield an exit callback, and raise the first error that it saw if that was suppressed.
+
+    Otherwise half of a handler's work would commit, and the message would count as handled.
+    """
+    errors: list[BaseException] = []
+
+    def record(_kind: object, error: BaseException | None, _traceback: object) -> None:
+        if error is not None:
+            errors.append(error)
+
+    yield record
+    if errors:
+        raise errors[0]
+
+
+def _name(function: object) -> str:
+    return getattr(function, "__name__", type(function).__name__)
