@@ -1,16 +1,27 @@
-"""`Postroom`: build the store, brokers, relay and consumers from settings, and run them."""
+"""`Postroom`, the application object: build the components of a process, and run them."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping
+import logging
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
-from datetime import timedelta
-from functools import partial
+from datetime import datetime, timedelta
+from functools import cached_property, partial
+from importlib import import_module
 from itertools import count
 from pathlib import Path
 from secrets import token_hex
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Any, Self, Unpack, overload
+from weakref import WeakSet
 
 from postroom._internal.arguments import check_arguments
 from postroom._internal.external import unsupported
@@ -21,13 +32,22 @@ from postroom.broker import Broker, Introduced, TopicsIntroduced
 from postroom.checks.broker import implicit_broker
 from postroom.checks.consumer import at_start, grace_exceeded, mismatch_after_commit, partly_patched
 from postroom.checks.finding import Finding
+from postroom.checks.store import file_of
+from postroom.codecs import PutOptions
+from postroom.connections import AwaitedConnection, SqlalchemySession, SyncConnection
+from postroom.connections.clients import is_awaited
+from postroom.connections.detect import unwrapped
 from postroom.connections.sqlstates import is_transient
 from postroom.connections.tenants import register_outbox
 from postroom.consumer import Consumer
+from postroom.consumer.handlers import Middleware
+from postroom.consumer.middleware import as_middleware
+from postroom.consumer.options import ConsumerArguments, M
 from postroom.desk import Desk
 from postroom.drivers import broker_of, store_of
 from postroom.errors import SettingsError, StoreError, StoreUnavailable
 from postroom.events import Committed, ConsumerPaused, Event, Observer, Stopping, Subscribed, Warned
+from postroom.message import Message
 from postroom.observe.failures import FailureRecorder
 from postroom.observe.health import Health
 from postroom.observe.logs import LogObserver
@@ -36,9 +56,16 @@ from postroom.outbox import Outbox, SyncOutbox, put_count
 from postroom.relay import Relay
 from postroom.retry import Backoff
 from postroom.route import DEFAULT_BROKER, Routes
-from postroom.settings import Settings, require_broker
+from postroom.settings import Settings, SettingsArguments, require_broker, url_text, with_arguments
 from postroom.store import Store, Writer
 
+if TYPE_CHECKING:
+    from postroom.sessions.database import Database
+    from postroom.sessions.outbox import SessionOutbox
+
+applications: "WeakSet[Postroom]" = WeakSet()
+"""Those of this process, so that a command can find the application of a consumer."""
+_log = logging.getLogger("postroom")
 _HOUR = 3600.0
 _DRAIN = timedelta(seconds=5)
 """How long a stopping relay may continue, to send what its process has put."""
@@ -68,13 +95,14 @@ class _FirstCommit(asyncio.Event):
 
 
 class Postroom:
-    """All components of one process, built from one `Settings`.
+    """The application: its database, brokers and consumers.
 
-    Nothing connects before `async with`. The outboxes work without it, because they use the
-    caller's connection. Only `serve` installs signal handlers.
+        app = Postroom.from_engine(engine, broker="amqp://host")
+        billing = app.consumer("billing")
+        app.put(session, OrderPlaced("42", 990))
 
-        async with Postroom.from_settings() as postroom:
-            await postroom.serve(billing)
+    Nothing connects before `async with`. `put` works without it, because it uses the caller's
+    connection. Only `serve` installs signal handlers.
     """
 
     def __init__(
@@ -147,6 +175,64 @@ class Postroom:
         self._opened = AsyncExitStack()
         self._stores: list[Writer] = [self.store]
         self._opening = asyncio.Lock()
+        self._given_store = store
+        self._given_observers = () if observers is None else given
+        self._database: Database | None = None
+        self._consumers: list[Consumer] = []
+        self._middleware: list[Middleware] = []
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """The event loop on which it is open."""
+        applications.add(self)
+
+    @classmethod
+    def from_engine(
+        cls,
+        engine: object,
+        *,
+        store: str | Store | None = None,
+        store_options: Mapping[str, object] | None = None,
+        settings: Settings | None = None,
+        observers: Iterable[Observer] | None = None,
+        **options: Unpack[SettingsArguments],
+    ) -> Self:
+        """Use the database of a SQLAlchemy engine or session factory, sync or async.
+
+        The `options`, such as `broker` and `routes`, override `settings`, which are read from
+        `postroom.toml` and the environment by default. Postroom's own connections use the engine's
+        URL and `connect_args`, with `store_options` such as `schema`; `store` replaces all that.
+        """
+        database = _sessions("database").Database(engine)
+        if store is None:
+            url = _sessions("store_url").store_url(database.engine, store_options or {})
+        elif store_options:
+            raise SettingsError("store_options cannot be combined with store: add them to its URL")
+        else:
+            url = _url_of(store) if isinstance(store, Store) else url_text(store)
+        base = settings or Settings.load()
+        if settings is None and store is None and not base.store_is_implicit:
+            _log.warning(
+                "%s is ignored, because the application names its database", base.origins["store"]
+            )
+        given = store if isinstance(store, Store) else None
+        app = cls(with_arguments(base, url, options), store=given, observers=observers)
+        app._database = database
+        _sessions("app_outbox")  # adds its listeners before other threads use sessions
+        return app
+
+    @classmethod
+    def from_url(
+        cls,
+        url: object,
+        *,
+        settings: Settings | None = None,
+        observers: Iterable[Observer] | None = None,
+        **options: Unpack[SettingsArguments],
+    ) -> Self:
+        """Create a SQLAlchemy engine for `from_engine`; it is async if the URL's client is."""
+        engine, store_options = _sessions("database").engine_for(url_text(url))
+        return cls.from_engine(
+            engine, store_options=store_options, settings=settings, observers=observers, **options
+        )
 
     @classmethod
     def from_settings(
@@ -154,6 +240,135 @@ class Postroom:
     ) -> Self:
         """Read `postroom.toml` and the environment as `Settings.load` does."""
         return cls(Settings.load(path), observers=observers)
+
+    def begin(self) -> Any:
+        """Open a session in a transaction, for `with`, or `async with` if the engine is async."""
+        return self._require_database().begin()
+
+    def _require_database(self) -> "Database":
+        if self._database is None:
+            raise SettingsError(
+                "this Postroom has no engine to begin a transaction on: create it with "
+                "Postroom.from_engine or from_url, or give each consumer a `begin`"
+            )
+        return self._database
+
+    @overload
+    def put(
+        self,
+        connection: SqlalchemySession | SyncConnection,
+        *events: object,
+        **options: Unpack[PutOptions],
+    ) -> tuple[Message, ...]: ...
+
+    @overload
+    def put(
+        self, connection: AwaitedConnection, *events: object, **options: Unpack[PutOptions]
+    ) -> Coroutine[Any, Any, tuple[Message, ...]]: ...
+
+    def put(self, connection: Any, *events: object, **options: Unpack[PutOptions]) -> object:
+        """Put the events into the caller's transaction; see `SyncOutbox.put` for the options.
+
+        A SQLAlchemy session, sync or async, writes them at its commit, after the business data. A
+        connection writes them now, so await the call if that is async.
+        """
+        if hasattr(connection, "expunge_all"):
+            return self._session_outbox.put(unwrapped(connection), *events, **options)
+        return self._outbox_for(connection).put(connection, *events, **options)
+
+    @overload
+    def cancel(self, connection: SyncConnection, *message_ids: str) -> int: ...
+
+    @overload
+    def cancel(
+        self, connection: AwaitedConnection, *message_ids: str
+    ) -> Coroutine[Any, Any, int]: ...
+
+    def cancel(self, connection: Any, *message_ids: str) -> object:
+        """Delete scheduled messages; see `SyncOutbox.cancel`. Await it in async code."""
+        return self._outbox_for(connection).cancel(connection, *message_ids)
+
+    @overload
+    def move(self, connection: SyncConnection, *message_ids: str, deliver_at: datetime) -> int: ...
+
+    @overload
+    def move(
+        self, connection: AwaitedConnection, *message_ids: str, deliver_at: datetime
+    ) -> Coroutine[Any, Any, int]: ...
+
+    def move(self, connection: Any, *message_ids: str, deliver_at: datetime) -> object:
+        """Reschedule scheduled messages; see `SyncOutbox.move`. Await it in async code."""
+        return self._outbox_for(connection).move(connection, *message_ids, deliver_at=deliver_at)
+
+    def _outbox_for(self, connection: object) -> Outbox | SyncOutbox:
+        return self.outbox if is_awaited(type(unwrapped(connection))) else self.sync_outbox
+
+    @cached_property
+    def _session_outbox(self) -> "SessionOutbox":
+        cls: type[SessionOutbox] = _sessions("app_outbox").AppSessionOutbox
+        return cls(self.store, routes=self.routes, limits=self.settings.limits)
+
+    @property
+    def consumers(self) -> Sequence[Consumer]:
+        """Its consumers; the sequence also shows those that are added later."""
+        return self._consumers
+
+    def consumer(self, name: str, **options: Unpack[ConsumerArguments]) -> Consumer:
+        """Add and return a `Consumer`, by default with this object's `begin`, store and routes."""
+        arguments: dict[str, Any] = {"store": self.store, "routes": self.routes, **options}
+        if "begin" not in options:
+            self._require_database()
+            arguments["begin"] = self.begin
+        return self.add_consumer(Consumer(name, **arguments))
+
+    def add_consumer(self, consumer: Consumer) -> Consumer:
+        """Add and return a consumer that was created elsewhere."""
+        check_arguments(Postroom.add_consumer, SettingsError, consumer=consumer)
+        require_unique_names([*self._consumers, consumer])
+        consumer.handlers.app_middleware = self._middleware
+        self._consumers.append(consumer)
+        return consumer
+
+    def middleware(self, function: M) -> M:
+        """Add a middleware to all its consumers, outside their own; see `Consumer.middleware`."""
+        self._middleware.append(as_middleware(function))
+        return function
+
+    def _command_settings(self) -> Settings:
+        """Return settings that name the drivers that were passed as instances, not the defaults."""
+        drivers = {
+            "store": self._given_store,
+            "broker": self.broker if self._broker_given else None,
+        }
+        urls: dict[str, Any] = {key: _url_of(given) for key, given in drivers.items() if given}
+        if not self.settings.store_is_implicit:
+            urls.setdefault("store", self.settings.store)
+        if not self.settings.broker_is_implicit:
+            urls.setdefault("broker", self.settings.broker)
+        extra = self.brokers.keys() - self.settings.by_broker.keys()
+        return replace(
+            self.settings,
+            brokers={
+                **self.settings.brokers,
+                **{name: _url_of(self.brokers[name]) for name in extra},
+            },
+            origins={**{key: key for key in urls}, **self.settings.origins},
+            **urls,
+        )
+
+    def _for_command(self, observers: Iterable[Observer], *, patient: bool) -> "Postroom":
+        """Return a copy with the same drivers and no consumers, which logs as a command does."""
+        own = [given for given in self._given_observers if not isinstance(given, LogObserver)]
+        copy = Postroom(
+            self._command_settings(),
+            store=self.store,
+            brokers=self.brokers,
+            observers=(*observers, *own, self._subscribers),
+            patient=patient,
+        )
+        copy._database, copy._broker_given = self._database, self._broker_given
+        applications.discard(copy)
+        return copy
 
     async def __aenter__(self) -> Self:
         """Open the store and the brokers, and take ownership of them."""
@@ -163,7 +378,9 @@ class Postroom:
             opened.push_async_callback(self.store.close)
             await self._open_brokers(opened)
             opened.enter_context(self.observing(self._failures))
-            self._opened = opened.pop_all()
+            if self._database is not None:
+                opened.push_async_callback(self._database.release)
+            self._opened, self._loop = opened.pop_all(), asyncio.get_running_loop()
         return self
 
     async def __aexit__(
@@ -173,7 +390,7 @@ class Postroom:
         traceback: TracebackType | None,
     ) -> None:
         """Close the stores and the brokers."""
-        self._stores = [self.store]
+        self._stores, self._loop = [self.store], None
         self._opening = asyncio.Lock()  # the next block may run on another event loop
         try:
             await self._failures.close()
@@ -348,9 +565,18 @@ class Postroom:
         if consumer.retention is None:
             consumer = replace(consumer, retention=self.settings.retention.inbox)
         consumer = consumer.within(self.routes, self.observers, self.settings.limits)
+        if self._needs_no_broker(consumer):
+            consumer = replace(consumer, broker=None)
         if isinstance(broker := self.brokers.get(consumer.broker or ""), TopicsIntroduced):
             broker.know_topics(consumer.topics, group=consumer.group)
         return consumer
+
+    def _needs_no_broker(self, consumer: Consumer) -> bool:
+        """Return whether subscribing would only create an unused broker file."""
+        if self._broker_given or not self.settings.broker_is_implicit or consumer.mode == "broker":
+            return False
+        file = file_of(self.broker) if consumer.broker == DEFAULT_BROKER else None
+        return file is not None and consumer.is_local and not file.exists()
 
     async def open_store(self, store: Store, *, wait: bool = True) -> None:
         """Open another store, once, and close it with this object.
@@ -381,13 +607,14 @@ class Postroom:
                 broker.know(named)
 
     async def serve(self, *consumers: Consumer) -> None:
-        """Run a relay and these consumers until SIGTERM or Ctrl-C, then stop them gracefully.
+        """Run a relay and these consumers, by default its own, until SIGTERM or Ctrl-C.
 
         A second signal within a second is ignored, because some senders signal both the process and
         its group; a later one has its usual effect. If the relay or a consumer fails, the others
         are cancelled and its error is raised. Raises SettingsError if two consumers of one broker
         have the same name.
         """
+        consumers = consumers or tuple(self.consumers)
         require_unique_names(consumers)
         stop = asyncio.Event()
         with stopped_by_signals(stop, lambda _kind: self.stopping()):
@@ -442,6 +669,19 @@ class Postroom:
             if running.done():
                 await running
             yield
+
+
+def _sessions(name: str) -> Any:
+    """Import a module that needs SQLAlchemy, which is an extra."""
+    try:
+        return import_module(f"postroom.sessions.{name}")
+    except ImportError as error:
+        raise SettingsError(f"{error}: install the extra `sqlalchemy` of postroom") from error
+
+
+def _url_of(driver: Store | Broker) -> str:
+    """Return a URL that names a driver in messages; it may lack the password."""
+    return str(getattr(driver, "url", None) or f"{driver.name}:")
 
 
 def _require_one_store(settings: Settings) -> None:

@@ -9,8 +9,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
+from postroom._internal.durations import duration
 from postroom._internal.redact import redacted
-from postroom._internal.settings_reader import duration, size
+from postroom._internal.settings_reader import size
 from postroom.observe.logs import Line, handler
 from postroom.stores.postgresql.url import parse_url
 from tests.fuzz import target_durations, target_redaction, target_sizes, target_store_urls

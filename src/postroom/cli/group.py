@@ -15,7 +15,7 @@ from postroom.cli.runtime import GlobalOptions
 from postroom.errors import ConsumerNotFound, OperationError, PostroomError, StoreUnavailable
 from postroom.operations.status.doctor import fix_for
 
-_WITH_VALUE = ("--config", "--outbox")
+_WITH_VALUE = ("--app", "--config", "--outbox")
 _FLAGS = ("--debug",)
 
 

@@ -1,7 +1,7 @@
-"""Import the consumer that a `MODULE:CONSUMER` argument names."""
+"""Import the application, consumer or function that a `MODULE:NAME` argument names."""
 
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
@@ -9,9 +9,17 @@ from typing import Annotated, Any
 
 import typer
 
+from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.operations.members import AnyConsumer
 from postroom.settings import suggestion
+
+_CONSUMER_FORM = "give MODULE:CONSUMER as in an import: shop.shipping:consumer for shop/shipping.py"
+_DEFINE_APP = "define one in the module: app = Postroom.from_engine(engine, broker=URL)"
+_OTHER_APPS = {
+    **dict.fromkeys(("Flask", "FlaskPostroom"), "with Flask, run `flask postroom`"),
+    "Outboxes": "commands read many outboxes from postroom.toml: leave out --app",
+}
 
 Consumers = Annotated[
     list[str] | None,
@@ -19,9 +27,28 @@ Consumers = Annotated[
 ]
 
 
-def load_consumers(paths: Iterable[str] | None) -> Sequence[AnyConsumer]:
-    """Return the consumers that these paths name, each once."""
-    return [load_consumer(path) for path in dict.fromkeys(paths or ())]
+def load_application(path: str) -> Postroom:
+    """Import `MODULE:NAME`, or the only application in `MODULE`."""
+    module_name, _, name = path.partition(":")
+    fix = "give --app MODULE:NAME as in an import: shop.main:app for `app` in shop/main.py"
+    if not all(part.isidentifier() for part in module_name.split(".")):
+        raise CommandFailed(Exit.USAGE, f"{path!r} is not MODULE:NAME", fix=fix)
+    module = _import(module_name, fix)
+    apps = {value: key for key, value in vars(module).items() if isinstance(value, Postroom)}
+    if not name and len(apps) == 1:
+        return next(iter(apps))
+    target: object = module
+    for part in name.split("."):
+        target = getattr(target, part, None)
+    if isinstance(target, Postroom):
+        return target
+    kind = type(target).__name__
+    listed = " or ".join(f"--app {module_name}:{key}" for key in apps.values())
+    raise CommandFailed(
+        Exit.USAGE,
+        f"{path} names no Postroom" if target is None else f"{path} is a {kind}, not a Postroom",
+        fix=f"use {listed}" if apps else _OTHER_APPS.get(kind, _DEFINE_APP),
+    )
 
 
 def load_consumer(path: str) -> AnyConsumer:
@@ -38,6 +65,10 @@ def load_consumer(path: str) -> AnyConsumer:
         if not hasattr(found, name):
             raise _usage_error(f"module {module_name!r} has no {names!r}", module, names)
         found = getattr(found, name)
+    if isinstance(found, Postroom):
+        raise CommandFailed(
+            Exit.USAGE, f"{path} is a Postroom, not a Consumer", fix=f"use --app {path}"
+        )
     if not isinstance(found, AnyConsumer):
         raise _usage_error(f"{path} is a {type(found).__name__}, not a Consumer", module)
     return found
@@ -49,11 +80,7 @@ def load_function(path: str) -> Callable[..., Any]:
     fix = "give MODULE:FUNCTION as in an import: shop.privacy:redact for shop/privacy.py"
     if not all(part.isidentifier() for part in (*module_name.split("."), name)):
         raise CommandFailed(Exit.USAGE, f"{path!r} is not MODULE:FUNCTION", fix=fix)
-    try:
-        found: object = getattr(_import(module_name), name, None)
-    except CommandFailed as error:
-        missing = isinstance(error.__cause__, ModuleNotFoundError)
-        raise CommandFailed(error.code, error.reason, fix=fix if missing else error.fix) from error
+    found: object = getattr(_import(module_name, fix), name, None)
     if not callable(found):
         raise CommandFailed(Exit.USAGE, f"module {module_name!r} has no function {name!r}")
     return found
@@ -67,14 +94,15 @@ def add_working_directory() -> str:
     return here
 
 
-def _import(name: str) -> ModuleType:
+def _import(name: str, fix: str = _CONSUMER_FORM) -> ModuleType:
     here = add_working_directory()
     try:
         return import_module(name)
     except ModuleNotFoundError as error:
         if error.name is None or not (name == error.name or name.startswith(f"{error.name}.")):
             raise _import_failed(name, error) from error
-        raise _usage_error(f"there is no module {error.name!r} in {here} or on the path") from error
+        reason = f"there is no module {error.name!r} in {here} or on the path"
+        raise CommandFailed(Exit.USAGE, reason, fix=fix) from error
     except CommandFailed:
         raise
     except Exception as error:
@@ -91,7 +119,7 @@ def _import_failed(name: str, error: Exception) -> CommandFailed:
 
 def _usage_error(reason: str, module: ModuleType | None = None, wanted: str = "") -> CommandFailed:
     if module is None:
-        fix = "give MODULE:CONSUMER as in an import: shop.shipping:consumer for shop/shipping.py"
+        fix = _CONSUMER_FORM
     else:
         consumers = [name for name, value in vars(module).items() if isinstance(value, AnyConsumer)]
         fix = "the module has no consumer; define one: consumer = Consumer(...)"

@@ -1,5 +1,7 @@
 """The `postroom` command."""
 
+import re
+import shlex
 from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
@@ -26,11 +28,12 @@ from postroom.cli.commands import (
     waiting,
     workers,
 )
-from postroom.cli.exit_codes import MEANINGS
+from postroom.cli.exit_codes import MEANINGS, CommandFailed, Exit
 from postroom.cli.group import RootGroup
-from postroom.cli.output import suggesting_outbox
-from postroom.cli.runtime import EPILOG_BREAK, examples, global_options
+from postroom.cli.output import rewording, suggesting_outbox
+from postroom.cli.runtime import EPILOG_BREAK, GlobalOptions, examples
 
+_COMMAND = re.compile(r"`postroom (?!--app )")
 _EPILOG = EPILOG_BREAK.join(
     [
         examples(
@@ -73,6 +76,14 @@ def _print_version(wanted: bool) -> None:
 def options(
     context: typer.Context,
     *,
+    app_path: Annotated[
+        str | None,
+        typer.Option(
+            "--app",
+            metavar="MODULE:NAME",
+            help="Your Postroom object; default: POSTROOM_APP or pyproject.toml.",
+        ),
+    ] = None,
     config: Annotated[
         Path | None,
         typer.Option(
@@ -93,7 +104,20 @@ def options(
 ) -> None:
     """Take the options of all commands, before or after the command's name."""
     name = None if outbox == "*" else outbox
+    given = context.find_object(GlobalOptions) or GlobalOptions()
+    if given.app is not None and (app_path or config):
+        raise CommandFailed(Exit.USAGE, f"`{given.program}` takes no --app or --config after it")
+    if app_path is not None:
+        given = replace(given, program=f"{given.program} --app {shlex.quote(app_path)}")
+    if app_path is not None or given.app is not None:
+        prefix = f"`{given.program} "
+        context.with_resource(rewording(lambda text: _COMMAND.sub(lambda _: prefix, text)))
     context.obj = replace(
-        global_options(context), config=config, outbox=name, all_outboxes=outbox == "*", debug=debug
+        given,
+        app_path=app_path,
+        config=config,
+        outbox=name,
+        all_outboxes=outbox == "*",
+        debug=debug,
     )
     context.with_resource(suggesting_outbox(name))

@@ -19,7 +19,7 @@ from collections.abc import (
     Sequence,
 )
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import FrameType
 from typing import Annotated, TypeVar
@@ -30,6 +30,7 @@ from postroom._internal import signals
 from postroom._internal.tasks import unless_stopped
 from postroom.app import Postroom
 from postroom.checks.store import file_of
+from postroom.cli.application import application_of, named_application
 from postroom.cli.confirmation import confirm
 from postroom.cli.event_loop import LoopFactory
 from postroom.cli.exit_codes import CommandFailed, Exit, exit_code_for
@@ -44,7 +45,7 @@ from postroom.operations.members import AnyConsumer
 from postroom.operations.status.monitor import Monitor, configured_meter_provider
 from postroom.outboxes import Outboxes
 from postroom.route import DEFAULT_BROKER
-from postroom.settings import Settings
+from postroom.settings import Settings, suggestion
 
 T = TypeVar("T")
 
@@ -54,6 +55,7 @@ DryRun = Annotated[
 ]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 
+_APP = "postroom.app"
 _TICK = 1.0
 _TERMINATING = [kind for kind in signal.Signals if kind.name in {"SIGTERM", "SIGHUP"}]
 _DUPLICATE_WINDOW = 1.0
@@ -78,9 +80,14 @@ class GlobalOptions:
     """The settings of a framework that runs the command line, in place of a file."""
     program: str = "postroom"
     """How suggested commands start."""
+    app_path: str | None = None
+    app: Postroom | None = None
+    """The user's application; `global_options` imports it."""
 
     def settings(self) -> Settings:
         """Read the settings."""
+        if self.app is not None:
+            return self.app._command_settings()  # noqa: SLF001
         if self.given is not None and self.config is None:
             return self.given
         return Settings.load(self.config)
@@ -97,14 +104,50 @@ def examples(*lines: str) -> str:
 
 
 def global_options(context: typer.Context) -> GlobalOptions:
-    """Return the global options of this run."""
-    found = context.find_object(GlobalOptions)
-    return found or GlobalOptions()
+    """Return the global options of this run, with its application."""
+    options = context.find_object(GlobalOptions) or GlobalOptions()
+    if options.app is not None or (options.given is not None and options.app_path is None):
+        return options
+    if _APP not in context.meta:
+        app = named_application(options.app_path, options.config)
+        if app is None and options.config is None:
+            app = application_of(map(load_consumer, _consumer_arguments(context)))
+        context.meta[_APP] = app
+    return replace(options, app=context.meta[_APP])
+
+
+def _consumer_arguments(context: typer.Context) -> list[str]:
+    return [path for name in ("paths", "arguments") for path in context.params.get(name) or ()]
+
+
+def consumers_by_argument(
+    context: typer.Context, paths: Iterable[str] | None
+) -> list[tuple[str, AnyConsumer]]:
+    """Return the named consumers, or else the application's, with the argument that names each."""
+    app = global_options(context).app
+    own = () if app is None else app.consumers
+    pairs: list[tuple[str, AnyConsumer]] = []
+    names = [consumer.name for consumer in own]
+    for path in dict.fromkeys(paths or names):
+        if path in names:
+            pairs += [(path, consumer) for consumer in own if consumer.name == path]
+        elif own and ":" not in path:
+            reason = f"the application has no consumer {path!r}"
+            raise CommandFailed(Exit.USAGE, reason, fix=suggestion(path, names))
+        else:
+            pairs.append((path, load_consumer(path)))
+    return pairs
+
+
+def chosen_consumers(context: typer.Context, paths: Iterable[str] | None) -> Sequence[AnyConsumer]:
+    """Return the consumers that the arguments name, or else those of the application."""
+    return [consumer for _, consumer in consumers_by_argument(context, paths)]
 
 
 def import_paths(context: typer.Context) -> dict[str, str]:
-    """Return the command's `MODULE:CONSUMER` arguments by the names of their consumers."""
-    return {load_consumer(path).name: path for path in context.params.get("paths") or ()}
+    """Return the arguments that name the command's consumers, by the names of those."""
+    pairs = consumers_by_argument(context, _consumer_arguments(context))
+    return {consumer.name: path for path, consumer in pairs}
 
 
 def covers_all(context: typer.Context) -> bool:
@@ -138,7 +181,10 @@ async def opened(
     settings = await _starting(chosen_settings(context), service=service)
     _warn_of_memory(settings)
     try:
-        application = Postroom(settings, observers=observers, patient=patient)
+        if (app := global_options(context).app) is None or app.settings.has_many_outboxes:
+            application = Postroom(settings, observers=observers, patient=patient)
+        else:
+            application = app._for_command(observers, patient=patient)  # noqa: SLF001
         monitoring = (
             _monitoring(context, application, health, consumers) if service else nullcontext()
         )
@@ -148,6 +194,7 @@ async def opened(
         if "store" in settings.origins:
             raise
         hint = f"no database is configured in {Path.cwd()}: is it the folder of your postroom.toml?"
+        hint += " If your code creates the Postroom, pass --app MODULE:NAME"
         raise CommandFailed(exit_code_for(error), error.reason, fix=hint) from error
 
 

@@ -8,10 +8,16 @@ import typer
 
 from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.cli.loader import load_consumers
 from postroom.cli.outboxes import about, discovery_failures, on_each, outboxes_by_item
 from postroom.cli.output import eprint
-from postroom.cli.runtime import covers_all, global_options, opened, opened_all, run
+from postroom.cli.runtime import (
+    chosen_consumers,
+    covers_all,
+    global_options,
+    opened,
+    opened_all,
+    run,
+)
 from postroom.consumer import Consumer
 from postroom.errors import (
     CauseNotFound,
@@ -182,7 +188,7 @@ def run_on_targets(
     Settings with a `store` of their own cover all outboxes only with `--outbox '*'`, because a
     script that changes that store must not start to change the others.
     """
-    consumers, options = load_consumers(paths), global_options(context)
+    consumers, options = chosen_consumers(context, paths), global_options(context)
     wants_all = all_by_default or options.all_outboxes or options.settings().store_is_implicit
 
     async def work() -> Exit:

@@ -67,6 +67,14 @@ class AsyncSqlalchemyConnection(Protocol):
         ...
 
 
+class SqlalchemySession(Protocol):
+    """A SQLAlchemy session: sync or async, scoped or not."""
+
+    def expunge_all(self) -> None:
+        """Remove all objects. This method distinguishes a session from a connection."""
+        ...
+
+
 SyncConnection = (
     SqliteConnection
     | PsycopgConnection
@@ -80,14 +88,14 @@ SyncConnection = (
 )
 """Accepted by `SyncOutbox.put`: a synchronous client's connection, or a `Session`."""
 
-AsyncConnection = (
+AwaitedConnection = (
     AsyncSqliteConnection
     | AsyncpgConnection
     | AsyncPsycopgConnection
     | AsyncMysqlConnection
     | AsyncSqlalchemyConnection
-    | OwnTransaction
 )
+AsyncConnection = AwaitedConnection | OwnTransaction
 """Accepted by `Outbox.put`: an asynchronous client's connection, or an `AsyncSession`."""
 
 

@@ -44,6 +44,8 @@ class _Method:
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Coroutine[Any, Any, Any]:
         name, caller = self._method.__qualname__, sys._getframe(1)  # noqa: SLF001
+        if caller.f_globals.get("__name__") == "postroom.app":  # it only chooses the outbox
+            caller = caller.f_back or caller
         coroutine = self._run(_Call(name, caller.f_code.co_filename, caller.f_lineno), args, kwargs)
         cast("Any", coroutine).__qualname__ = name
         return coroutine

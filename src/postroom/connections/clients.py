@@ -242,6 +242,7 @@ _LOADERS: dict[str, Callable[[type], SyncClient | AsyncClient]] = {
 """By `client_name`."""
 
 
+@cache
 def _client(cls: type) -> SyncClient | AsyncClient:
     name = client_name(cls)
     if name == "own":
@@ -249,6 +250,11 @@ def _client(cls: type) -> SyncClient | AsyncClient:
     if not name:
         raise _unsupported(cls)
     return _LOADERS[name](cls)
+
+
+def is_awaited(cls: type) -> bool:
+    """Return whether a connection's class is async; raises PutRefused if it has no client."""
+    return isinstance(_client(cls), AsyncClient)
 
 
 @cache

@@ -36,6 +36,8 @@ _AUTOCOMMIT = (
 )
 
 _OPTIONS = {"preserve_rowcount": True, sessions.INTERNAL: True}
+_AFTER_QUEUED = {"insert", "cancel", "move", "overdue"}
+"""The statements that must see the messages that were put before them."""
 _STORES = {"mariadb": "mysql"}
 """The dialects whose store has another name."""
 _PSYCOPG2_BEGUN = 2
@@ -60,6 +62,8 @@ def run(caller: Caller, statement: Statement) -> int:
     if isinstance(caller, Session) and caller.autoflush and not getattr(caller, "_flushing", False):
         caller.flush()
     connection = _connection(caller)
+    if statement.name in _AFTER_QUEUED and (write := sessions.queued_writes.get(connection)):
+        write()
     if connection.dialect.name in sqlalchemy_steps.DRIVERS:
         return sqlalchemy_steps.run(connection, statement)
     if len(statement.rows) == 1:

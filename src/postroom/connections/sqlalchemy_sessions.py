@@ -5,7 +5,7 @@ A session opens one connection for each engine that it uses, and commits them on
 
 import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import cache
 from typing import Any
@@ -51,6 +51,8 @@ class _Usage:
 
 
 _joined: WeakKeyDictionary[SessionTransaction, dict[Connection, _Usage]] = WeakKeyDictionary()
+queued_writes: WeakKeyDictionary[Connection, Callable[[], None]] = WeakKeyDictionary()
+"""By a session's connection: writes the messages that wait for the commit, ahead of a later put."""
 _guarded: WeakSet[Session] = WeakSet()
 
 

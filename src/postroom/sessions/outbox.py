@@ -1,6 +1,7 @@
 """An outbox for SQLAlchemy sessions that defers writing messages until the commit."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import groupby
 from typing import Any, TypeVar, Unpack, overload
 
 from sqlalchemy import Connection, event
@@ -27,6 +28,23 @@ from postroom.store import Writer, driver_of
 
 Bound = TypeVar("Bound", bound=Sessions)
 T = TypeVar("T")
+
+TRANSACTION_LISTENERS = {
+    "after_begin": "_connected",
+    "before_commit": "_committing",
+    "after_commit": "_committed",
+    "after_rollback": "_rolled_back",
+    "after_soft_rollback": "_restored",
+    "after_transaction_end": "_ended",
+}
+"""The methods that follow an open transaction, by SQLAlchemy's event."""
+LISTENERS = {
+    "after_transaction_create": "_created",
+    **TRANSACTION_LISTENERS,
+    "transient_to_pending": "_attached",
+    "detached_to_persistent": "_attached",
+    "loaded_as_persistent": "_attached",
+}
 
 
 class SessionOutbox:
@@ -57,6 +75,7 @@ class SessionOutbox:
         for `Session.connection`.
         """
         self._outbox = SyncOutbox(store, routes=routes, limits=limits)
+        self._store = store
         self._driver = driver_of(store)
         self._limits = limits or Limits()
         self._bind_arguments = dict(bind_arguments or {})
@@ -69,7 +88,8 @@ class SessionOutbox:
         session. Register any `before_commit` listener of your own that changes objects first.
         """
         target = target_of(sessions)
-        for name, listener in self._listeners():
+        for name, method in LISTENERS.items():
+            listener = getattr(self, method)
             if not event.contains(target, name, listener):
                 event.listen(target, name, listener)
         if isinstance(target, Session) and target.in_transaction():
@@ -146,17 +166,6 @@ class SessionOutbox:
 
     # Session events
 
-    def _listeners(self) -> Iterator[tuple[str, Callable[..., None]]]:
-        yield "after_transaction_create", self._created
-        yield "after_begin", self._connected
-        yield "before_commit", self._committing
-        yield "after_commit", self._committed
-        yield "after_rollback", self._rolled_back
-        yield "after_soft_rollback", self._restored
-        yield "after_transaction_end", self._ended
-        for name in ("transient_to_pending", "detached_to_persistent", "loaded_as_persistent"):
-            yield name, self._attached
-
     def _created(self, session: Session, transaction: SessionTransaction) -> None:
         if transaction.parent is None:
             self._begin(session)
@@ -192,7 +201,7 @@ class SessionOutbox:
 
     def _committed(self, session: Session) -> None:
         pending = self._pending(session)
-        pending.committing -= 1
+        pending.committing = max(pending.committing - 1, 0)
         savepoint = session.get_nested_transaction()
         if savepoint is not None:
             pending.promote(savepoint)
@@ -265,17 +274,25 @@ class SessionOutbox:
         if root is not None:
             self._pull(session, pending, root)
         pending.writing = True
-        unwritten = pending.unwritten()
-        if not unwritten:
+        self._insert(session, pending)
+
+    def _insert(self, session: Session, pending: PendingMessages) -> None:
+        if pending.inserting or not pending.unwritten():
             return
         connection = self._connection(session)
         if session.twophase and connection.dialect.name == "postgresql":
             # A transaction that sent NOTIFY cannot be prepared; the relay's next poll finds it.
             connection.exec_driver_sql("set local postroom.quiet = 'on'")
-        for part in _chunks(unwritten, self._limits):
-            self._outbox.put(connection, *(item.message for item in part))
-            for item in part:
-                item.written = True
+        pending.inserting = True
+        try:
+            while unwritten := pending.unwritten():
+                for outbox, items in groupby(unwritten, lambda item: item.outbox or self._outbox):
+                    for part in _chunks(list(items), self._limits):
+                        outbox.put(connection, *(item.message for item in part))
+                        for item in part:
+                            item.written_in = current(session)
+        finally:
+            pending.inserting = False
 
     def _connection(self, session: Session) -> Connection:
         try:

@@ -9,6 +9,7 @@ from sqlalchemy.orm import InstanceState, Session, SessionTransaction
 
 from postroom.errors import PutRefused
 from postroom.message import Message
+from postroom.outbox import SyncOutbox
 
 
 @dataclass(slots=True)
@@ -20,7 +21,10 @@ class PendingMessage:
     """The transaction or savepoint whose rollback drops the message."""
     source: object | None
     """The object that recorded the event; None if it was passed to `put`."""
-    written: bool = False
+    outbox: SyncOutbox | None = None
+    """The outbox with its routes, unless it is that of the session."""
+    written_in: SessionTransaction | None = None
+    """The transaction or savepoint that has its row."""
 
 
 class PendingMessages:
@@ -40,30 +44,43 @@ class PendingMessages:
         """Whether a rollback has happened and the objects are not yet restored."""
         self.writing = False
         """Whether writing has begun; messages put from now on are written immediately."""
+        self.inserting = False
+        """Whether a statement with its rows is running."""
 
     # Messages
 
     def add(
-        self, messages: Iterable[Message], owner: SessionTransaction, source: object | None = None
+        self,
+        messages: Iterable[Message],
+        owner: SessionTransaction,
+        source: object | None = None,
+        outbox: SyncOutbox | None = None,
     ) -> None:
         """Queue messages for the commit, after the earlier ones."""
-        self._items.extend(PendingMessage(message, owner, source) for message in messages)
+        self._items.extend(PendingMessage(message, owner, source, outbox) for message in messages)
 
     def unwritten(self) -> list[PendingMessage]:
         """Return the unwritten messages, in order."""
-        return [item for item in self._items if not item.written]
+        return [item for item in self._items if item.written_in is None]
 
     def promote(self, savepoint: SessionTransaction) -> None:
         """Move a released savepoint's messages to the enclosing transaction."""
         outer = boundary(savepoint.parent)
         for item in self._of(savepoint):
             item.owner = outer
+        self._move_rows(savepoint, outer)
 
     def undo(self, transaction: SessionTransaction) -> None:
         """Withdraw the messages of a transaction or savepoint that is rolled back."""
         undone = self._of(transaction)
         self._undone += undone
         self._items = [item for item in self._items if item.owner is not transaction]
+        self._move_rows(transaction, None)
+
+    def _move_rows(self, source: SessionTransaction, target: SessionTransaction | None) -> None:
+        for item in self._items:
+            if item.written_in is source:
+                item.written_in = target
 
     def resolve(self) -> None:
         """Drop the withdrawn messages, once the session's objects are restored.

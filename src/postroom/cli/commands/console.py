@@ -16,9 +16,10 @@ import typer
 from postroom.app import Postroom
 from postroom.cli.confirmation import user_name
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.cli.loader import Consumers, load_consumers, load_function
+from postroom.cli.loader import Consumers, load_function
 from postroom.cli.output import eprint
 from postroom.cli.runtime import (
+    chosen_consumers,
     covers_all,
     examples,
     global_options,
@@ -87,7 +88,7 @@ def console(
     options = global_options(context)
     if demo and (paths or options.config or options.outbox):
         raise CommandFailed(Exit.USAGE, "--demo goes with no consumers, --config or --outbox")
-    consumers = load_consumers(paths)
+    consumers = () if demo else chosen_consumers(context, paths)
     hook = None if redact is None else load_function(redact)
     login = TokenLogin(User(user_name() or "operator", role="viewer" if read_only else "operator"))
     if token_file is not None:

@@ -8,11 +8,12 @@ import typer
 from postroom._internal.redact import redacted
 from postroom.app import Postroom
 from postroom.checks.finding import Finding
-from postroom.cli.loader import Consumers, load_consumers
+from postroom.cli.loader import Consumers
 from postroom.cli.outboxes import about, on_each, outboxes_by_item
 from postroom.cli.output import echo, print_json, reworded
 from postroom.cli.runtime import (
     Json,
+    chosen_consumers,
     chosen_settings,
     covers_all,
     examples,
@@ -57,7 +58,7 @@ def doctor(
     consumer begins one transaction, to verify its database.
     """
     many, chosen = covers_all(context), global_options(context).outbox
-    reports = run((_check_all if many else _check_one)(context, load_consumers(paths)))
+    reports = run((_check_all if many else _check_one)(context, chosen_consumers(context, paths)))
     outboxes = sorted(filter(None, reports))
     checked = list(dict.fromkeys(name for report in reports.values() for name in report.checked))
     document: dict[str, object] = {**({"outboxes": outboxes} if many else {}), "asked": checked}

@@ -10,7 +10,7 @@ from postroom._internal.external import error_of
 from postroom.app import Postroom
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.filters import Key, Limit, Type, parse_selection
-from postroom.cli.loader import Consumers, load_consumers
+from postroom.cli.loader import Consumers
 from postroom.cli.outboxes import about, on_each, outboxes_by_item
 from postroom.cli.output import (
     echo,
@@ -22,7 +22,15 @@ from postroom.cli.output import (
     print_notices,
     print_table,
 )
-from postroom.cli.runtime import Json, covers_all, examples, opened, opened_all, run
+from postroom.cli.runtime import (
+    Json,
+    chosen_consumers,
+    covers_all,
+    examples,
+    opened,
+    opened_all,
+    run,
+)
 from postroom.cli.suggestions import command_line
 from postroom.message import Entry, State
 from postroom.operations import Operations, Search, SearchResult
@@ -98,7 +106,7 @@ def find(  # noqa: PLR0913 - its parameters are its options
     if (word := next((one for one in paths or () if ":" not in one), None)) is not None:
         fix = f"to search for a key: {command_line(context, ['find'], (), [('--key', word)])}"
         raise CommandFailed(Exit.USAGE, f"{word!r} is not MODULE:CONSUMER", fix=fix)
-    consumers = load_consumers(paths)
+    consumers = chosen_consumers(context, paths)
     if cursor is None and covers_all(context):
         run(_find_in_all(context, search, consumers, limit=limit, as_json=as_json))
         return

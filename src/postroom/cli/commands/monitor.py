@@ -9,8 +9,9 @@ from typing import Annotated
 import typer
 
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.cli.loader import Consumers, load_consumers
+from postroom.cli.loader import Consumers
 from postroom.cli.runtime import (
+    chosen_consumers,
     covers_all,
     examples,
     global_options,
@@ -70,7 +71,7 @@ def monitor(
         typer.echo(files("postroom.observe").joinpath(_FILES[file]).read_text("utf-8"), nl=False)
         return
     settings = global_options(context).settings()
-    consumers = load_consumers(paths)
+    consumers = chosen_consumers(context, paths)
     address = _DEFAULT_ADDRESS if health is None else health
 
     async def work() -> None:

@@ -37,7 +37,8 @@ app = typer.Typer()
 _OUTBOX_VARIABLES = (f"{PREFIX}OUTBOXES__", f"{PREFIX}DISCOVERY__CALLBACK")
 _STORE_NOT_NAMED = (
     "The store has to be the database of your application, and none was named: if that is not "
-    "{store}, set its URL as `store` in {config}, and run this again."
+    "{store}, set its URL as `store` in {config}, and run this again. If your code creates the "
+    "Postroom, delete both files and pass --app MODULE:NAME."
 )
 
 
@@ -60,7 +61,7 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
         return
     config = global_options(context).config or Path(os.environ.get(f"{PREFIX}CONFIG") or FILE)
     chosen = global_options(context)
-    has_file = chosen.given is None or chosen.config is not None
+    has_file = (chosen.given is None and chosen.app is None) or chosen.config is not None
     written = has_file and _write_config(config)
 
     # Report each step as it finishes, so that a broker failure still shows that the store is ready.
@@ -93,7 +94,9 @@ def init(context: typer.Context, *, as_json: Json = False) -> None:
 @app.command(epilog=examples("postroom schema > schema.sql", "postroom schema --json"))
 def schema(context: typer.Context, *, as_json: Json = False) -> None:
     """Print the SQL that `init` would run on an empty database; changes nothing."""
-    store = store_of(run(chosen_settings(context)))
+    settings, application = run(chosen_settings(context)), global_options(context).app
+    is_own = application is not None and not application.settings.has_many_outboxes
+    store = application.store if application and is_own else store_of(settings)
     if as_json:
         print_json({"store": store.name, "sql": store.schema()})
     else:
@@ -107,7 +110,9 @@ def _has_many_outboxes(context: typer.Context) -> bool:
     in_environment = any(name.startswith(_OUTBOX_VARIABLES) for name in os.environ)
     if chosen.outbox is not None:
         return True
-    return bool(chosen.given or file.exists() or in_environment) and covers_all(context)
+    return bool(chosen.given or chosen.app or file.exists() or in_environment) and covers_all(
+        context
+    )
 
 
 async def _init_many(context: typer.Context, *, as_json: bool) -> None:

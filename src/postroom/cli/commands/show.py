@@ -10,7 +10,7 @@ import typer
 from postroom.app import Postroom
 from postroom.cli.commands.find import Complete, print_search_notices
 from postroom.cli.exit_codes import CommandFailed, Exit, suggesting
-from postroom.cli.loader import Consumers, load_consumer
+from postroom.cli.loader import Consumers
 from postroom.cli.outboxes import on_each
 from postroom.cli.output import (
     echo,
@@ -24,7 +24,17 @@ from postroom.cli.output import (
     print_table,
     suggesting_outbox,
 )
-from postroom.cli.runtime import Json, covers_all, examples, global_options, opened, opened_all, run
+from postroom.cli.runtime import (
+    Json,
+    chosen_consumers,
+    covers_all,
+    examples,
+    global_options,
+    import_paths,
+    opened,
+    opened_all,
+    run,
+)
 from postroom.cli.suggestions import repair_line
 from postroom.errors import MessageNotFound
 from postroom.message import Entry, Message, State
@@ -67,7 +77,7 @@ def show(
     as_json: Json = False,
 ) -> None:
     """Show one message, its timeline and, if it waits, why and the command that frees it."""
-    consumers = {path: load_consumer(path) for path in paths or ()}
+    consumers = chosen_consumers(context, paths)
 
     async def work() -> Timeline:
         # On one event loop, because an async discovery callback may keep connections.
@@ -77,7 +87,7 @@ def show(
         async with opened(context) as postroom:
             return await Operations(postroom).timeline(
                 message_id,
-                *for_outbox(postroom, consumers.values()),
+                *for_outbox(postroom, consumers),
                 quick=not (complete or as_json),
             )
 
@@ -93,7 +103,7 @@ def show(
     fields = entry_document(rows[0]) if rows else _without_row(timeline)
     if (name := global_options(context).outbox) is not None:
         fields = {"outbox": name} | fields
-    named = {consumer.name: path for path, consumer in consumers.items()}
+    named = import_paths(context)
     if as_json:
         print_json(fields | _document(context, timeline, named))
     else:

@@ -10,10 +10,11 @@ from rich.console import RenderableType
 from postroom.cli.commands.status_watch import WatchCommand, watch_status
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.filters import parse_duration
-from postroom.cli.loader import Consumers, load_consumers
+from postroom.cli.loader import Consumers
 from postroom.cli.output import out, print_json
 from postroom.cli.runtime import (
     Json,
+    chosen_consumers,
     covers_all,
     examples,
     fail_if,
@@ -71,7 +72,7 @@ def status(
     if watch and (as_json or check):
         raise CommandFailed(Exit.USAGE, "--watch goes with neither --json nor --check")
     limit = None if max_age is None else parse_duration(max_age, "--max-age")
-    consumers = load_consumers(paths)
+    consumers = chosen_consumers(context, paths)
 
     many, outbox = covers_all(context), global_options(context).outbox
 

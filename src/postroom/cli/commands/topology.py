@@ -7,14 +7,23 @@ from typing import Annotated
 import typer
 
 from postroom._internal.redact import redacted
+from postroom.app import Postroom
 from postroom.broker import Broker, Builder, TopologyPart
 from postroom.brokers.partitions import Move, Moving
 from postroom.cli.exit_codes import CommandFailed, Exit
-from postroom.cli.loader import add_working_directory, load_consumer
+from postroom.cli.loader import add_working_directory
 from postroom.cli.moves import require_stopped
 from postroom.cli.outboxes import Results, discovery_failures
 from postroom.cli.output import echo, eprint, print_json, print_table
-from postroom.cli.runtime import Json, chosen_settings, covers_all, examples, global_options, run
+from postroom.cli.runtime import (
+    Json,
+    chosen_settings,
+    consumers_by_argument,
+    covers_all,
+    examples,
+    global_options,
+    run,
+)
 from postroom.consumer import Consumer
 from postroom.drivers import broker_of
 from postroom.errors import SettingsError
@@ -54,7 +63,7 @@ class _BrokerTopology:
 def topology(
     context: typer.Context,
     *,
-    consumers: Annotated[
+    paths: Annotated[
         list[str] | None,
         typer.Argument(metavar="MODULE:CONSUMER", help="The consumers that need queues."),
     ] = None,
@@ -87,14 +96,18 @@ def topology(
     """
     settings = global_options(context).settings()
     require_broker(broker, settings.by_broker, "--broker names")
-    named = {path: load_consumer(path) for path in consumers or ()}
-    per_tenant = any(isinstance(one, TenantConsumer) for one in named.values())
+    named = consumers_by_argument(context, paths)
+    per_tenant = any(isinstance(one, TenantConsumer) for _, one in named)
     chosen = global_options(context).outbox is not None
     tenants = run(_tenants(context)) if per_tenant or chosen else Results[None]()
-    runs = [(path, one) for path, given in named.items() for one in _for_each(given, tenants.done)]
-    topologies = _topologies(settings, _groups(settings, runs, group or (), broker))
+    runs = [(path, one) for path, given in named for one in _for_each(given, tenants.done)]
+    topologies = _topologies(
+        settings, _groups(settings, runs, group or (), broker), global_options(context).app
+    )
     moves = run(_apply(settings, topologies, force=force)) if apply else []
     _print_topologies(topologies, applied=apply, as_json=as_json)
+    if settings.broker_is_implicit and not topologies:
+        eprint("note: no broker is configured; if your code names one, pass --app MODULE:NAME")
     for move in moves:
         eprint(f"moved {move}")
     tenants.exit_if_failed()
@@ -119,11 +132,13 @@ def _for_each(consumer: AnyConsumer, tenants: Iterable[str]) -> list[Consumer]:
     return [consumer.template(tenant) for tenant in tenants]
 
 
-def _topologies(settings: Settings, wanted: Mapping[str, Groups]) -> Sequence[_BrokerTopology]:
+def _topologies(
+    settings: Settings, wanted: Mapping[str, Groups], application: Postroom | None
+) -> Sequence[_BrokerTopology]:
     """Return the brokers that need a topology, each with its parts."""
     topologies = []
     for name, url in settings.by_broker.items():
-        broker = broker_of(settings, name)
+        broker = broker_of(settings, name) if application is None else application.brokers[name]
         if isinstance(broker, Builder):
             groups = wanted.get(name, {})
             try:

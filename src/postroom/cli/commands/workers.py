@@ -14,12 +14,12 @@ from postroom.cli.counters import EventCounter
 from postroom.cli.event_loop import Loop, loop_factory
 from postroom.cli.exit_codes import CommandFailed, Exit
 from postroom.cli.gc_tuning import raised_gc_threshold
-from postroom.cli.loader import load_consumers
 from postroom.cli.outboxes import Results, on_each, on_member
 from postroom.cli.output import eprint, print_json
 from postroom.cli.run_until import Runner, RunUntil
 from postroom.cli.runtime import (
     Json,
+    chosen_consumers,
     covers_all,
     examples,
     global_options,
@@ -142,8 +142,11 @@ def relay(
 def consume(
     context: typer.Context,
     paths: Annotated[
-        list[str], typer.Argument(metavar="MODULE:CONSUMER", help="The consumers to run.")
-    ],
+        list[str] | None,
+        typer.Argument(
+            metavar="MODULE:CONSUMER", help="The consumers to run; default: all of --app."
+        ),
+    ] = None,
     *,
     until_empty: UntilEmpty = False,
     timeout: Timeout = None,
@@ -159,7 +162,10 @@ def consume(
     Running handlers finish first, and other messages return to the broker.
     """
     settings = global_options(context).settings()
-    consumers = load_consumers(paths)
+    consumers = chosen_consumers(context, paths)
+    if not consumers:
+        fix = "name MODULE:CONSUMER, or give --app a module that imports your consumers"
+        raise CommandFailed(Exit.USAGE, "there is no consumer to run", fix=fix)
     require_unique_names(map(sample_of, consumers))
     until, counter = RunUntil(timeout, until_empty=until_empty), EventCounter()
     _require_in_outbox(context, consumers)

@@ -1,0 +1,128 @@
+"""The session outbox of `Postroom.put`, which needs no `bind` and begins the transaction."""
+
+import logging
+import sys
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import Any, Self, Unpack
+from weakref import ref
+
+from sqlalchemy import Connection, event
+from sqlalchemy.orm import Session, SessionTransaction
+
+from postroom.codecs import PutOptions
+from postroom.connections.sqlalchemy_sessions import connections_of, queued_writes
+from postroom.message import Message
+from postroom.sessions.outbox import TRANSACTION_LISTENERS, SessionOutbox
+from postroom.sessions.pending import PendingMessages
+from postroom.sessions.targets import AnySession, sync_session
+
+_log = logging.getLogger("postroom.outbox")
+_USED = "postroom.put"
+"""The key in `Session.info` of the application outboxes that the transaction has used."""
+
+
+class AppSessionOutbox(SessionOutbox):
+    """Follows a session from its first put to the end of that transaction."""
+
+    def put(
+        self, session: AnySession, *events: object, **options: Unpack[PutOptions]
+    ) -> tuple[Message, ...]:
+        """Queue the events for the session's commit; see `SessionOutbox.put`."""
+        inner = sync_session(session)
+        messages = _Queued(self._outbox.prepare(*events, **options))
+        if not messages:
+            return messages
+        if inner.autobegin and not inner.in_transaction():
+            inner.begin()
+        if (root := inner.get_transaction()) is not None and self not in inner.info.get(_USED, ()):
+            self._follow(inner, root)
+        keeper = self._keeper(inner)
+        pending, owner = keeper._open(inner)
+        pending.add(messages, owner, outbox=self._outbox)
+        if pending.writing:
+            if not inner._flushing:
+                inner.flush()
+            keeper._write(inner, pending)
+        return messages
+
+    def _keeper(self, session: Session) -> SessionOutbox:
+        """Return the outbox with the session's queue: two queues would reorder a key."""
+        url = getattr(self._store, "url", None)
+        for key in session.info:
+            if isinstance(key, SessionOutbox) and getattr(key._store, "url", None) == url:
+                return key
+        return self
+
+    def _follow(self, session: Session, root: SessionTransaction) -> None:
+        session.info.setdefault(_USED, []).append(self)
+        if self._keeper(session) is self:
+            pending = session.info[self] = _ExpectingCommit(self)
+            # In a commit's own listeners and flush, it is too late to wait for the commit.
+            running = getattr(getattr(root, "_current_fn", None), "__name__", "")
+            pending.writing = running in {"commit", "prepare", "_prepare_impl"}
+        for connection in connections_of(session):
+            _on_begin(session, root, connection)
+
+    def _ended(self, session: Session, transaction: SessionTransaction) -> None:
+        if transaction.parent is None and sys.exception() is None:
+            _warn_if_unwritten(self._pending(session))
+        super()._ended(session, transaction)
+
+
+class _Queued(tuple[Message, ...]):
+    """Tolerates an `await`, whose TypeError would come after the messages were queued."""
+
+    __slots__ = ()
+
+    def __await__(self) -> Generator[None, None, Self]:
+        yield from ()
+        return self
+
+
+class _ExpectingCommit(PendingMessages):
+    def __del__(self) -> None:
+        _warn_if_unwritten(self)  # a put after the session's `with` block
+
+
+def _warn_if_unwritten(pending: PendingMessages) -> None:
+    if unwritten := pending.unwritten():
+        _log.warning(
+            "a session ended without a commit, so what was put into it is not sent (%s); unless "
+            "the work failed, call put() before session.commit()",
+            ", ".join(sorted({item.message.type for item in unwritten})),
+        )
+
+
+def _write_queued(reference: ref[Session]) -> None:
+    if (session := reference()) is not None:
+        for outbox in session.info.get(_USED, ()):
+            keeper = outbox._keeper(session)
+            keeper._insert(session, keeper._pending(session))
+
+
+def _on_begin(session: Session, _transaction: object, connection: Connection) -> None:
+    if _USED in session.info:
+        queued_writes[connection] = partial(_write_queued, ref(session))
+
+
+def _on_end(session: Session, transaction: SessionTransaction) -> None:
+    if transaction.parent is None:
+        for outbox in session.info.pop(_USED, ()):
+            session.info.pop(outbox, None)
+
+
+def _forwarding(method: str) -> Callable[..., None]:
+    def listener(session: Session, *arguments: Any) -> None:
+        for outbox in session.info.get(_USED, ()):
+            if outbox in session.info:
+                getattr(outbox, method)(session, *arguments)
+
+    return listener
+
+
+# On the class, because SQLAlchemy cannot add a listener during an event, where a put may happen.
+for _event, _method in TRANSACTION_LISTENERS.items():
+    event.listen(Session, _event, _forwarding(_method))
+event.listen(Session, "after_begin", _on_begin)
+event.listen(Session, "after_transaction_end", _on_end)

@@ -1,0 +1,158 @@
+"""The application's database: its SQLAlchemy engine, and transactions on it."""
+
+import os
+import sys
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from functools import cached_property
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Any
+from weakref import WeakSet
+
+from sqlalchemy import Engine, NullPool, create_engine, make_url
+from sqlalchemy.exc import ArgumentError
+from sqlalchemy.ext.asyncio import (
+    AsyncEngine,
+    AsyncSession,
+    async_scoped_session,
+    async_sessionmaker,
+    create_async_engine,
+)
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+from postroom.connections.sqlalchemy import begin_immediately
+from postroom.errors import SettingsError
+
+_STORE_OPTIONS = ("schema", "prefix", "connections", "poll_interval", "busy_timeout")
+_BACKENDS = {"postgres": "postgresql", "sqlserver": "mssql"}
+_CLIENTS = {
+    "postgresql": ("psycopg", "psycopg2"),
+    "mysql": ("pymysql", "MySQLdb"),
+    "mariadb": ("pymysql", "MySQLdb"),
+    "mssql": ("pymssql",),
+}
+"""For a URL that names no client: the first of these that is installed."""
+_created: WeakSet[Engine] = WeakSet()
+
+
+class Database:
+    """An engine or a session factory, sync or async."""
+
+    def __init__(self, source: Any) -> None:
+        """Find the engine, without connecting."""
+        self._source = source
+        factory = getattr(source, "session_factory", source)
+        is_factory = isinstance(factory, sessionmaker | async_sessionmaker)
+        engine = factory.kw.get("bind") if is_factory else source
+        if not isinstance(engine, Engine | AsyncEngine):
+            given = "a factory without an engine" if is_factory else f"a {type(source).__name__}"
+            raise SettingsError(
+                f"from_engine() takes a SQLAlchemy engine or sessionmaker(engine), not {given}; "
+                "for a URL use Postroom.from_url, and for Flask-SQLAlchemy use FlaskPostroom"
+            )
+        self._async_engine = engine if isinstance(engine, AsyncEngine) else None
+        self.engine: Engine = engine.sync_engine if isinstance(engine, AsyncEngine) else engine
+
+    def begin(self) -> Any:
+        """Return a context manager that yields a session in a transaction."""
+        if isinstance(self._source, scoped_session):
+            return scoped_transaction(self._source)
+        if isinstance(self._source, async_scoped_session):
+            return _async_scoped_transaction(self._source)
+        return self._sessions.begin()
+
+    async def release(self) -> None:
+        """Close the idle connections of our own engine, and async ones, whose loop may end now."""
+        if self._async_engine is not None:
+            await self._async_engine.dispose()
+        elif self.engine in _created:
+            self.engine.dispose()
+
+    @contextmanager
+    def on_any_loop(self) -> Iterator[None]:
+        """Pool no async connections during the block, because each works on one event loop."""
+        pool: Any = self.engine.pool
+        if self._async_engine is not None:
+            connect = pool._creator  # noqa: SLF001
+            self.engine.pool = NullPool(
+                connect, dialect=self.engine.dialect, _dispatch=pool.dispatch
+            )
+        try:
+            yield
+        finally:
+            if self._async_engine is not None:
+                self.engine.pool = pool
+
+    @cached_property
+    def _sessions(self) -> Any:
+        # On first use, when the models are imported: SQLModel's sessions add `exec`.
+        source, sqlmodel = self._source, sys.modules.get("sqlmodel")
+        if isinstance(source, Engine):
+            return sessionmaker(source, class_=sqlmodel.Session if sqlmodel else Session)
+        if isinstance(source, AsyncEngine):
+            module = sqlmodel and import_module("sqlmodel.ext.asyncio.session")
+            cls = module.AsyncSession if module else AsyncSession
+            return async_sessionmaker(source, class_=cls, expire_on_commit=False)
+        return source
+
+
+@contextmanager
+def scoped_transaction(sessions: scoped_session[Any]) -> Iterator[Session]:
+    """Begin on the scope's own session, so that code which uses the registry joins in."""
+    session = sessions()
+    transaction = session.begin()
+    try:
+        with transaction:
+            yield session
+    finally:
+        sessions.remove()
+
+
+@asynccontextmanager
+async def _async_scoped_transaction(sessions: async_scoped_session[Any]) -> AsyncIterator[Any]:
+    session = sessions()
+    transaction = await session.begin()
+    try:
+        yield session
+        await transaction.commit()
+    finally:
+        await sessions.remove()
+
+
+def engine_for(text: str) -> tuple[Engine | AsyncEngine, dict[str, object]]:
+    """Return an engine for a URL, async if its client is, and the options meant for the store."""
+    try:
+        url = make_url(text.strip())
+        backend, _, client = url.drivername.lower().partition("+")
+        backend = _BACKENDS.get(backend, backend)
+        if clients := _CLIENTS.get(backend):
+            client = client or next(filter(find_spec, clients), clients[0]).lower()
+        options: dict[str, object] = {
+            key: url.query[key] for key in _STORE_OPTIONS if key in url.query
+        }
+        url = url.set(drivername=f"{backend}+{client}".rstrip("+")).difference_update_query(options)
+        create = create_async_engine if url.get_dialect().is_async else create_engine
+        if backend == "sqlite":  # an open SQLite connection does not survive a fork
+            return begin_immediately(create(url, poolclass=NullPool)), options
+        engine = create(url)
+    except (ArgumentError, ValueError):  # their text may have the password
+        raise SettingsError(
+            "from_url() takes a SQLAlchemy URL, such as sqlite:///shop.db or "
+            "postgresql://user:password@host/shop"
+        ) from None
+    except ModuleNotFoundError as error:
+        raise SettingsError(
+            f"from_url() needs the client library {error.name}: install it"
+        ) from error
+    _created.add(engine.sync_engine if isinstance(engine, AsyncEngine) else engine)
+    return engine, options
+
+
+def _drop_inherited_connections() -> None:
+    for engine in _created:
+        engine.dispose(close=False)
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_drop_inherited_connections)
