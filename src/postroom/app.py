@@ -182,6 +182,7 @@ class Postroom:
         self._middleware: list[Middleware] = []
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop on which it is open."""
+        self._under_test = False
         applications.add(self)
 
     @classmethod
@@ -362,6 +363,7 @@ class Postroom:
         copy = Postroom(
             self._command_settings(),
             store=self.store,
+            broker=self.brokers[DEFAULT_BROKER],
             brokers=self.brokers,
             observers=(*observers, *own, self._subscribers),
             patient=patient,
@@ -453,6 +455,9 @@ class Postroom:
         If this process has put messages, the relay first sends those that are ready, for at most
         five seconds or `grace`. With `retention.automatic`, it also prunes every hour.
         """
+        if self._under_test:  # it would send a development database's messages into memory
+            await (stop or asyncio.Event()).wait()
+            return
         relay, stopping = relay or self.relay(), asyncio.Event()
 
         async def drain_at_stop() -> None:
@@ -681,7 +686,8 @@ def _sessions(name: str) -> Any:
 
 def _url_of(driver: Store | Broker) -> str:
     """Return a URL that names a driver in messages; it may lack the password."""
-    return str(getattr(driver, "url", None) or f"{driver.name}:")
+    path = f"///{file}" if (file := file_of(driver)) else ""
+    return str(getattr(driver, "url", None) or f"{driver.name}:{path}")
 
 
 def _require_one_store(settings: Settings) -> None:

@@ -41,6 +41,22 @@ _ELSEWHERE = (
 )
 
 
+class Capture(Protocol):
+    """Takes a store's puts during a test; see `postroom.testing.harness`."""
+
+    def encoded(self, events: tuple[object, ...], messages: tuple[Message, ...]) -> None:
+        """Record the event of each message."""
+        ...
+
+    def redirect(self, rows: list[Addressed]) -> list[Addressed]:
+        """Return the rows to write in place of these."""
+        ...
+
+
+captures: dict[int, Capture] = {}
+"""By the `id` of the store."""
+
+
 def put_count(outbox: str | None) -> int:
     """Return a number that changes whenever this process may have written to this outbox."""
     # An outbox without a name may reach any tables through the search path.
@@ -379,6 +395,8 @@ class _Encoder:
             for each in messages
             for place in destination_of(each.type).places
         ]
+        if captures and (capture := captures.get(id(self.store))):
+            rows = capture.redirect(rows)
         if self._replicating is not None and any(row.route in self._external for row in rows):
             return self._replicating.insert_external(rows, self._external)
         return self.store.insert(rows)
@@ -397,6 +415,8 @@ class _Encoder:
             self._check_external(messages)
         if len(messages) > 1 and len({each.id for each in messages}) < len(messages):
             raise InvalidMessage("two messages of one call have the same id; put each once")
+        if captures and (capture := captures.get(id(self.store))):
+            capture.encoded(events, messages)
         return tracing.put(messages, self._limits.max_headers_bytes)
 
     def id_groups(self, message_ids: tuple[str, ...]) -> list[tuple[str, ...]]:

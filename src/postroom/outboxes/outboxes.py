@@ -85,6 +85,8 @@ class Outboxes:
                 "discovery.callback"
             )
         self.settings = settings
+        self.consumers: tuple[Consumer, ...] = ()
+        """Always empty: unlike a `Postroom`, it is given its consumers with each call."""
         self.routes = Routes(settings.routes)
         given = {**({DEFAULT_BROKER: broker} if broker else {}), **(brokers or {})}
         self.brokers: Mapping[str, Broker] = {

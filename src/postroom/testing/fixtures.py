@@ -1,8 +1,35 @@
-"""Opt-in pytest fixtures: put `pytest_plugins = ["postroom.testing.fixtures"]` in conftest.py."""
+"""Opt-in pytest fixtures.
+
+Call `app_fixture` in conftest.py. For the others, write there
+`pytest_plugins = ["postroom.testing.fixtures"]`.
+"""
+
+from collections.abc import Iterator
+from contextlib import ExitStack
+from typing import Any
 
 import pytest
 
+from postroom.app import Postroom
+from postroom.testing.harness import Harness
 from postroom.testing.recording import RecordingOutbox, SyncRecordingOutbox
+
+_isolated = ExitStack()
+
+
+def app_fixture(app: Postroom, *, engine: object = None, autouse: bool = False) -> Any:
+    """Return a fixture with a new `Harness` for each test; assign it to a name in conftest.py.
+
+    The application is isolated from now on, so that fixtures of a wider scope, and tests without
+    this one, do not reach its broker either.
+    """
+    Harness(app, engine=engine)._isolate(_isolated)
+
+    def harness() -> Iterator[Harness]:
+        with Harness(app) as entered:
+            yield entered
+
+    return pytest.fixture(harness, autouse=autouse)
 
 
 @pytest.fixture

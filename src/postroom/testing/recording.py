@@ -1,11 +1,10 @@
-"""Fake outboxes that record what a use case puts, and assertions about it."""
+"""Fake outboxes that record what a use case puts."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from copy import deepcopy
 from dataclasses import replace
 from datetime import datetime
-from typing import NamedTuple, TypeVar, Unpack
+from typing import Unpack
 
 from postroom._internal.clock import Clock
 from postroom.codecs import PutOptions
@@ -14,16 +13,10 @@ from postroom.message import Limits, Message
 from postroom.outbox import SyncOutbox
 from postroom.route import Routes
 from postroom.stores.memory import MemoryStore
-
-E = TypeVar("E")
-
-
-class _Record(NamedTuple):
-    event: object
-    message: Message
+from postroom.testing.assertions import PutAssertions, Record, snapshot
 
 
-class _Recorder:
+class _Recorder(PutAssertions):
     """Runs the real outbox on a memory store, so that it accepts and refuses the same calls."""
 
     def __init__(
@@ -37,57 +30,12 @@ class _Recorder:
         self._store = MemoryStore() if clock is None else MemoryStore(clock=clock)
         self._outbox = SyncOutbox(self._store, routes=routes, limits=limits)
         self._transaction = self._store.begin()
-        self._records: tuple[_Record, ...] = ()
-        self._committed: tuple[_Record, ...] = ()
+        self._records: tuple[Record, ...] = ()
+        self._committed: tuple[Record, ...] = ()
         self._depth = 0
 
-    @property
-    def events(self) -> list[object]:
-        """The events as they were when put, in order, except rolled back and cancelled ones."""
-        return [one.event for one in self._records]
-
-    @property
-    def messages(self) -> list[Message]:
-        """The encoded form of `events`, with ids, keys, topics, headers and times."""
-        return [one.message for one in self._records]
-
-    def of(self, kind: type[E]) -> list[E]:
-        """Return the events of this class, in order."""
-        return [one for one in self.events if isinstance(one, kind)]
-
-    def one(self, kind: type[E]) -> E:
-        """Return the only event of this class; raises AssertionError unless there is just one."""
-        __tracebackhide__ = True
-        found = self.of(kind)
-        if len(found) != 1:
-            raise AssertionError(
-                f"expected one {kind.__name__}, found {len(found)}\n{_listed('put', self.events)}"
-            )
-        return found[0]
-
-    def assert_put(self, first: object, /, *others: object) -> None:
-        """Assert that these events were put, in this order, and no others.
-
-        A class stands for any event of that class.
-        """
-        __tracebackhide__ = True
-        expected, events = (first, *others), self.events
-        pairs = enumerate(zip(expected, events, strict=False), 1)
-        if wrong := next((n for n, (wanted, event) in pairs if not _matches(wanted, event)), 0):
-            problem = f"event {wrong} differs"
-        elif len(expected) != len(events):
-            problem = f"the number of events is {len(events)}, not {len(expected)}"
-        else:
-            return
-        raise AssertionError(
-            f"{problem}\n{_listed('expected', expected)}\n{_listed('put', events)}"
-        )
-
-    def assert_nothing_put(self) -> None:
-        """Assert that no event was put, or that all were rolled back or cancelled."""
-        __tracebackhide__ = True
-        if self._records:
-            raise AssertionError(f"expected no events\n{_listed('put', self.events)}")
+    def _read(self) -> Sequence[Record]:
+        return self._records
 
     def commit(self) -> None:
         """Keep everything so far, whatever is rolled back later."""
@@ -123,7 +71,7 @@ class _Recorder:
 
     def _put(self, events: Sequence[object], options: PutOptions) -> tuple[Message, ...]:
         messages = self._outbox.put(self._transaction, *events, **options)
-        self._records += tuple(map(_Record, map(_snapshot, events), messages))
+        self._records += tuple(map(Record, map(snapshot, events), messages))
         return messages
 
     def _cancel(self, message_ids: Sequence[str]) -> int:
@@ -135,7 +83,7 @@ class _Recorder:
         move, transaction = self._outbox.move, self._transaction
         moved = {one for one in message_ids if move(transaction, one, deliver_at=deliver_at)}
         self._records = tuple(
-            _Record(event, replace(one, deliver_at=deliver_at) if one.id in moved else one)
+            Record(event, replace(one, deliver_at=deliver_at) if one.id in moved else one)
             for event, one in self._records
         )
         return len(moved)
@@ -181,23 +129,3 @@ class RecordingOutbox(_Recorder):
     async def move(self, *message_ids: str, deliver_at: datetime) -> int:
         """Reschedule recorded messages; see `SyncOutbox.move`."""
         return self._move(message_ids, deliver_at)
-
-
-def _snapshot(event: object) -> object:
-    """Copy the event, because a change after the put does not reach the real outbox either."""
-    try:
-        copied = deepcopy(event)
-    except TypeError:  # it can be encoded but not copied
-        return event
-    # Without value equality, a copy would not match the event that the test holds.
-    return copied if copied == event else event
-
-
-def _matches(expected: object, event: object) -> bool:
-    return isinstance(event, expected) if isinstance(expected, type) else expected == event
-
-
-def _listed(title: str, events: Sequence[object]) -> str:
-    shown = (f"any {one.__name__}" if isinstance(one, type) else repr(one) for one in events)
-    lines = "".join(f"\n  {number}. {one}" for number, one in enumerate(shown, 1))
-    return f"{title}:{lines or ' nothing'}"

@@ -17,7 +17,7 @@ from postroom.outboxes.outboxes import sample_of
 class Lifespan:
     """Runs a relay and consumers while the application serves requests.
 
-    lifespan = Lifespan(Postroom.from_settings(), billing)
+    lifespan = Lifespan(postroom)
     app = FastAPI(lifespan=lifespan)
     app.mount("/postroom", lifespan.routes)
     """
@@ -27,16 +27,18 @@ class Lifespan:
         postroom: Postroom | Outboxes,
         *consumers: Consumer | TenantConsumer,
         relay: bool = True,
+        consume: bool = True,
         monitor: Monitor | None = None,
     ) -> None:
         """Take a `postroom` and a `monitor` that are not entered yet; opens nothing.
 
-        With `relay=False`, another process publishes. The default monitor covers `consumers`.
+        `consumers` are by default those of `postroom`. With `relay=False` or `consume=False`,
+        another process does that work. The default monitor covers the consumers in any case.
         """
         self._monitor = monitor or Monitor(postroom, *consumers)
         require_unique_names(map(sample_of, consumers))
         self._postroom = postroom
-        self._consumers = consumers
+        self._consumers = (consumers or postroom.consumers) if consume else ()
         self._relay = relay
         self._service: Service | None = None
 
@@ -50,7 +52,9 @@ class Lifespan:
         if self._service is not None:  # a second test client, inside the first one's block
             yield
             return
-        service = Service(self._postroom, self._consumers, self._monitor, relay=self._relay)
+        works = not getattr(self._postroom, "_under_test", False)  # a test calls `drain` instead
+        consumers = self._consumers if works else ()
+        service = Service(self._postroom, consumers, self._monitor, relay=self._relay and works)
         self._service = service
         try:
             async with service.running():

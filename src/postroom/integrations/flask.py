@@ -1,0 +1,131 @@
+"""A Flask extension, for the database of Flask-SQLAlchemy."""
+
+import shlex
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from typing import Any, Unpack
+
+import click
+from flask import Flask, current_app
+from flask.cli import ScriptInfo
+from flask_sqlalchemy import SQLAlchemy
+
+from postroom.app import Postroom, applications
+from postroom.codecs import PutOptions
+from postroom.connections import SqlalchemySession, SyncConnection
+from postroom.consumer import Consumer
+from postroom.consumer.options import ConsumerArguments, M
+from postroom.errors import SettingsError
+from postroom.message import Message
+from postroom.sessions.database import scoped_transaction
+from postroom.settings import Settings, SettingsArguments, suggestion
+
+_OPTIONS = {*SettingsArguments.__annotations__, "store", "store_options", "settings", "observers"}
+
+
+class FlaskPostroom:
+    """Gives each Flask application a `Postroom`, and the command `flask postroom`.
+
+        postroom = FlaskPostroom(db, app)  # or postroom.init_app(app), in a factory
+        billing = postroom.consumer("billing")
+        postroom.put(db.session, OrderPlaced("42", 990))
+
+    Keys such as `POSTROOM_BROKER` in `app.config` are the arguments of `Postroom.from_engine`.
+    """
+
+    def __init__(self, db: SQLAlchemy, app: Flask | None = None) -> None:
+        """Use the default engine and the session of `db`."""
+        if not isinstance(db, SQLAlchemy):
+            raise SettingsError(
+                "FlaskPostroom takes the SQLAlchemy object first: FlaskPostroom(db, app)"
+            )
+        self._db = db
+        self._declared = Postroom(Settings(store="memory:", broker="memory:"))
+        """Holds the consumers and middleware, which may precede any Flask application."""
+        applications.discard(self._declared)
+        self._lock = threading.Lock()
+        if app is not None:
+            self.init_app(app)
+
+    def init_app(self, app: Flask) -> None:
+        """Set up the application, after `db.init_app(app)`; it does not connect."""
+        if "sqlalchemy" not in app.extensions:
+            raise SettingsError("call db.init_app(app) before Postroom's init_app(app)")
+        options = app.config.get_namespace("POSTROOM_")
+        for name in options.keys() - _OPTIONS:
+            hint = suggestion(
+                f"POSTROOM_{name}".upper(), [f"POSTROOM_{key}".upper() for key in sorted(_OPTIONS)]
+            )
+            raise SettingsError(f"app.config: POSTROOM_{name.upper()} is unknown; {hint}")
+        with app.app_context():
+            postroom = app.extensions["postroom"] = Postroom.from_engine(self._db.engine, **options)
+        postroom._middleware = self._declared._middleware  # noqa: SLF001
+
+        @click.command(
+            add_help_option=False,
+            context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False},
+        )
+        @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+        def command(arguments: tuple[str, ...]) -> None:
+            """Run the relay and consumers, and inspect and repair messages."""
+            _run_command(self.for_app(app), arguments)
+
+        app.cli.add_command(command, "postroom")
+
+    def for_app(self, app: Flask | None = None) -> Postroom:
+        """Return the `Postroom` of this application, by default of the current one."""
+        current: Any = current_app
+        flask: Flask = app or current._get_current_object()  # noqa: SLF001 - public in Werkzeug
+        postroom: Postroom | None = flask.extensions.get("postroom")
+        if postroom is None:
+            raise SettingsError("this Flask application has no Postroom: call init_app(app)")
+        with self._lock:
+            added = {consumer.handlers for consumer in postroom.consumers}
+            for consumer in self._declared.consumers:
+                if consumer.handlers not in added:
+                    begin = partial(self._begin, flask)
+                    bound = replace(consumer, begin=begin, store=postroom.store)
+                    postroom.add_consumer(bound.within(postroom.routes))
+        return postroom
+
+    def consumer(self, name: str, **options: Unpack[ConsumerArguments]) -> Consumer:
+        """Add a consumer whose handlers run in an application context, and use `db.session`."""
+        if options.keys() & {"begin", "store"}:
+            raise SettingsError(f"consumer {name!r} uses `db`: leave out `begin` and `store`")
+        defaults: ConsumerArguments = {"begin": _needs_flask, "routes": None}
+        return self._declared.consumer(name, **(defaults | options))
+
+    def middleware(self, function: M) -> M:
+        """Add a middleware to all consumers; see `Consumer.middleware`."""
+        return self._declared.middleware(function)
+
+    def put(
+        self,
+        session: SqlalchemySession | SyncConnection,
+        *events: object,
+        **options: Unpack[PutOptions],
+    ) -> tuple[Message, ...]:
+        """Put the events into the transaction of `db.session`; see `Postroom.put`."""
+        return self.for_app().put(session, *events, **options)
+
+    @contextmanager
+    def _begin(self, app: Flask) -> Iterator[object]:
+        with app.app_context(), scoped_transaction(self._db.session) as session:
+            yield session
+
+
+def _needs_flask() -> Any:
+    raise SettingsError("this consumer needs its Flask application: use `flask postroom run`")
+
+
+def _run_command(postroom: Postroom, arguments: tuple[str, ...]) -> None:
+    from postroom.cli.main import app  # noqa: PLC0415 - slow to import in a web process
+    from postroom.cli.runtime import GlobalOptions  # noqa: PLC0415
+
+    info = click.get_current_context().find_object(ScriptInfo)
+    path = None if info is None else info.app_import_path
+    program = shlex.join(["flask", *(["--app", path] if path else []), "postroom"])
+    app(list(arguments), prog_name=program, obj=GlobalOptions(app=postroom, program=program))

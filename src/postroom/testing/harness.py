@@ -1,0 +1,277 @@
+"""Test an application on its real database, without its broker and without background work.
+
+Puts are written to an inbox that no consumer has. So they commit and roll back as usual, no relay
+sends them, and the other messages of a development database stay as they are.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from dataclasses import fields, replace
+from datetime import UTC, datetime, timedelta
+from typing import Any, Self, TypeVar
+from unittest.mock import patch
+
+from postroom.app import Postroom
+from postroom.brokers.memory import MemoryBroker
+from postroom.consumer import Consumer, ParkGaps, Result
+from postroom.consumer.options import ConsumerOptions
+from postroom.drivers import store_of
+from postroom.errors import SettingsError, StoreError
+from postroom.events import ConsumerPaused, DeadLettered, Event, HandlerFailed
+from postroom.message import Entry, Message, State
+from postroom.outbox import captures
+from postroom.route import DEFAULT_BROKER
+from postroom.store import Addressed, Query, Store, inbox_route
+from postroom.testing.assertions import PutAssertions, Record, snapshot
+from postroom.testing.delivering import deliver
+
+T = TypeVar("T")
+
+_ROUTE = inbox_route("postroom-test")
+_PAGE = 500
+_MAX_ROUNDS = 100
+_FROM_ENGINE = (
+    "settings",
+    "store",
+    "outbox",
+    "sync_outbox",
+    "desk",
+    "_session_outbox",
+    "_database",
+    "_given_store",
+)
+
+
+class _Puts:
+    """The `Capture` of a harness; its keys are message ids."""
+
+    def __init__(self) -> None:
+        self.events: dict[str, object] = {}
+        self.routes: dict[str, set[str]] = {}
+
+    def encoded(self, events: tuple[object, ...], messages: tuple[Message, ...]) -> None:
+        for event, message in zip(events, messages, strict=True):
+            if message.id not in self.events:  # a session passes the message again at its commit
+                self.events[message.id] = snapshot(event)
+
+    def redirect(self, rows: list[Addressed]) -> list[Addressed]:
+        for row in rows:
+            self.routes.setdefault(row.message.id, set()).add(row.route)
+        return list({row.message.id: Addressed(_ROUTE, row.message) for row in rows}.values())
+
+    def queries(self) -> Iterator[Query]:
+        ids = list(self.routes)
+        for start in range(0, len(ids), _PAGE):
+            page = ids[start : start + _PAGE]
+            yield Query(route=_ROUTE, ids=page, states=(State.READY, State.SCHEDULED))
+
+
+class Harness(PutAssertions):
+    """Lists the events that an application has committed, and hands them to its handlers.
+
+    with Harness(app) as outbox:
+        place_order("42")
+        outbox.assert_put(OrderPlaced("42", 990))
+        outbox.drain()
+    """
+
+    def __init__(self, app: Postroom, *, engine: object = None) -> None:
+        """Change nothing yet. `engine` replaces the application's engine or session factory."""
+        if not isinstance(app, Postroom):
+            raise SettingsError(
+                f"Harness takes your Postroom object, not a {type(app).__name__}; with Flask, that "
+                "is postroom.for_app(app)"
+            )
+        self.broker = MemoryBroker()
+        """Replaces the application's brokers; `drain` adds to its list `published`."""
+        self._app = app
+        self._engine = engine
+        self._puts = _Puts()
+        self._done: set[tuple[str, str | None]] = set()
+        """Message ids, each with a consumer that has handled it, or None once it is published."""
+        self._undo = ExitStack()
+
+    def __enter__(self) -> Self:
+        """Isolate the application, and create Postroom's tables if they are missing."""
+        with ExitStack() as undo:
+            self._isolate(undo)
+            self._blocking(self._with_store(lambda store: store.migrate()))
+            self._undo = undo.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        """Delete the block's messages, and restore the application."""
+        with self._undo, suppress(StoreError):  # the test may have dropped its database
+            self.clear()
+
+    def _isolate(self, undo: ExitStack) -> None:
+        """Replace the brokers and capture the puts until `undo` closes; it does not connect."""
+        app, original = self._app, self._app.store
+        values: dict[str, object] = {
+            "broker": self.broker,
+            "brokers": dict.fromkeys(app.brokers, self.broker),
+            "_under_test": True,
+        }
+        if self._engine is not None:
+            other = Postroom.from_engine(self._engine, settings=app.settings, broker="memory:")
+            values |= {name: getattr(other, name) for name in _FROM_ENGINE}
+            values["_consumers"] = [
+                replace(consumer, store=other.store) if consumer.store is original else consumer
+                for consumer in app.consumers
+            ]
+        for name, value in values.items():
+            undo.enter_context(patch.object(app, name, value))
+        # An outer harness may also capture the store that its `engine` replaced.
+        outer = [key for key, puts in captures.items() if puts is captures.get(id(original))]
+        stores = (id(original), id(app.store), *outer)
+        undo.enter_context(patch.dict(captures, dict.fromkeys(stores, self._puts)))
+        if app._database is not None:
+            undo.enter_context(app._database.on_any_loop())
+
+    def clear(self) -> None:
+        """Delete the messages so far, such as those of a test's setup."""
+
+        async def discard(store: Store) -> None:
+            for query in self._puts.queries():
+                await store.discard(query, limit=_PAGE, actor="test", dry_run=False)
+
+        if self._puts.routes:
+            self._blocking(self._with_store(discard))
+        self._puts.routes.clear()
+        self._done.clear()
+        self.broker.published.clear()
+
+    def drain(self, *, scheduled: bool = False) -> int:
+        """Run the handlers of the committed events, and of those that they put; return the count.
+
+        A handler's exception is raised, and the next `drain` retries it. With `scheduled`, messages
+        are handled even if their `deliver_at` is in the future.
+        """
+        __tracebackhide__ = True
+        if self._is_on_app_loop():
+            raise SettingsError("drain() would block the application: await drain_async()")
+        return _run_in_thread(self.drain_async(scheduled=scheduled))
+
+    async def drain_async(self, *, scheduled: bool = False) -> int:
+        """Like `drain`; async handlers run on the lifespan's event loop, or else on this one."""
+        __tracebackhide__ = True
+        return await self._on_app_loop(self._drain(scheduled=scheduled))
+
+    async def _drain(self, *, scheduled: bool) -> int:
+        __tracebackhide__ = True
+        count = 0
+        for _ in range(_MAX_ROUNDS):
+            before, now = count, datetime.now(UTC)
+            entries = await self._with_store(self._entries)
+            for entry in sorted(entries, key=lambda entry: max(entry.due_at or now, now)):
+                # A handler of this round may cancel a scheduled message.
+                if (entry.due_at or now) <= now or (scheduled and count == before):
+                    count += await self._deliver(entry.message)
+            if count == before:
+                return count
+        raise AssertionError(f"handlers still put messages after {_MAX_ROUNDS} rounds")
+
+    async def _deliver(self, message: Message) -> int:
+        __tracebackhide__ = True
+        app, places, count = self._app, self._puts.routes[message.id], 0
+        brokers = {route.broker for route in app.routes if route.name in places}
+        if brokers and (message.id, None) not in self._done:
+            self._done.add((message.id, None))
+            await self.broker.open()  # the end of a lifespan closes it
+            await self.broker.publish([message], timeout=timedelta(seconds=1))
+        for declared in app.consumers:
+            consumer = declared.within(app.routes, limits=app.settings.limits)
+            subscribes = consumer.broker in brokers and message.topic in consumer.topics
+            receives = subscribes or inbox_route(consumer.name) in places
+            if receives and (message.id, consumer.name) not in self._done:
+                await _handle(consumer, message)
+                self._done.add((message.id, consumer.name))
+                count += 1
+        return count
+
+    def _read(self) -> Sequence[Record]:
+        entries = self._blocking(self._with_store(self._entries))
+        return [Record(self._puts.events[entry.message.id], entry.message) for entry in entries]
+
+    def _summary(self) -> str:
+        missing = len(self._puts.routes) - len(self._read())
+        hint = (
+            f"\n{missing} more were cancelled, not committed, or put into another database; if the "
+            "test has its own engine, pass it as engine="
+        )
+        return super()._summary() + (hint if missing else "")
+
+    async def _entries(self, store: Store) -> list[Entry]:
+        pages = [await store.find(query, limit=_PAGE) for query in self._puts.queries()]
+        return sorted((entry for page in pages for entry in page), key=lambda entry: entry.seq)
+
+    async def _with_store(self, work: Callable[[Store], Awaitable[T]]) -> T:
+        """Work on a new store if possible, because an open one is tied to its event loop."""
+        given = self._app._given_store
+        if given is not None and self._app._loop is not None:
+            return await self._on_app_loop(asyncio.wait_for(work(given), None))
+        store = given or store_of(self._app.settings)
+        await store.open()
+        try:
+            return await work(store)
+        finally:
+            await store.close()
+
+    async def _on_app_loop(self, work: Coroutine[Any, Any, T]) -> T:
+        __tracebackhide__ = True
+        if (loop := self._app._loop) is None or not loop.is_running() or self._is_on_app_loop():
+            return await work
+        return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
+
+    def _is_on_app_loop(self) -> bool:
+        try:
+            return asyncio.get_running_loop() is self._app._loop
+        except RuntimeError:
+            return False
+
+    def _blocking(self, work: Coroutine[Any, Any, T]) -> T:
+        if self._app._given_store is not None and self._is_on_app_loop():
+            work.close()
+            raise SettingsError(
+                "the harness cannot read a store object that is open on this event loop: read "
+                "after the `async with` block, or give the application a store URL"
+            )
+        return _run_in_thread(work)
+
+
+def _run_in_thread(work: Coroutine[Any, Any, T]) -> T:
+    """Leave the caller's event loop alone, whether it runs or not."""
+    __tracebackhide__ = True
+    with ThreadPoolExecutor(1, "postroom-test") as pool:
+        return pool.submit(asyncio.run, work).result()
+
+
+class _TestConsumer(Consumer):
+    """Handles every delivery, because no put has stored a copy in its inbox."""
+
+    def _check_routes(self) -> None:
+        pass
+
+    def broker_copy_check(self) -> Callable[[Message], bool]:
+        return lambda _: False
+
+
+async def _handle(consumer: Consumer, message: Message) -> None:
+    """Handle the message now, or raise the reason."""
+    __tracebackhide__ = True
+    errors: list[BaseException] = []
+
+    def observe(event: Event) -> None:
+        if isinstance(event, HandlerFailed | DeadLettered | ConsumerPaused):
+            errors.append(getattr(event, "exception", None) or AssertionError(event.error))
+
+    options = {field.name: getattr(consumer, field.name) for field in fields(ConsumerOptions)}
+    # In the mode `broker`, a failure leaves no row that would block its key in later tests.
+    mode = "direct" if isinstance(consumer.versions, ParkGaps) else "broker"
+    immediate = _TestConsumer(**options | {"mode": mode, "broker": DEFAULT_BROKER})
+    (result,) = await deliver(immediate.within(observers=[observe]), message)
+    if result not in {Result.DONE, Result.DUPLICATE, Result.STALE}:
+        problem = f"{consumer.name} did not handle {message.type}: it was {result}"
+        raise next(iter(errors), AssertionError(problem))

@@ -1,0 +1,168 @@
+"""The harness, with applications from each kind of engine and session factory."""
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from fastapi import FastAPI
+from sqlalchemy import create_engine, text
+from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+from postroom import Postroom, Route, Settings
+from postroom.integrations.asgi import Lifespan
+from postroom.stores.memory import MemoryStore
+from postroom.testing.harness import Harness
+from tests.cli.conftest import postgresql  # noqa: F401
+from tests.integrations.conftest import Changed, Order, OrderChanged, OrderPlaced, place, template  # noqa: F401
+from tests.integrations.test_app_put import engine, on_sqlite  # noqa: F401
+from tests.integrations.test_asgi import TestClient
+
+# ruff: noqa: F811
+NO_BROKER = "amqp://127.0.0.1:1"
+
+
+def put(app, *events, **options):
+    with app.begin() as session:
+        return app.put(session, *events, **options)
+
+
+@pytest.mark.parametrize("routes", [[], [Route(consumers=("billing",), publish=True)]])
+def test_committed_events_and_follow_ups_reach_the_handlers(place, engine, routes):
+    sessions, seen = scoped_session(sessionmaker(engine)), []
+    app = Postroom.from_engine(sessions, store=place.store, broker=NO_BROKER, routes=routes)
+    app.consumer("audit").on(OrderChanged)(seen.append)
+
+    @app.consumer("billing").on(OrderPlaced)
+    def bill(order, context):
+        sessions.add(Order(order.order_id))
+        app.put(sessions, OrderChanged(order.order_id, 1))
+        context.put(OrderChanged(order.order_id, 2))
+
+    app.consumers[1].on(OrderChanged)(lambda _: None)
+    put(app, OrderPlaced("earlier"))
+    with Harness(app) as outbox:
+        put(app, OrderPlaced("1"))
+        with engine.connect() as connection, connection.begin() as transaction:
+            app.put(connection, OrderPlaced("rolled back"))
+            transaction.rollback()
+        outbox.assert_put(OrderPlaced("1"))
+
+        assert (outbox.drain(), outbox.drain()) == (5, 0)
+        assert outbox.of(OrderChanged) == seen == [OrderChanged("1", 1), OrderChanged("1", 2)]
+        assert outbox.broker.published == outbox.messages
+        assert outbox.messages[1].headers["causation-id"] == outbox.messages[0].id
+
+    assert (place.orders(), set(place.keys())) == (["1"], {"earlier"})
+    assert app.broker.name == "amqp"
+
+
+@on_sqlite
+@pytest.mark.parametrize("failure", [Changed, ConnectionError])
+def test_a_failure_is_raised_and_the_next_drain_retries(place, engine, failure):
+    app, failures = Postroom.from_engine(engine), [failure("declined")]
+
+    @app.consumer("billing").on(OrderPlaced)
+    def bill(order, context):
+        context.connection.add(Order(order.order_id))
+        context.connection.flush()
+        if failures:
+            raise failures.pop()
+
+    with Harness(app) as outbox:
+        put(app, OrderPlaced("1"))
+        with pytest.raises(failure, match="declined"):
+            outbox.drain()
+        assert place.orders() == []
+        outbox.drain()
+    assert place.orders() == ["1"]
+
+
+@on_sqlite
+def test_scheduled_messages_wait_and_can_be_cancelled(engine):
+    app, seen, now = Postroom.from_engine(engine), [], datetime.now(UTC)
+
+    @app.consumer("billing").on(OrderPlaced)
+    def bill(order, context):
+        seen.append(order.order_id)
+        app.cancel(context.connection, timeout.id)
+
+    with Harness(app) as outbox:
+        put(app, OrderPlaced("3"), deliver_at=now + timedelta(hours=3))
+        (timeout,) = put(app, OrderPlaced("2"), deliver_at=now + timedelta(hours=2))
+        put(app, OrderPlaced("1"), deliver_at=now + timedelta(hours=1))
+        assert outbox.drain() == 0
+        outbox.drain(scheduled=True)
+    assert seen == ["1", "3"]
+
+
+@on_sqlite
+async def test_async_handlers_run_on_the_loop_of_the_test(place):
+    sessions = async_scoped_session(async_sessionmaker(place.async_engine()), asyncio.current_task)
+    app, loop = Postroom.from_engine(sessions), asyncio.get_running_loop()
+
+    @app.consumer("billing").on(OrderPlaced)
+    async def bill(order):
+        assert asyncio.get_running_loop() is loop
+        sessions.add(Order(order.order_id))
+
+    with Harness(app) as outbox:
+        async with app, app.running_relay():
+            async with app.begin() as session:
+                app.put(session, OrderPlaced("1"))
+            outbox.assert_put(OrderPlaced)
+            await outbox.drain_async()
+    assert place.orders() == ["1"]
+
+
+def test_beside_a_test_client_with_and_without_its_lifespan(postgresql):
+    app = Postroom.from_url(postgresql.replace(":", "+asyncpg:", 1), broker=NO_BROKER)
+    api, loops = FastAPI(lifespan=Lifespan(app)), []
+
+    @app.consumer("billing").on(OrderPlaced)
+    async def bill(_order, context):
+        await context.connection.execute(text("select 1"))
+        loops.append(asyncio.get_running_loop())
+
+    @api.post("/orders")
+    async def place_order():
+        loops.append(asyncio.get_running_loop())
+        async with app.begin() as session:
+            app.put(session, OrderPlaced("1"))
+
+    with Harness(app) as outbox:
+        with TestClient(api) as client:
+            client.post("/orders")
+            assert outbox.drain() == 1
+            assert loops[0] is loops[1]
+        TestClient(api).post("/orders")
+        assert outbox.drain() == 1
+
+
+@on_sqlite
+def test_the_test_may_have_its_own_engine(place, engine):
+    app = Postroom.from_engine(create_engine("postgresql+psycopg://127.0.0.1:1/shop"))
+    app.consumer("billing").on(OrderPlaced)(lambda _, context: context.connection.add(Order("1")))
+
+    with Harness(app, engine=engine), Harness(app) as outbox, Session(engine) as session:
+        app.put(session, OrderPlaced("1"))
+        session.commit()
+        outbox.drain()
+
+    assert (place.orders(), app.store.name) == (["1"], "postgresql")
+
+
+def test_with_a_memory_store_and_an_endless_chain():
+    app = Postroom(Settings(), store=MemoryStore())
+    billing = app.consumer("billing", begin=app.store.begin)
+    billing.on(OrderPlaced)(lambda order, context: context.put(order))
+
+    with Harness(app) as outbox:
+        with app.store.begin() as transaction:
+            app.put(transaction, OrderPlaced("1"))
+            with pytest.raises(AssertionError, match="not committed"):
+                outbox.one(OrderPlaced)
+        with pytest.raises(AssertionError, match="still put messages"):
+            outbox.drain()
+        outbox.clear()
+        outbox.assert_nothing_put()
