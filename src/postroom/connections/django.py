@@ -33,7 +33,8 @@ _NOT_BEGUN = (
 )
 _ONLY_TEST_CASE = (
     "the Django connection {alias!r} is only in the transaction of a TestCase, which does not "
-    "exist in production; use `{opening}` around the business writes and the put"
+    "exist in production; use `{opening}` around the business writes and the put. If only tests "
+    "call this code outside a transaction, set POSTROOM_ALLOW_TEST_TRANSACTION = True"
 )
 _FAILED = (
     "the atomic block will be rolled back, because a statement in it failed or set_rollback() was "
@@ -99,6 +100,13 @@ def _in_block(connection: Any) -> bool:
     return not all(getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
 
 
+def _in_allowed_test_case(connection: Any) -> bool:
+    from django.conf import settings
+
+    allowed = getattr(settings, "POSTROOM_ALLOW_TEST_TRANSACTION", False)
+    return bool(allowed and connection.atomic_blocks)
+
+
 def _other_block() -> str:
     """Return a hint if the caller's block is on another database."""
     from django.db import connections
@@ -116,7 +124,7 @@ def require(connection: Any) -> None:
             f"the Django database {connection.alias!r} is on {connection.display_name}; with "
             "Django, Postroom supports SQLite, PostgreSQL, MySQL and MariaDB"
         )
-    if not _in_block(connection):
+    if not (_in_block(connection) or _in_allowed_test_case(connection)):
         using = "" if connection.alias == "default" else f"using={connection.alias!r}"
         opening = f"with transaction.atomic({using}):"
         reason = _ONLY_TEST_CASE if connection.atomic_blocks else _NOT_BEGUN
