@@ -303,7 +303,7 @@ def test_in_the_wrong_folder_the_folder_is_asked_about(empty_shop: Shop) -> None
     assert done.code == 3
     assert done.err.splitlines()[1] == (
         f"  -> no database is configured in {empty_shop.path}: is it the folder of your "
-        "postroom.toml?"
+        "postroom.toml? If your code creates the Postroom, pass --app MODULE:NAME"
     )
 
 

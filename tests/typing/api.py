@@ -368,6 +368,33 @@ async def run(consumer: Consumer, broker: EmbeddedBroker, store: Store) -> None:
         await postroom.run_consumer(consumer, stop)
 
 
+async def application(
+    session: Session,
+    async_session: AsyncSession,
+    plain: sqlite3.Connection,
+    awaited: AsyncConnection,
+) -> None:
+    """Only an async connection is awaited."""
+    app = Postroom.from_engine(create_engine("sqlite:///shop.db"), broker="memory:", grace="30s")
+    retry = RetryPolicy(backoff=Backoff(initial="2s", maximum=60))
+    billing = app.consumer("billing", timeout="30s", lease=15, retry=retry)
+    event = Message(type="shop.order-placed", payload=b"{}")
+
+    @billing.on("shop.order-placed", timeout=2.5)
+    def bill(_order: Message) -> None: ...
+
+    bill(event)
+    assert_type(app.put(session, event), tuple[Message, ...])
+    assert_type(app.put(async_session, event), tuple[Message, ...])
+    assert_type(app.put(plain, event), tuple[Message, ...])
+    assert_type(await app.put(awaited, event), tuple[Message, ...])
+    assert_type(await app.cancel(async_session, event.id), int)
+    app.put(awaited, event)  # type: ignore[unused-coroutine]
+    await app.put(plain, event)  # type: ignore[misc]
+    app.put(event, event)  # type: ignore[call-overload]
+    app.consumer("billing", concurency=2)  # type: ignore[call-arg]
+
+
 async def look(desk: Desk) -> int:
     """A person at the desk."""
     dead = Query(states=[State.DEAD], created_before=datetime.now(UTC))

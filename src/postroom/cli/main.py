@@ -33,7 +33,7 @@ from postroom.cli.group import RootGroup
 from postroom.cli.output import rewording, suggesting_outbox
 from postroom.cli.runtime import EPILOG_BREAK, GlobalOptions, examples
 
-_COMMAND = re.compile(r"`postroom (?!--app )")
+_COMMAND = re.compile(r"`postroom (?!--app |init` in an empty folder)")
 _EPILOG = EPILOG_BREAK.join(
     [
         examples(
