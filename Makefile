@@ -98,7 +98,7 @@ docs: $(DEV) servers $(BUILT) site ## Build and check the pages, and run their p
 	  $(addprefix tests/integrations/test_django.py::,test_guide_from_an_empty_folder test_example)
 
 site: $(SITE) ## Build the manual into build/site; a broken link or reference is an error
-	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
+	$(BIN)/zensical build --strict --clean
 
 # The crash tests mostly wait, so they run beside the others, in one process.
 test: ## Run the checks and the deterministic tests: what CI runs
@@ -164,7 +164,7 @@ bench: $(DEV) $(if $(filter --workers,$(ARGS)),$(PEERS)) ## Run the benchmarks; 
 	$(BIN)/python -m bench --store '$(STORE)' $(ARGS)
 
 clean: ## Remove .venv, caches and what runs left behind
-	rm -rf $(VENV) build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage*
+	rm -rf $(VENV) build dist .cache .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 $(DEMO): requirements/demo.txt pyproject.toml | $(BIN)/python
