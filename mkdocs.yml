@@ -38,46 +38,51 @@ plugins:
 
 nav:
   - Home: index.md
-  - Tutorial: tutorial.md
-  - Glossary: glossary.md
-  - Guides:
+  - Getting started:
+      - explain/dual-write.md
+      - tutorial.md
       - guides/servers.md
-      - guides/connections.md
-      - guides/sqlalchemy.md
-      - guides/django.md
-      - guides/alembic.md
-      - guides/fastapi.md
-      - guides/consumers.md
-      - guides/partitions.md
-      - guides/slow-handlers.md
-      - guides/failures.md
       - guides/one-database.md
-      - guides/domain-events.md
-      - guides/outboxes.md
-      - guides/saga.md
+      - guides/testing.md
+      - glossary.md
+  - Frameworks:
+      - guides/fastapi.md
+      - guides/django.md
+      - guides/sqlalchemy.md
+      - guides/alembic.md
+  - Publishing:
+      - guides/connections.md
       - guides/use-cases.md
+      - guides/domain-events.md
+      - guides/evolving-messages.md
+      - guides/outboxes.md
+      - guides/cloudevents.md
+      - guides/debezium.md
+  - Consuming:
+      - guides/consumers.md
+      - guides/slow-handlers.md
+      - guides/partitions.md
+      - guides/saga.md
       - guides/foreign-messages.md
       - guides/own-loop.md
-      - guides/evolving-messages.md
-      - guides/debezium.md
-      - guides/cloudevents.md
+  - Operating:
       - guides/deploy.md
       - guides/monitoring.md
+      - guides/tracing.md
       - guides/console.md
+      - guides/failures.md
       - guides/incident.md
       - guides/runbook.md
-      - guides/tracing.md
-      - guides/testing.md
+  - Extending:
       - guides/drivers.md
   - Concepts:
       - explain/guarantees.md
       - explain/flow.md
       - explain/ordering.md
-      - explain/architecture.md
       - explain/lab.md
       - explain/performance.md
-      - decisions/index.md
   - Drivers:
+      - drivers/databases.md
       - drivers/sqlite.md
       - drivers/postgresql.md
       - drivers/mysql.md
@@ -99,3 +104,9 @@ nav:
       - reference/metrics.md
       - reference/errors.md
       - reference/compatibility.md
+  - For contributors:
+      - explain/architecture.md
+      - contributing/testing.md
+      - contributing/lab.md
+      - contributing/benchmarks.md
+      - decisions/index.md

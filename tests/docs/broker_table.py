@@ -8,13 +8,12 @@ import inspect
 import textwrap
 from collections.abc import Mapping
 from itertools import pairwise
-from pathlib import Path
 
 from postroom.broker import BrokerFeatures
 from postroom.drivers import open_broker
+from tests.docs.generated import ROOT, filled
 
-PAGE = Path(__file__).parents[2] / "docs/drivers/index.md"
-BEGIN, END = "<!-- table of features: begin -->\n", "<!-- table of features: end -->\n"
+PAGE = ROOT / "docs/drivers/index.md"
 BROKERS: Mapping[str, str] = {
     "memory": "memory:",
     "embedded": "sqlite:///broker.db",
@@ -38,8 +37,7 @@ def table() -> str:
 
 def written() -> str:
     """Return the page with the table in it."""
-    before, _, rest = PAGE.read_text().partition(BEGIN)
-    return before + BEGIN + "\n" + table() + "\n" + END + rest.partition(END)[2]
+    return filled(PAGE, lambda _part: table())
 
 
 def _meanings() -> dict[str, str]:

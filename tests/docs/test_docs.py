@@ -100,13 +100,19 @@ def follow(page: Iterable[Block], folder: Path) -> None:
         "docs/guides/consumers.md",
         "docs/guides/evolving-messages.md",
         "docs/guides/one-database.md",
-        "docs/guides/domain-events.md",
         "docs/guides/use-cases.md",
     ],
 )
 def test_tutorial(page: str, tmp_path: Path) -> None:
     """A person who types what such a page says gets what it shows."""
     follow(blocks(page), tmp_path)
+
+
+@pytest.mark.soak
+def test_domain_events_with_the_program_of_one_database(tmp_path):
+    program = [block for block in blocks("docs/guides/one-database.md") if block.title == "shop.py"]
+
+    follow([*program, *blocks("docs/guides/domain-events.md")], tmp_path)
 
 
 @pytest.mark.slow

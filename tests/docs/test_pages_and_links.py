@@ -6,11 +6,14 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from postroom import errors, events
+from tests.docs.generated import filled
+from tests.docs.page_list import INDEX, page_list
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
@@ -60,6 +63,34 @@ def test_every_page_can_be_reached_from_the_index() -> None:
             waiting += [target for target in targets if target.suffix == ".md"]
 
     assert set(DOCS.rglob("*.md")) - reached == set()
+
+
+def test_the_index_lists_the_navigation() -> None:
+    assert INDEX.read_text() == filled(INDEX, page_list), "run: python -m tests.docs.page_list"
+
+
+def test_every_page_is_in_the_navigation() -> None:
+    listed = {DOCS / path for path in re.findall(r"\S+\.md", (ROOT / "mkdocs.yml").read_text())}
+
+    assert set(DOCS.rglob("*.md")) - set(DOCS.glob("decisions/*.md")) - listed == set()
+
+
+def test_the_testing_page_names_existing_files() -> None:
+    paths = re.findall(r"`(tests/[\w/.]+)`", (DOCS / "contributing/testing.md").read_text())
+
+    assert len(paths) > 20
+    assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+@pytest.mark.parametrize("module", ["postroom.store", "postroom.broker", "postroom.diagnostics"])
+def test_optional_protocols_are_listed_under_their_module(module: str) -> None:
+    page = (DOCS / "guides/drivers.md").read_text()
+    section = page.partition(f"These are in `{module}`")[2].partition("\n#")[0]
+
+    protocols = set(re.findall(r"^\| `(\w+)`", section, flags=re.MULTILINE))
+
+    assert protocols
+    assert protocols <= set(vars(import_module(module)))
 
 
 def test_the_architecture_page_names_existing_files() -> None:

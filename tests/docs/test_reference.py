@@ -36,6 +36,8 @@ def section(page: str, title: str) -> str:
 @pytest.mark.parametrize("name", sorted(ROOT.commands))
 def test_every_command_and_option_is_in_the_reference(name: str) -> None:
     text = section(CLI, name)
+    if name in {"dead", "held", "replay", "retry", "discard", "prune", "audit"}:
+        text += section(CLI, "Common options")
 
     missing = {
         option
@@ -75,7 +77,9 @@ def test_every_setting_is_in_the_reference_with_its_default(
 
 @pytest.mark.parametrize("name", postroom.__all__)
 def test_every_public_name_is_in_the_reference(name: str) -> None:
-    assert re.search(rf"`@?{name}\b", API), f"{name} is not in docs/reference/api.md"
+    generated = re.findall(r"^::: \S+\.(\w+)$", (REFERENCE / "python.md").read_text(), re.MULTILINE)
+
+    assert name in generated or re.search(rf"`@?{name}\b", API), "add it to python.md or api.md"
 
 
 def test_every_option_of_a_put_is_in_the_reference() -> None:
