@@ -1,0 +1,52 @@
+"""The pages and the README show the figures of bench/results/."""
+
+import re
+
+import pytest
+
+from tests.docs import performance_tables
+from tests.docs.generated import ROOT, filled
+from tests.docs.performance_tables import PAGES, lookup, table
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+def test_the_tables_are_current(page):
+    expected = filled(page, table)
+
+    assert page.read_text("utf-8") == expected, "run: python -m tests.docs.performance_tables"
+
+
+def test_a_missing_result_is_an_error(tmp_path, monkeypatch):
+    monkeypatch.setattr(performance_tables, "RESULTS", tmp_path)
+
+    with pytest.raises(AssertionError, match="no result matches"):
+        table("sqlite")
+
+
+@pytest.mark.parametrize(
+    ("phrase", "file", "name"),
+    [
+        ("{} times as long with SQLAlchemy", "postgresql", "put, SQLAlchemy,*"),
+        ("{} with asyncpg", "postgresql", "put, asyncpg,*"),
+        ("{} of the rate on one connection", "postgresql", "inbox around a business*, 1 conn*"),
+        ("{} times the rate", "partitions-rabbitmq-quorum", "*three processes*"),
+        ("p50 {} ms", "postgresql", "commit to publish, idle, p50"),
+        ("p99 {} ms", "postgresql", "commit to publish, idle, p99"),
+    ],
+)
+def test_the_readme_rounds_the_recorded_result(phrase, file, name):
+    result = lookup(file, name)
+
+    (figure,) = re.findall(phrase.format(r"([\d.]+)"), (ROOT / "README.md").read_text("utf-8"))
+
+    decimals = len(figure.partition(".")[2])
+    assert figure == f"{float(result.ratio or result.value):.{decimals}f}"
+
+
+def test_the_readme_repeats_the_comparison_with_debezium():
+    """That run has no result file, so the performance page is its record."""
+    row = r"to Kafka \| (\d+,\d+)\D+(\d+) MB.*Debezium.* (\d+,\d+)\D+(\d+) MB"
+
+    (figures,) = re.findall(row, PAGES[0].read_text("utf-8"))
+
+    assert re.findall(row, (ROOT / "README.md").read_text("utf-8")) == [figures]
