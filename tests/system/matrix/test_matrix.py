@@ -1,7 +1,7 @@
 """One effect each, whatever happens, on each kind of database and broker.
 
 Real consumers in processes of their own. What the pairs are tried with is on the page
-`docs/explain/guarantees.md`.
+`docs/contributing/testing.md`.
 """
 
 import signal
