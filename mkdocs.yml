@@ -41,12 +41,14 @@ nav:
   - Getting started:
       - explain/dual-write.md
       - tutorial.md
+      - guides/application.md
       - guides/servers.md
       - guides/one-database.md
       - guides/testing.md
       - glossary.md
   - Frameworks:
       - guides/fastapi.md
+      - guides/flask.md
       - guides/django.md
       - guides/sqlalchemy.md
       - guides/alembic.md
@@ -60,6 +62,7 @@ nav:
       - guides/debezium.md
   - Consuming:
       - guides/consumers.md
+      - guides/middleware.md
       - guides/slow-handlers.md
       - guides/partitions.md
       - guides/saga.md

@@ -4,7 +4,6 @@ import os
 import re
 import subprocess
 import sys
-import threading
 import tomllib
 import venv
 from pathlib import Path
@@ -12,8 +11,7 @@ from tempfile import TemporaryDirectory
 
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "postroom"
-EXAMPLE = re.compile(r'```python title="example.py"\n(.*?)```\s+```text\n(.*?)```', re.DOTALL)
-TIMEOUT = 60
+EXAMPLE = re.compile(r'```python title="shop.py"\n(.*?)```\s+```console\n(.*?)```', re.DOTALL)
 ENVIRONMENT = {
     name: value for name, value in os.environ.items() if not name.startswith(("POSTROOM", "PYTHON"))
 }
@@ -23,21 +21,6 @@ def package_files(folder: Path) -> set[Path]:
     """Return a package's modules and data files, such as migrations and templates."""
     files = (path.relative_to(folder) for path in folder.rglob("*") if path.is_file())
     return {path for path in files if "__pycache__" not in path.parts}
-
-
-def run_example(python: Path, program: str, folder: Path) -> str:
-    """Return the first line that the program prints; it serves until it is stopped."""
-    (folder / "example.py").write_text(program, "utf-8")
-    with subprocess.Popen(  # noqa: S603
-        [python, "-u", "example.py"], cwd=folder, env=ENVIRONMENT, stdout=subprocess.PIPE, text=True
-    ) as process:
-        deadline = threading.Timer(TIMEOUT, process.kill)
-        deadline.start()
-        line = process.stdout.readline()
-        process.terminate()
-        process.wait()
-        deadline.cancel()
-    return line
 
 
 def check(artifact: Path, version: str, folder: Path) -> None:
@@ -55,13 +38,15 @@ def check(artifact: Path, version: str, folder: Path) -> None:
     (installed,) = folder.glob("venv/lib/*/site-packages/postroom")
     if absent := package_files(SOURCE) - package_files(installed):
         sys.exit(f"{artifact.name} lacks {', '.join(sorted(map(str, absent)))}")
-    program, expected = EXAMPLE.search((ROOT / "README.md").read_text("utf-8")).groups()
-    if (printed := run_example(python, program, folder)) != expected:
-        sys.exit(
-            f"With {artifact.name}, the README's example printed {printed!r}, not {expected!r}"
-        )
+    run(python, "-c", "import postroom; postroom.Postroom()")  # without any extra
 
-    run(*install, f"{artifact}[cli]")
+    run(*install, f"{artifact}[cli,sqlalchemy]")
+    program, console = EXAMPLE.search((ROOT / "README.md").read_text("utf-8")).groups()
+    (folder / "shop.py").write_text(program, "utf-8")
+    for name, arguments in re.findall(r"(?m)^\$ (\S+) (.*)", console):
+        printed = run(python.with_name(name), *arguments.split())
+    if printed.strip() != console.splitlines()[-1]:
+        sys.exit(f"With {artifact.name}, the README's example printed {printed!r}")
     if (printed := run(folder / "venv/bin/postroom", "--version")) != f"postroom {version}\n":
         sys.exit(f"With {artifact.name}, `postroom --version` printed {printed!r}")
     print(f"{artifact.name}: complete, and the README's example and the command line run")

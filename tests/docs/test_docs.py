@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
-from itertools import takewhile
+from itertools import dropwhile, takewhile
 from pathlib import Path
 from typing import Any
 
@@ -132,21 +132,25 @@ def test_a_shop_on_servers(postgresql: str, rabbitmq: str, tmp_path: Path) -> No
 
 def test_readme_example(tmp_path: Path) -> None:
     """The program of the README bills the order, and has about the promised size."""
-    found = list(blocks("README.md"))
-    place = next(n for n, block in enumerate(found) if block.title == "example.py")
-    program, shown = found[place], found[place + 1]
-    lines = [line for line in program.text.splitlines() if line.strip()]
-    assert len(lines) <= 30
+    _, program, commands = blocks("README.md")
 
-    (tmp_path / "example.py").write_text(program.text)
-    with subprocess.Popen(
-        [sys.executable, "-u", "example.py"], cwd=tmp_path, stdout=subprocess.PIPE, text=True
-    ) as run:
-        assert run.stdout is not None
-        try:
-            assert run.stdout.readline() == shown.text
-        finally:
-            run.terminate()
+    assert len([line for line in program.text.splitlines() if line.strip()]) <= 15
+    follow([program, commands], tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "name",
+    ["application", *(pytest.param(name, marks=pytest.mark.soak) for name in ("flask", "fastapi"))],
+)
+def test_a_first_application_on_servers(name, postgresql, rabbitmq, tmp_path, monkeypatch):
+    monkeypatch.setenv("DATABASE_URL", postgresql.replace(":", "+psycopg:", 1))
+    monkeypatch.setenv("AMQP_URL", rabbitmq)
+    page = blocks(f"docs/guides/{name}.md")
+
+    follow(
+        (block for block in page if block.language != "sh" and "curl" not in block.text), tmp_path
+    )
 
 
 @pytest.mark.parametrize(
@@ -155,7 +159,7 @@ def test_readme_example(tmp_path: Path) -> None:
 )
 def test_program_and_its_output(page: str, tmp_path: Path) -> None:
     """The program of the page prints what the page says."""
-    program, shown = list(blocks(page))[:2]
+    program, shown, *_ = dropwhile(lambda block: block.language != "python", blocks(page))
     (tmp_path / "shop.py").write_text(program.text)
 
     run = subprocess.run(
@@ -172,10 +176,7 @@ def test_program_and_its_output(page: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("page", ["docs/guides/testing.md"])
 def test_the_tests_of_a_guide_pass(page: str, tmp_path: Path) -> None:
-    """The first program, and those that have a name."""
-    first, *others = (block for block in blocks(page) if block.language == "python")
-    (tmp_path / "test_it.py").write_text(first.text)
-    for block in others:
+    for block in blocks(page):
         if block.title is not None:
             (tmp_path / block.title).write_text(block.text)
 
@@ -199,6 +200,7 @@ def test_the_tests_of_a_guide_pass(page: str, tmp_path: Path) -> None:
         "docs/guides/deploy.md",
         "docs/guides/drivers.md",
         "docs/guides/foreign-messages.md",
+        "docs/guides/middleware.md",
         "docs/guides/own-loop.md",
         "docs/guides/slow-handlers.md",
         "docs/guides/sqlalchemy.md",
@@ -237,7 +239,7 @@ def refused(line: str) -> str:
         if children and word in children:
             command = children[word]
         # Neither a placeholder nor the value of a global option.
-        elif children and not word.isupper() and "." not in word:
+        elif children and not word.isupper() and not {".", ":"} & set(word):
             return f"there is no command {word!r}"
     known |= {name for each in command.params for name in each.opts}
     unknown = [word for word in words if word.startswith("-") and word.split("=")[0] not in known]

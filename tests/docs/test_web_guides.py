@@ -99,7 +99,10 @@ def project(tmp_path_factory):
     """The folder of the FastAPI guide, up to where it starts the server."""
     folder = tmp_path_factory.mktemp("fastapi")
     page = blocks("docs/guides/fastapi.md")
-    follow((one for one in page if one.language != "sh" and "curl" not in one.text), folder)
+    follow(
+        (one for one in page if one.language != "sh" and not re.search("curl|pytest", one.text)),
+        folder,
+    )
     return folder
 
 
@@ -111,7 +114,7 @@ def query(folder, sql):
 @pytest.mark.soak
 def test_the_fastapi_guide_with_two_workers(project):
     (console,) = (one for one in blocks("docs/guides/fastapi.md") if "curl" in one.text)
-    orders = [str(number) for number in range(100, 120)]
+    orders = range(100, 120)
 
     with uvicorn(project, "shop:app") as url, httpx.Client(base_url=url, timeout=60) as client:
         for line, shown in re.findall(r"(?m)^\$ (.+)\n((?:(?!\$ ).*\n)*)", console.text):
@@ -124,11 +127,11 @@ def test_the_fastapi_guide_with_two_workers(project):
         # One worker answers with the count of both.
         wait(lambda: SENT in client.get("/postroom/metrics").text)
 
-    assert {order for (order,) in query(project, "select order_id from invoices")} == {
-        "42",
+    assert {order for (order,) in query(project, "select order_id from invoice")} == {
+        42,
         *orders,
     }
-    assert query(project, "select count(*) from invoices") == [(21,)]
+    assert query(project, "select count(*) from invoice") == [(21,)]
     assert query(project, "select * from postroom_relay") == []
 
 

@@ -41,8 +41,12 @@ class PutTests(TestCase):
         assert outbox_messages() == list(written)
 
     def test_put_is_refused_in_the_transaction_of_the_test_alone(self):
-        with pytest.raises(NoTransaction, match="TestCase"):
+        with pytest.raises(NoTransaction, match=r"TestCase.*POSTROOM_ALLOW_TEST_TRANSACTION"):
             put(Placed("1"))
+
+    @override_settings(POSTROOM_ALLOW_TEST_TRANSACTION=True)
+    def test_a_setting_allows_the_transaction_of_the_test(self):
+        assert list(put(Placed("1"))) == outbox_messages()
 
     def test_put_names_the_database_whose_block_is_open(self):
         with transaction.atomic(using="other"), pytest.raises(NoTransaction, match="using='other'"):
