@@ -1,6 +1,7 @@
 """Each health rule gives the same answer through every interface."""
 
 import asyncio
+import os
 import re
 import sys
 from contextlib import AsyncExitStack
@@ -89,7 +90,7 @@ class Site(System):
         await self.stack.enter_async_context(worker.running_consumer(self.consumer()))
 
         async def is_reported():
-            return any(await stalls.read_stall(self.billing.store, "billing"))
+            return await stalls.read_stalls(self.billing.store, ())
 
         await until(is_reported)
 
@@ -233,3 +234,18 @@ async def test_the_status_command_does_not_write_to_the_embedded_broker(site):
 
     with site.locked("broker.db"):
         assert (await site.cli("status")).json["broker"]["error"] is None
+
+
+async def test_the_report_of_a_killed_process_expires_and_is_deleted_by_the_next(site):
+    store, directory = site.billing.store, site.path / "billing.db-stalls"
+    stalls._write_file(store.path, "killed", "billing", stalls.Stall(handler_seconds=60))
+    (directory / "damaged.json").write_text("[")
+    assert (await site.operations.status(site.billing)).health == "degraded"
+
+    for report in directory.iterdir():
+        os.utime(report, (0, 0))
+
+    assert (await site.operations.status(site.billing)).health == "healthy"
+    await site.paused()
+    await site.stack.aclose()
+    assert not directory.exists()

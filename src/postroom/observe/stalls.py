@@ -2,14 +2,18 @@
 
 A heartbeat has no room for a reason, and the mode `broker` has none. So the reports are rows of the
 failure history, under a reserved id for each consumer. A consumer that works writes none.
+
+On SQLite a running handler holds the only write lock, so the reports are files in a directory
+beside the database, which exists only while there is one.
 """
 
 import asyncio
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import UTC, datetime
+from pathlib import Path
 from secrets import token_hex
 from typing import NamedTuple
 
@@ -42,6 +46,9 @@ async def report_stalls(store: Writer, consumer: str, current: Callable[[], Stal
 
     async def write(stall: Stall) -> None:
         with suppress(Exception):  # no error may reach the consumer
+            if (database := _sqlite_file(store)) is not None:
+                await asyncio.to_thread(_write_file, database, process, consumer, stall)
+                return
             now = (await store.now()).timestamp()
             report = [process, now, stall.pause_reason[:_MAX_REASON], stall.handler_seconds]
             row = Failure(
@@ -57,8 +64,6 @@ async def report_stalls(store: Writer, consumer: str, current: Callable[[], Stal
         while True:
             await asyncio.sleep(_TICK)
             stall = current()
-            if store.name == "sqlite":  # a running handler holds the only write lock
-                stall = Stall(stall.pause_reason)
             is_due = written_at is None or time.monotonic() - written_at >= _RENEWAL
             if any(stall) and any(previous) and is_due:
                 written_at = time.monotonic()
@@ -73,9 +78,21 @@ async def report_stalls(store: Writer, consumer: str, current: Callable[[], Stal
                 await asyncio.wait_for(write(Stall()), _STOP_TIMEOUT)
 
 
-async def read_stall(store: Store, consumer: str) -> Stall:
-    """Return the worst of what the consumer's processes report now."""
-    stalls = {"": Stall()}
+async def read_stalls(store: Store, consumers: Iterable[str]) -> dict[str, Stall]:
+    """Return the worst current report of each of these consumers, and of any other it finds."""
+    stalls = dict.fromkeys(consumers, Stall())
+    if (database := _sqlite_file(store)) is not None:
+        reports = await asyncio.to_thread(_read_files, database)
+    else:
+        reports = [(name, stall) for name in stalls for stall in await _read_rows(store, name)]
+    for name, (reason, seconds) in reports:
+        worst = stalls.get(name, Stall())
+        stalls[name] = Stall(max(worst.pause_reason, reason), max(worst.handler_seconds, seconds))
+    return stalls
+
+
+async def _read_rows(store: Store, consumer: str) -> Iterable[Stall]:
+    stalls = {}
     # The history is optional, and so is the right to read it.
     with suppress(StoreError, ValueError, TypeError):
         rows = await store.failures(_report_id(consumer)) if isinstance(store, FailureLog) else ()
@@ -84,9 +101,50 @@ async def read_stall(store: Store, consumer: str) -> Stall:
             process, at, reason, seconds = json.loads(row.error)
             if abs(now - at) < _LIFETIME:
                 stalls[process] = Stall(str(reason), float(seconds))
-    reasons, durations = zip(*stalls.values(), strict=True)
-    return Stall(max(reasons), max(durations))
+    return stalls.values()
 
 
 def _report_id(consumer: str) -> str:
     return f"postroom:stall:{consumer}"
+
+
+def _sqlite_file(store: Store) -> Path | None:
+    return getattr(store, "path", None) if store.name == "sqlite" else None
+
+
+def _directory(database: Path) -> Path:
+    return Path(f"{database.resolve()}-stalls")
+
+
+def _is_current(report: Path) -> bool:
+    return abs(time.time() - report.stat().st_mtime) < _LIFETIME
+
+
+def _write_file(database: Path, process: str, consumer: str, stall: Stall) -> None:
+    """Replace this process's report; without a stall, delete it and those that have expired."""
+    directory = _directory(database)
+    report, draft = directory / f"{process}.json", directory / f"{process}.tmp"
+    if any(stall):
+        directory.mkdir(exist_ok=True)
+        draft.touch(database.stat().st_mode & 0o666)  # a reason is as private as the database
+        reason = stall.pause_reason[:_MAX_REASON]
+        draft.write_text(json.dumps([consumer, reason, stall.handler_seconds]))
+        draft.replace(report)
+        return
+    report.unlink(missing_ok=True)
+    for other in directory.glob("*.json"):
+        if not _is_current(other):
+            other.unlink()
+    with suppress(OSError):  # another process has a report
+        directory.rmdir()
+
+
+def _read_files(database: Path) -> list[tuple[str, Stall]]:
+    reports = []
+    with suppress(OSError):  # the directory may be deleted at any time
+        for report in _directory(database).glob("*.json"):
+            with suppress(OSError, ValueError, TypeError):
+                consumer, reason, seconds = json.loads(report.read_text())
+                if _is_current(report):
+                    reports.append((str(consumer), Stall(str(reason), float(seconds))))
+    return reports

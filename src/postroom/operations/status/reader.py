@@ -19,7 +19,7 @@ from postroom.checks.store import replication_status
 from postroom.consumer import Consumer
 from postroom.errors import BrokerError, ListingUnavailable, TopologyMissing
 from postroom.message import State
-from postroom.observe.stalls import read_stall
+from postroom.observe.stalls import Stall, read_stalls
 from postroom.operations.groups import (
     introduce,
     introduce_topics,
@@ -229,8 +229,8 @@ class StatusReader:
             await postroom.__aenter__()
         await postroom.open_store(store, wait=False)
         stats = await (quick_stats(store) if self.monitoring else store.stats())
-        names = sorted({*known_consumers(stats), *sources.homes})
-        names = [name for name in names if sources.inbox(name) is database]
+        stalls = await read_stalls(store, {*known_consumers(stats), *sources.homes})
+        names = [name for name in sorted(stalls) if sources.inbox(name) is database]
         introduce(postroom, names)
         probes = [
             await self._probe(postroom, consumer)
@@ -251,7 +251,9 @@ class StatusReader:
                 for relay in stats.relays
                 if not relay.routes or None in map(consumer_of, relay.routes)
             ),
-            consumers=tuple([await _consumer_status(store, stats, name) for name in names]),
+            consumers=tuple(
+                [await _consumer_status(store, stats, name, stalls[name]) for name in names]
+            ),
             brokers=(),
             warnings=tuple(health.replication_notices(postroom, connector)),
             replication=connector,
@@ -397,11 +399,11 @@ async def _route_status(store: Store, stats: Stats, route: str) -> RouteStatus:
     )
 
 
-async def _consumer_status(store: Store, stats: Stats, name: str) -> ConsumerStatus:
+async def _consumer_status(store: Store, stats: Stats, name: str, stall: Stall) -> ConsumerStatus:
     route = await _route_status(store, stats, inbox_route(name))
     processes = live_relays(stats.relays, route.name)
     heartbeats = [relay.seen_at for relay in stats.relays if route.name in relay.routes]
-    reason, seconds = await read_stall(store, name)
+    reason, seconds = stall
     return ConsumerStatus(
         **asdict(replace(route, name=name)),
         running=len(processes),
