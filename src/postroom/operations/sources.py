@@ -78,6 +78,8 @@ class Sources:
         self.databases = [self.main]
         self.homes: dict[str, Database] = {}
         """The database of each given consumer."""
+        self.discovered: dict[str, Database] = {}
+        """The database of each other consumer that a status found only outside `main`."""
         self.warnings: list[Notice] = []
         self.unlisted: dict[str, str] = {}
         """The driver of each broker whose queues cannot be listed."""
@@ -129,7 +131,7 @@ class Sources:
 
     def inbox(self, consumer: str | None) -> Database:
         """Return the database with this consumer's inbox; the configured one by default."""
-        return self.homes.get(consumer or "", self.main)
+        return self.homes.get(consumer or "") or self.discovered.get(consumer or "", self.main)
 
     def desk(self, database: Database, actor: str) -> Desk:
         """Return a desk that records its changes of this database under `actor`."""

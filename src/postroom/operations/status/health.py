@@ -51,8 +51,11 @@ def find_problems(status: Status, sources: Sources, limits: HealthOptions) -> It
         yield connector
     local = [inbox for inbox in status.consumers if sources.inbox(inbox.name) is sources.main]
     for inbox in status.consumers:
-        findings = _consumer_problems(inbox, status.at, limits, is_local=inbox in local)
-        yield from (replace(finding, consumer=inbox.name) for finding in findings)
+        # No option selects the database of an unnamed consumer.
+        home = sources.discovered.get(inbox.name)
+        store = None if home is None else home.url or "URL"
+        for finding in _consumer_problems(inbox, status.at, sources, limits):
+            yield replace(finding, consumer=inbox.name, store=store)
     if status.blocked_keys and (status.dead or any(inbox.counts[State.DEAD] for inbox in local)):
         yield _problem("", counted(status.blocked_keys, "blocked key"), "held", "list")
     for broker in status.brokers:
@@ -129,11 +132,14 @@ def _outbox_problems(
 
 
 def _consumer_problems(
-    inbox: ConsumerStatus, now: datetime, limits: HealthOptions, *, is_local: bool
+    inbox: ConsumerStatus, now: datetime, sources: Sources, limits: HealthOptions
 ) -> Iterator[Finding]:
     about = f"consumer {inbox.name}"
     if dead := inbox.counts[State.DEAD]:
-        option = () if is_local else ("--consumer", CONSUMER_PATH)
+        is_local = sources.inbox(inbox.name) is sources.main
+        option = (
+            () if is_local or inbox.name in sources.discovered else ("--consumer", CONSUMER_PATH)
+        )
         yield _problem(about, f"{dead} dead", "dead", "list", "--from", inbox.name, *option)
         if inbox.blocked_keys and not is_local:
             yield _problem(

@@ -170,9 +170,9 @@ class Overview:
 
     @property
     def health(self) -> HealthStatus:
-        """`unhealthy` if a broker cannot be used or no outbox can, `degraded` for less."""
+        """`unhealthy` if `shared` is or no outbox can be read, `degraded` for less."""
         readable = any(isinstance(one, Status) for one in self.outboxes.values())
-        if any(one.error for one in self.shared.brokers):
+        if self.shared.health == "unhealthy":
             return "unhealthy"
         if not readable and (self.outboxes or self.discovery):
             return "unhealthy"

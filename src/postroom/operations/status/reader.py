@@ -7,6 +7,7 @@ from contextlib import nullcontext
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from typing import Any
 
 from postroom._internal.clock import LONGEST
 from postroom._internal.redact import redacted
@@ -60,6 +61,8 @@ _DATABASE_TIMEOUT = 3.0
 """Seconds after which a monitor uses the previous reading of a database."""
 _SLOT = 0.25
 """Seconds after which a database that has not answered lets a monitor read the next one."""
+_SEARCHES = 4
+"""How many unnamed groups are looked up at once; each needs a client and a thread."""
 _SAMPLED = 100
 """How many waiting messages of a route are read for their errors."""
 _MAX_ERRORS = 3
@@ -100,6 +103,13 @@ class StatusReader:
         self._ages = QueueAges(_DATABASE_TIMEOUT / 3 if self.monitoring else self.timeout)
         self._readings: dict[tuple[Postroom, str | None], SharedReading[Status | str]] = {}
         """By outbox, and by the owner of the database."""
+        self._unnamed: Sequence[str] = ()
+        """The groups that the consumers may have which only the databases know."""
+        self._searches = {
+            name: SharedReading(partial(self._search_unnamed, broker))
+            for name, broker in host.brokers.items()
+            if isinstance(broker, BacklogReader)
+        }
 
     def sources(self) -> dict[str | None, Sources]:
         """Return the sources of the root under None, and those of many outboxes by name."""
@@ -125,11 +135,13 @@ class StatusReader:
         await self._forget(keep={own.postroom for own in sources.values()})
         status = await self._read_database(root, root.main)
         others = root.databases[1:]
+        reading = asyncio.gather(*(self._latest(root, database) for database in others))
         (outboxes, brokers), readings = await asyncio.gather(
-            self._read_outboxes_and_brokers(root, tenants),
-            asyncio.gather(*(self._latest(root, database) for database in others)),
+            self._read_outboxes_and_brokers(root, tenants, reading), reading
         )
-        brokers = [await self._with_unnamed(broker, root, status) for broker in brokers]
+        status = _with_databases(status, root, dict(zip(others, readings, strict=True)))
+        self._unnamed = _unnamed_groups(sources, {None: status, **outboxes})
+        brokers = await asyncio.gather(*map(self._with_unnamed, brokers))
         parts = _divide(brokers, sources, outboxes)
         shared = tuple(brokers) if self._root is self.host else parts(None)
         for name, outbox in outboxes.items():
@@ -137,7 +149,6 @@ class StatusReader:
                 outboxes[name] = await self._judge(
                     replace(outbox, brokers=parts(name)), tenants[name]
                 )
-        status = _with_databases(status, root, dict(zip(others, readings, strict=True)))
         warnings = (
             *self._default_broker_warning(tenants.values()),
             *health.broker_notices(self._root, brokers, passive=self.passive),
@@ -153,6 +164,7 @@ class StatusReader:
     async def aclose(self) -> None:
         """Cancel the readings that are still running, and close the stores opened here."""
         await asyncio.gather(*(reading.close() for reading in self._readings.values()))
+        await asyncio.gather(*(search.close() for search in self._searches.values()))
         if isinstance(self.host, Outboxes):
             reopened = () if self.host.is_open else (outbox for outbox, _ in self._readings)
             members = [outbox for outbox in {self._root, *reopened} if isinstance(outbox, Member)]
@@ -190,11 +202,12 @@ class StatusReader:
                 await outbox.retire()  # a reading may have opened it again
 
     async def _read_outboxes_and_brokers(
-        self, root: Sources, tenants: Mapping[str, Sources]
+        self, root: Sources, tenants: Mapping[str, Sources], inboxes: asyncio.Future[Any]
     ) -> tuple[dict[str, Status | str], Sequence[BrokerStatus]]:
         """Read in this order, because some brokers must be told the groups in the databases."""
         self._slots = Slots(self.timeout / 10 if self.timeout else _SLOT)
         outboxes = await asyncio.gather(*(self._latest(own, own.main) for own in tenants.values()))
+        await asyncio.wait([inboxes], timeout=_SLOT if self.monitoring else None)
         consumers = [consumer for own in (root, *tenants.values()) for consumer in own.consumers]
         introduce(self._root, (consumer.group for consumer in consumers))
         brokers = (self._read_broker(name, consumers) for name in self.host.brokers)
@@ -230,7 +243,7 @@ class StatusReader:
         await postroom.open_store(store, wait=False)
         stats = await (quick_stats(store) if self.monitoring else store.stats())
         stalls = await read_stalls(store, {*known_consumers(stats), *sources.homes})
-        names = [name for name in sorted(stalls) if sources.inbox(name) is database]
+        names = [name for name in sorted(stalls) if sources.homes.get(name, database) is database]
         introduce(postroom, names)
         probes = [
             await self._probe(postroom, consumer)
@@ -314,31 +327,52 @@ class StatusReader:
             )
         return status
 
-    async def _with_unnamed(
-        self, status: BrokerStatus, root: Sources, outbox: Status
-    ) -> BrokerStatus:
-        """Add the consumers that only the database knows; a slow search for them is no outage."""
-        broker, tenant = self.host.brokers[status.name], self._root.name
-        names = {inbox.name for inbox in outbox.consumers} - {each.name for each in root.consumers}
-        if status.error or not names or not isinstance(broker, BacklogReader):
+    async def _with_unnamed(self, status: BrokerStatus) -> BrokerStatus:
+        """Add the unnamed consumers; a slow search is no outage, and serves a later reading."""
+        search = self._searches.get(status.name)
+        if status.error or not self._unnamed or search is None:
             return status
-        groups = sorted(names | {f"{name}@{tenant}" for name in names if tenant})
-        try:
-            async with asyncio.timeout(_BROKER_TIMEOUT if self.monitoring else None):
-                queues = await broker.backlog(dict.fromkeys(groups, ()))
-        except (BrokerError, TimeoutError):
-            reason = f"the topics of {', '.join(sorted(names))} were not found in time; name them"
-            return replace(status, unlisted=f"{reason} as MODULE:CONSUMER")
+        timeout = _BROKER_TIMEOUT if self.monitoring else None
+        if (queues := await search.get(0 if search.running else timeout)) is None:
+            names = ", ".join(sorted({group.partition("@")[0] for group in self._unnamed}))
+            reason = f"the topics of {names} were not found in time; name them as MODULE:CONSUMER"
+            return replace(status, unlisted=reason)
         return replace(status, queues=[*(status.queues or ()), *queues] or None)
+
+    async def _search_unnamed(self, broker: BacklogReader) -> list[QueueStatus] | None:
+        groups, queues = self._unnamed, list[QueueStatus]()
+        try:
+            for start in range(0, len(groups), _SEARCHES):
+                queues += await broker.backlog(dict.fromkeys(groups[start : start + _SEARCHES], ()))
+        except BrokerError:
+            return None
+        return queues
+
+
+def _unnamed_groups(
+    sources: Mapping[str | None, Sources], statuses: Mapping[str | None, Status | str]
+) -> list[str]:
+    """Return `NAME` and `NAME@TENANT` for each inbox whose consumer was not given."""
+    groups: set[str] = set()
+    for outbox, status in statuses.items():
+        names = set() if isinstance(status, str) else {inbox.name for inbox in status.consumers}
+        names -= {consumer.name for consumer in sources[outbox].consumers}
+        tenant = sources[outbox].postroom.name
+        groups |= names | {f"{name}@{tenant}" for name in names if tenant}
+    return sorted(groups - {given.group for own in sources.values() for given in own.consumers})
 
 
 def _with_databases(
     status: Status, sources: Sources, readings: Mapping[Database, Status | str]
 ) -> Status:
-    """Add the readings of the consumers' own databases."""
+    """Add the readings of the consumers' own databases, and tell `sources` who else is there."""
     errors = {database: error for database, error in readings.items() if isinstance(error, str)}
     parts = [status, *(reading for reading in readings.values() if isinstance(reading, Status))]
-    inboxes = {inbox.name: inbox for part in parts for inbox in part.consumers}
+    inboxes = {inbox.name: inbox for inbox in status.consumers}
+    for database, reading in readings.items():
+        for inbox in () if isinstance(reading, str) else reading.consumers:
+            if inboxes.setdefault(inbox.name, inbox) is inbox and inbox.name not in sources.homes:
+                sources.discovered[inbox.name] = database
     return replace(
         status,
         at=datetime.now(UTC),
