@@ -1,6 +1,8 @@
 """On every broker, messages that do not move degrade the health of a single reading."""
 
 import asyncio
+import threading
+from contextlib import aclosing
 from datetime import timedelta
 
 import asyncpg
@@ -9,6 +11,8 @@ import pytest
 from postroom import Consumer, Message, Postroom, Settings
 from postroom.connections import asyncpg_transactions
 from postroom.operations import Operations
+from postroom.operations.status.reader import StatusReader
+from postroom.outboxes import Outboxes
 from tests.observe.monitored import consumer_in
 from tests.operations.system import DAY, System
 from tests.support import servers
@@ -24,6 +28,16 @@ BROKERS = [
     for kind in ("rabbitmq", "kafka", "nats", "redis", "servicebus")
     for server in servers.needed(getattr(servers, f"{kind}_servers")()[:1], kind)
 ]
+
+
+def only(*kinds):
+    return [broker for broker in BROKERS if broker.id in kinds]
+
+
+async def publish_directly(driver, topic, count):
+    """Publish as another application does, so that no outbox has a record of it."""
+    messages = [Message(type=topic, topic=topic, payload=b"{}") for _ in range(count)]
+    assert not any(await driver.publish(messages, timeout=timedelta(seconds=30)))
 
 
 @pytest.fixture(params=BROKERS)
@@ -67,7 +81,7 @@ async def test_a_stopped_or_stuck_consumer_is_degraded_and_an_idle_one_is_not(br
             assert await problems(consumer, max_age=DAY) == []
 
 
-@pytest.mark.parametrize("broker", [each for each in BROKERS if each.id == "redis"], indirect=True)
+@pytest.mark.parametrize("broker", only("redis"), indirect=True)
 async def test_redis_does_not_count_a_killed_consumer(broker):
     settings = Settings(store="memory:", broker=f"{broker.url}&lease=1s")
     async with Postroom(settings) as postroom:
@@ -81,9 +95,7 @@ async def test_redis_does_not_count_a_killed_consumer(broker):
         await until(is_forgotten, within=10)
 
 
-@pytest.mark.parametrize(
-    "broker", [kind for kind in BROKERS if kind.id == "rabbitmq"], indirect=True
-)
+@pytest.mark.parametrize("broker", only("rabbitmq"), indirect=True)
 @pytest.mark.parametrize("count", [1, 5])
 async def test_a_connected_consumer_without_a_heartbeat_is_degraded(broker, tmp_path, count):
     """No outbox dates these messages, and a single one is not even `ready`."""
@@ -127,3 +139,77 @@ async def test_a_handler_that_hangs_is_reported_until_it_returns(server, monkeyp
                 await until(is_reported)
                 release.set()
                 await until(is_over)
+
+
+@pytest.mark.parametrize("broker", only("rabbitmq"), indirect=True)
+async def test_a_handler_that_hangs_with_the_sqlite_write_lock(broker, tmp_path, monkeypatch):
+    """The only message is in flight, and the consumer has neither a heartbeat nor a commit."""
+    monkeypatch.setattr("postroom.observe.health._SLOW", 0.01)
+    monkeypatch.setattr("postroom.observe.stalls._TICK", 0.01)
+    path, release = tmp_path / "shop.db", threading.Event()
+    consumer = consumer_in(path, GROUP, mode="broker")
+    consumer.on(broker.topic)(lambda _message, _context: release.wait(60) and None)
+    settings = Settings(store=f"sqlite:///{path}", broker=broker.url)
+    async with Postroom(settings) as worker, Postroom(settings) as operator:
+        await worker.store.migrate()
+
+        async def is_reported(*consumers):
+            status = await Operations(operator).status(*consumers, max_age=timedelta(0))
+            return any("a handler has been running" in text for text in status.problems)
+
+        async def is_over():
+            return not await is_reported()
+
+        await publish_directly(worker.broker, broker.topic, 1)
+        async with worker.running_consumer(consumer):
+            try:
+                await until(is_reported, within=15)
+                assert await is_reported(consumer)
+            finally:
+                release.set()
+            await until(is_over)
+
+    assert not list(tmp_path.glob("*-stalls"))
+
+
+@pytest.mark.parametrize("broker", only("kafka"), indirect=True)
+@pytest.mark.parametrize("group", [GROUP, f"{GROUP}@bolt"])
+async def test_an_unnamed_consumer_of_one_of_many_outboxes(broker, tmp_path, group):
+    urls = {name: f"sqlite:///{tmp_path}/{name}.db" for name in ("acme", "bolt")}
+    settings = Settings(broker=f"{broker.url}&declare=true")
+    async with Outboxes(settings, discover=lambda: urls) as outboxes:
+        await outboxes.migrate()
+        bolt = outboxes["bolt"]
+        await bolt.store.lease("c", routes={f"inbox:{GROUP}": True}, lease=DAY, renewal=DAY)
+        await publish_directly(bolt.broker, broker.topic, 3)
+        async with bolt.broker.subscribe([broker.topic], group=group, prefetch=1) as deliveries:
+            await (await asyncio.wait_for(anext(deliveries), 60)).ack()
+
+        async with aclosing(StatusReader(outboxes, (), max_age=timedelta(0))) as reader:
+            (problem,) = (await reader.overview()).problems
+
+    assert problem.startswith(f"outbox bolt: group {group}: the oldest message")
+
+
+@pytest.mark.parametrize("broker", only("rabbitmq", "servicebus"), indirect=True)
+@pytest.mark.parametrize("moves", [False, True])
+async def test_a_single_check_of_another_producers_backlog(broker, tmp_path, moves):
+    path = tmp_path / "shop.db"
+    consumer = consumer_in(path, GROUP, mode="broker")
+    consumer.on(broker.topic)(lambda _message, _context: None)
+    async with Postroom(Settings(store=f"sqlite:///{path}", broker=broker.url)) as postroom:
+        await postroom.store.migrate()
+        await publish_directly(postroom.broker, broker.topic, 100)
+        async with postroom.broker.subscribe([broker.topic], group=GROUP, prefetch=1) as deliveries:
+            delivery = await asyncio.wait_for(anext(deliveries), 60)
+
+            check = asyncio.create_task(Operations(postroom).status(consumer))
+            while moves and not check.done():
+                await delivery.ack()
+                delivery = await anext(deliveries)
+                await asyncio.wait([check], timeout=0.5)
+            status, unnamed = await check, await Operations(postroom).status()
+
+    topic = broker.topic if broker.url.startswith("servicebus") else ""
+    assert any("not moving" in text and topic in text for text in status.problems) != moves
+    assert "inbox_not_found" in {notice.code for notice in unnamed.warnings}

@@ -181,16 +181,36 @@ def _queue_problems(
     for queue in broker.queues:
         about, ready = f"group {queue.group}", counted(queue.ready, "message")
         unconsumed = " and no consumer is alive" if _has_no_consumer(queue, status, outbox) else ""
+        of_topic = f" of {queue.topic}" if queue.topic != ALL_TOPICS else ""
         if not queue.group:
             yield _problem(f"topic {queue.topic}", f"{ready} and no subscriber")
         elif queue.ready and unconsumed and queue.oldest_at is None:
             # The broker reports no age, so the messages may be old.
             yield _problem(about, f"{ready}{unconsumed}")
         elif queue.oldest_at and (age := status.at - queue.oldest_at) > limits.max_queue_age:
-            oldest = "the oldest message" + (
-                f" of {queue.topic}" if queue.topic != ALL_TOPICS else ""
+            waited = f"has waited for {span(age)}{unconsumed}"
+            yield _problem(about, f"the oldest message{of_topic} {waited}")
+        elif queue in broker.stalled:
+            idle = f"its consumer has committed nothing in the last {span(limits.max_queue_age)}"
+            yield _problem(about, f"a backlog of {ready}{of_topic} is not moving, and {idle}")
+
+
+def unjudged_notices(status: Status, outbox: str | None) -> Iterator[Notice]:
+    """Name the backlogs to which no rule applies, because they have neither an age nor an inbox."""
+    known = {inbox.name for inbox in status.consumers} | status.consumer_databases.keys()
+    undated = {
+        queue.group
+        for broker in status.brokers
+        for queue in broker.queues or ()
+        if queue.group and queue.ready and queue.oldest_at is None and queue.consumers != 0
+    }
+    for group in sorted(undated):
+        if consumer_of_group(outbox, group) not in known:
+            message = (
+                f"group {group}: whether its backlog moves is unknown without its inbox; name the "
+                "consumer, as in `postroom status MODULE:CONSUMER`"
             )
-            yield _problem(about, f"{oldest} has waited for {span(age)}{unconsumed}")
+            yield Notice(code="inbox_not_found", message=message, level="note")
 
 
 def replication_notices(postroom: Postroom, status: ReplicationStatus | None) -> Iterator[Notice]:

@@ -1,9 +1,10 @@
 """Estimate how long messages have waited in a broker that reports no age, such as RabbitMQ."""
 
 import asyncio
+import time
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from postroom.app import Postroom
@@ -26,6 +27,25 @@ _LEASE = timedelta(minutes=1)
 """A commit this long after the last heartbeat shows that the consumer runs without heartbeats."""
 _BURST = timedelta(hours=1)
 """How long before a consumer's last commit the messages of its backlog may have been sent."""
+WATCH = 6.0
+"""Seconds for which an undated backlog must not move; a slow handler is reported within five."""
+
+_Key = tuple[str | None, str, str, str]
+"""An outbox, a broker, a group and a topic."""
+
+
+@dataclass(slots=True)
+class _Backlog:
+    """What the readings have shown of a queue since its consumer's last commit."""
+
+    handled_at: datetime
+    seen_at: datetime
+    ready: int
+    moved_at: float
+    """When it was first seen, shrank or had a report from its consumer, in monotonic seconds."""
+    has_moved: bool = False
+    sent_at: datetime | None = None
+    """Since when its messages wait, if the outbox tells."""
 
 
 class QueueAges:
@@ -34,8 +54,9 @@ class QueueAges:
     def __init__(self, timeout: float | None) -> None:
         """Wait this many seconds for the databases."""
         self._timeout = timeout
-        self._stalls: dict[tuple[str | None, str, str, str], tuple[datetime, datetime]] = {}
-        """By outbox, broker, group and topic: the last commit, and since when messages wait."""
+        self._backlogs: dict[_Key, _Backlog] = {}
+        self.undecided = False
+        """Set when only a later reading can tell whether a backlog moves."""
 
     async def complete(self, status: Status, sources: Sources, limit: timedelta) -> Status:
         """Return the status with what the databases know about its queues."""
@@ -45,15 +66,36 @@ class QueueAges:
                 await self._complete(queue, broker.name, status, sources, limit)
                 for queue in broker.queues or ()
             ]
-            brokers.append(replace(broker, queues=queues) if queues else broker)
+            stalled = tuple(
+                queue for queue in queues if self._is_stalled(queue, broker.name, status, sources)
+            )
+            brokers.append(replace(broker, queues=queues, stalled=stalled) if queues else broker)
         return replace(status, brokers=tuple(brokers))
+
+    def _is_stalled(
+        self, queue: QueueStatus, broker: str, status: Status, sources: Sources
+    ) -> bool:
+        """An undated backlog may have just reached an idle consumer, so it is watched first."""
+        outbox = sources.postroom.name
+        backlog = self._backlogs.get((outbox, broker, queue.group, queue.topic))
+        if backlog is None or backlog.sent_at:
+            return False
+        reporting = {
+            inbox.name for inbox in status.consumers if inbox.paused or inbox.handling_since
+        }
+        if queue.ready < backlog.ready or consumer_of_group(outbox, queue.group) in reporting:
+            backlog.moved_at, backlog.has_moved = time.monotonic(), True
+        backlog.ready = queue.ready
+        is_stalled = time.monotonic() - backlog.moved_at >= WATCH
+        self.undecided |= not (is_stalled or backlog.has_moved)
+        return is_stalled
 
     async def _complete(
         self, queue: QueueStatus, broker: str, status: Status, sources: Sources, limit: timedelta
     ) -> QueueStatus:
         name = consumer_of_group(sources.postroom.name, queue.group)
         key = sources.postroom.name, broker, queue.group, queue.topic
-        earlier = self._stalls.pop(key, None)
+        earlier = self._backlogs.pop(key, None)
         inbox = next((inbox for inbox in status.consumers if inbox.name == name), None)
         if inbox is None or queue.oldest_at or queue.consumers == 0:
             return queue
@@ -76,13 +118,14 @@ class QueueAges:
                     since = silent_since
                 elif not queue.ready:
                     return queue
-                elif earlier and earlier[0] == handled_at:
-                    since, self._stalls[key] = earlier[1], earlier
+                elif earlier and earlier.handled_at == handled_at:
+                    since, self._backlogs[key] = earlier.sent_at or earlier.seen_at, earlier
                 else:
-                    self._stalls[key] = handled_at, status.at  # even if the search times out
+                    backlog = _Backlog(handled_at, status.at, queue.ready, time.monotonic())
+                    self._backlogs[key] = backlog  # even if the search times out
                     topics = given.topics if given and queue.topic == ALL_TOPICS else [queue.topic]
-                    since = await _first_unhandled(sources.postroom, topics, handled_at)
-                    self._stalls[key] = handled_at, since or status.at
+                    backlog.sent_at = await _first_unhandled(sources.postroom, topics, handled_at)
+                    since = backlog.sent_at
         return replace(queue, oldest_at=since)
 
 

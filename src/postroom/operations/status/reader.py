@@ -47,7 +47,7 @@ from postroom.operations.status.model import (
     RouteStatus,
     Status,
 )
-from postroom.operations.status.queue_ages import QueueAges
+from postroom.operations.status.queue_ages import WATCH, QueueAges
 from postroom.operations.status.readings import SharedReading
 from postroom.outboxes import Outboxes
 from postroom.outboxes.discovery import reason_of
@@ -129,7 +129,19 @@ class StatusReader:
         return overview if isinstance(self.host, Outboxes) else overview.shared
 
     async def overview(self) -> Overview:
-        """Read everything; raises only if the database of a single outbox fails."""
+        """Read everything; raises only if the database of a single outbox fails.
+
+        Unless `monitoring`, it takes up to `WATCH` seconds to see whether an undated backlog moves.
+        """
+        overview = await self._read_once()
+        for share in () if self.monitoring else (0.1, 0.3, 0.6):
+            if self._ages.undecided:
+                await asyncio.sleep(share * WATCH)
+                overview = await self._read_once()
+        return overview
+
+    async def _read_once(self) -> Overview:
+        self._ages.undecided = False
         sources = self.sources()
         root, tenants = sources[None], {name: own for name, own in sources.items() if name}
         await self._forget(keep={own.postroom for own in sources.values()})
@@ -186,7 +198,9 @@ class StatusReader:
         status = await self._ages.complete(status, sources, self._limits.max_queue_age)
         own = health.find_problems(status, sources, self._limits)
         findings = tuple(finding.with_path(self.paths) for finding in (*own, *shared))
-        return replace(status, findings=findings, problems=tuple(map(Finding.sentence, findings)))
+        warnings = (*status.warnings, *health.unjudged_notices(status, sources.postroom.name))
+        problems = tuple(map(Finding.sentence, findings))
+        return replace(status, findings=findings, problems=problems, warnings=warnings)
 
     def _default_broker_warning(self, tenants: Iterable[Sources]) -> Sequence[Notice]:
         root, finding = self._root, self._root.implicit_broker()
